@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::table_hierarchy::TableHierarchy;
-use super::{CheckConstraint, Engine, ForeignKey, Index, PartitionRole, TableSchema};
+use super::{CheckConstraint, Engine, ForeignKey, Index, Omission, PartitionRole, TableSchema};
 use crate::sql::lexer::Syntax;
 
 /// A definition without its name, so that it compares equal between table partitions.
@@ -18,11 +18,11 @@ enum Definition {
     Check(String),
 }
 
-/// A definition and the table partitions that declare it, each with its description there.
-type Declarations = (Definition, BTreeMap<usize, String>);
+/// A definition and the table partitions that declare it, each with the record of its omission.
+type Declarations = (Definition, BTreeMap<usize, Omission>);
 
-/// Adds the definitions that hold for a whole partitioned table to it, and returns notes for the rest.
-pub fn merge_into_roots(engine: Engine, mut tables: Vec<&mut TableSchema>) -> Vec<String> {
+/// Adds the definitions that hold for a whole partitioned table to it, and returns the rest.
+pub fn merge_into_roots(engine: Engine, mut tables: Vec<&mut TableSchema>) -> Vec<Omission> {
     tables.retain(|table| table.member.is_some());
     let hierarchy = TableHierarchy::new(engine, tables.iter().map(|table| &**table));
     let mut trees: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
@@ -32,7 +32,7 @@ pub fn merge_into_roots(engine: Engine, mut tables: Vec<&mut TableSchema>) -> Ve
             trees.entry(root).or_default().push(at);
         }
     }
-    let mut notes = Vec::new();
+    let mut omissions = Vec::new();
     for (root, partitions) in trees {
         let parents: BTreeSet<usize> = partitions
             .iter()
@@ -49,13 +49,16 @@ pub fn merge_into_roots(engine: Engine, mut tables: Vec<&mut TableSchema>) -> Ve
                 continue;
             };
             let table = tables[root].full_name();
-            notes.extend(declared.iter().map(|(at, title)| {
-                let partition = tables[*at].full_name();
-                format!("{title} of {partition}: not created on {table}, because {reason}")
+            omissions.extend(declared.into_values().map(|omission| Omission {
+                reason: format!(
+                    "{} {}: not created on {table}, because {reason}",
+                    omission.kind, omission.name
+                ),
+                ..omission
             }));
         }
     }
-    notes
+    omissions
 }
 
 /// Returns the distinct definitions of `partitions` that their `root` does not have.
@@ -67,26 +70,27 @@ fn local_definitions(
     let inherited = definitions(tables[root]);
     let mut found: Vec<Declarations> = Vec::new();
     for at in partitions {
-        for (definition, title) in definitions(tables[*at]) {
+        for (definition, omission) in definitions(tables[*at]) {
             if inherited.iter().any(|(other, _)| *other == definition) {
                 continue;
             }
             match found.iter_mut().find(|(other, _)| *other == definition) {
-                Some((_, declared)) => _ = declared.insert(*at, title),
-                None => found.push((definition, BTreeMap::from([(*at, title)]))),
+                Some((_, declared)) => _ = declared.insert(*at, omission),
+                None => found.push((definition, BTreeMap::from([(*at, omission)]))),
             }
         }
     }
     found
 }
 
-/// Returns a table's definitions, each with its kind and name.
-fn definitions(table: &TableSchema) -> Vec<(Definition, String)> {
+/// Returns a table's definitions, each with an omission that lacks its reason.
+fn definitions(table: &TableSchema) -> Vec<(Definition, Omission)> {
     let mut all = Vec::new();
     if !table.primary_key.is_empty() {
+        let clause = format!("PRIMARY KEY ({})", table.primary_key.join(", "));
         all.push((
             Definition::PrimaryKey(table.primary_key.clone()),
-            "primary key".to_owned(),
+            Omission::new("primary key of", &table.full_name(), &clause, String::new()),
         ));
     }
     for index in &table.indexes {
@@ -101,7 +105,10 @@ fn definitions(table: &TableSchema) -> Vec<(Definition, String)> {
             native,
             ..index.clone()
         };
-        all.push((Definition::Index(unnamed), format!("index {}", index.name)));
+        all.push((
+            Definition::Index(unnamed),
+            Omission::index(table, index, String::new()),
+        ));
     }
     for key in &table.foreign_keys {
         let unnamed = ForeignKey {
@@ -110,13 +117,13 @@ fn definitions(table: &TableSchema) -> Vec<(Definition, String)> {
         };
         all.push((
             Definition::ForeignKey(unnamed),
-            format!("foreign key {}", key.name),
+            Omission::foreign_key(table, key, String::new()),
         ));
     }
     for check in &table.checks {
         all.push((
             Definition::Check(check.expression.clone()),
-            format!("check constraint {}", check.name),
+            Omission::check(table, check, String::new()),
         ));
     }
     all

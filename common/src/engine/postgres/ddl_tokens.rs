@@ -102,6 +102,23 @@ pub fn equals_without_qualifiers(long: &str, short: &str) -> bool {
             {
                 (after, expected)
             }
+            // A trigger before PostgreSQL 12.
+            (
+                [Token::Name("EXECUTE"), Token::Name("FUNCTION"), rest @ ..],
+                [
+                    Token::Name("EXECUTE"),
+                    Token::Name("PROCEDURE"),
+                    expected @ ..,
+                ],
+            ) => (rest, expected),
+            // A range type before PostgreSQL 14.
+            (
+                [Token::Sign(","), Token::Name("multirange_type_name"), ..],
+                [close @ Token::Sign(")"), ..],
+            ) => {
+                let option = rest.iter().take_while(|token| *token != close).count();
+                (&rest[option..], expected)
+            }
             ([left, rest @ ..], [right, expected @ ..]) if left == right => (rest, expected),
             _ => return false,
         };

@@ -30,7 +30,8 @@ pub async fn adapt_tables(
     let mut notes = Vec::new();
     if abroad {
         sum_partition_estimates(tables, engine);
-        notes = partition_definitions::merge_into_roots(engine, tables.iter_mut().collect());
+        let omitted = partition_definitions::merge_into_roots(engine, tables.iter_mut().collect());
+        notes.extend(omitted.into_iter().map(|omission| omission.reason));
     }
     let Some(dynamic) = &engine_formats(engine).dynamic_typing else {
         return Ok(notes);

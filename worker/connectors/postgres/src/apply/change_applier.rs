@@ -29,6 +29,7 @@ use super::table_applier::TableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 use crate::cutover::target_write_detection;
 use crate::ddl::DdlSession;
 use crate::error::PgError;
@@ -105,7 +106,7 @@ async fn ensure_no_triggers(
     error
         .failure
         .fixes
-        .push(if session.server.version_num >= 150_000 {
+        .push(if session.server.has(Feature::ParameterPrivileges) {
             format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
         } else {
             format!("ALTER ROLE {user} SUPERUSER; -- required before PostgreSQL 15")

@@ -433,7 +433,7 @@ async fn ensure_swappable(
         "WITH RECURSIVE above(oid, depth) AS (SELECT {old}::oid, 0 UNION SELECT r.ev_class, least(depth + 1, 2) \
          FROM above JOIN pg_depend d ON d.classid = 'pg_rewrite'::regclass AND d.refobjid = above.oid \
          JOIN pg_rewrite r ON r.oid = d.objid) \
-         SELECT v.relkind::text, v.oid::regclass::text FROM above JOIN pg_class v USING (oid) \
+         SELECT v.relkind::text, v.oid::regclass::text FROM above JOIN pg_class v ON v.oid = above.oid \
          WHERE v.relkind IN ('v', 'm') AND {is_lost} \
          UNION ALL SELECT 'p', polname::text FROM pg_policy WHERE polrelid = {old} AND NOT {cascades} \
          UNION ALL SELECT 't', a.attrelid::regclass::text FROM pg_type y JOIN pg_attribute a ON a.atttypid IN \

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::plan::naming;
-use common::schema::{EndpointFacts, Engine, TableSchema};
+use common::schema::{
+    EndpointFacts, Engine, ObjectStage, PartitionRole, SchemaObject, TableSchema,
+    partition_definitions,
+};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Inspection, Result, Role};
@@ -19,8 +22,6 @@ use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::source_write_detection;
 
-/// Oldest supported server version, as `server_version_num`.
-const VERSION_MIN: u32 = 140_000;
 /// Number of prepared transactions reserved for other applications.
 const RESERVED_FOR_OTHERS: u32 = 5;
 
@@ -33,13 +34,11 @@ pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<In
     }
     let mut session = host.open(role, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
-    if session.server.version_num < VERSION_MIN {
-        let what = format!(
-            "{}: PostgreSQL {} is not supported; version 14 or newer is required",
-            host.name, session.server.version
-        );
-        return Err(Error::permanent(Code::NotBuilt, what));
-    }
+    session
+        .server
+        .version_num
+        .ensure_supported(role, spec)
+        .map_err(Error::refused)?;
     match role {
         Role::Source => inspect_source(&mut session, host, spec).await,
         Role::Target => inspect_target(&mut session, host, spec).await,
@@ -51,8 +50,11 @@ pub async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<Tabl
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     let other_engine = spec.target.engine() != Some(Engine::Postgres);
-    let found =
+    let mut found =
         tables::read_tables(&mut session, &host.schema, other_engine, &mut Vec::new()).await?;
+    if other_engine {
+        merge_partitions(&mut found, &[], &mut Vec::new());
+    }
     Ok(found.into_iter().map(|found| found.table).collect())
 }
 
@@ -107,7 +109,10 @@ async fn inspect_source(
     } else {
         MissingDependencies::new()
     };
-    let objects = objects::filter_by_dependencies(all, &excluded, &missing, &mut notes);
+    let mut objects = objects::filter_by_dependencies(all, &excluded, &missing, &mut notes);
+    if !same_engine {
+        objects.extend(merge_partitions(&mut found, &excluded, &mut notes));
+    }
     for found in &found {
         if let Some(needs) = missing.get(&found.oid) {
             let table = found.table.full_name();
@@ -126,6 +131,34 @@ async fn inspect_source(
         objects,
         notes,
     })
+}
+
+/// Moves the definitions of table partitions to their partitioned tables, and returns those that are
+/// left behind as objects, which the plan lists among its omissions.
+fn merge_partitions(
+    found: &mut [CatalogTable],
+    excluded: &[u32],
+    notes: &mut Vec<String>,
+) -> Vec<SchemaObject> {
+    let is_excluded_root = |found: &CatalogTable| {
+        found.table.member == Some(PartitionRole::Root) && excluded.contains(&found.oid)
+    };
+    let tables = found
+        .iter_mut()
+        .filter(|found| !is_excluded_root(found))
+        .map(|found| &mut found.table);
+    let omitted = partition_definitions::merge_into_roots(Engine::Postgres, tables.collect());
+    notes.extend(omitted.iter().map(|omission| omission.reason.clone()));
+    let objects = omitted.into_iter().map(|omission| SchemaObject {
+        kind: omission.kind,
+        name: omission.name,
+        stage: ObjectStage::AfterData,
+        statements: vec![omission.definition],
+        undo: Vec::new(),
+        optional: true,
+        needs: Vec::new(),
+    });
+    objects.collect()
 }
 
 /// Fails if the job needs the value of a sequence that the user cannot read. If `same_engine` is set,

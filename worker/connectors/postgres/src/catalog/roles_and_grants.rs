@@ -156,8 +156,8 @@ fn roles_cte(scope: RoleScope) -> String {
          r.rolsuper OR (r.rolname = current_user AND (r.rolcreaterole OR r.rolreplication)) AS is_admin \
          FROM pg_roles r UNION ALL SELECT 0, 'PUBLIC', false, false), \
          edges AS MATERIALIZED (SELECT m.roleid, m.member, m.admin_option, \
-         coalesce((to_jsonb(m) -> 'inherit_option')::bool, r.rolinherit) AS inherits, r.rolinherit, \
-         coalesce((to_jsonb(m) -> 'set_option')::bool, true) AS sets FROM pg_auth_members m JOIN pg_roles r \
+         coalesce((to_jsonb(m) ->> 'inherit_option')::bool, r.rolinherit) AS inherits, r.rolinherit, \
+         coalesce((to_jsonb(m) ->> 'set_option')::bool, true) AS sets FROM pg_auth_members m JOIN pg_roles r \
          ON r.oid = m.member), \
          below(oid) AS ((SELECT owner FROM o UNION SELECT grantee FROM acl UNION SELECT unnest(polroles) \
          FROM pg_policy UNION SELECT defaclrole FROM pg_default_acl UNION SELECT x.grantee FROM pg_default_acl, \

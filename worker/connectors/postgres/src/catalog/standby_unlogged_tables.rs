@@ -66,7 +66,7 @@ pub async fn unreadable_on_standby(host: &PgEndpoint, spec: &JobSpec) -> Result<
     // table.
     let sql = format!(
         "SELECT c.oid::text, concat_ws('.', nullif(an.nspname::text, {}), a.relname) FROM pg_class c JOIN \
-         pg_namespace n ON n.oid = c.relnamespace LEFT JOIN LATERAL pg_partition_ancestors(c.oid) p ON true \
+         pg_namespace n ON n.oid = c.relnamespace LEFT JOIN pg_partition_ancestors(c.oid) p ON true \
          JOIN pg_class a ON a.oid = coalesce(p.relid::oid, c.oid) JOIN pg_namespace an ON an.oid = \
          a.relnamespace WHERE c.relkind = 'r' AND c.relpersistence = 'u' AND {USER_SCHEMAS} ORDER BY c.oid, \
          a.oid <> c.oid",

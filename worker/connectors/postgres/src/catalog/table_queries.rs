@@ -163,7 +163,7 @@ pub fn columns_query(oids: &str) -> String {
          pg_get_expr(d.adbin, d.adrelid) AS expression, a.attidentity AS identity, \
          a.attgenerated AS generated, CASE WHEN \
          a.attcollation <> t.typcollation AND a.attcollation <> 0 THEN \
-         a.attcollation::regcollation::text END AS collation, a.attislocal AS local, \
+         regcollation(a.attcollation)::text END AS collation, a.attislocal AS local, \
          col_description(a.attrelid, a.attnum) AS comment, CASE WHEN a.attstorage <> t.typstorage \
          THEN CASE a.attstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN \
          'MAIN' ELSE 'EXTENDED' END END AS storage, CASE a.attcompression WHEN 'p' THEN 'pglz' \

@@ -11,6 +11,8 @@ use super::decode::pgoutput::RelationColumn;
 use super::decode::tuple_decoder::ColumnTypeRow;
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::Feature;
+use crate::connection::version::float_text::FloatColumns;
 
 /// The lowest OID of a user-defined object.
 const FIRST_USER_OID: u32 = 16_384;
@@ -87,6 +89,17 @@ impl StreamCatalog {
         Ok(types)
     }
 
+    /// Returns the floating-point numbers among `columns` whose text must be rewritten.
+    pub async fn float_columns(&mut self, columns: &[RelationColumn]) -> Result<FloatColumns> {
+        let session = self.session().await?;
+        if session.server.has(Feature::ShortestFloats) {
+            return Ok(FloatColumns::default());
+        }
+        let types = Vec::from_iter(columns.iter().map(|column| column.type_oid.to_string()));
+        let query = FloatColumns::query(&format!("ARRAY[{}]::oid[]", types.join(", ")));
+        Ok(FloatColumns::parse(session.scalar(&query).await?))
+    }
+
     /// Returns the current definitions of a relation's generated columns.
     pub async fn generated_columns(&mut self, oid: u32) -> Result<Vec<GeneratedColumnRow>> {
         let sql = format!(
@@ -94,7 +107,7 @@ impl StreamCatalog {
              a.atttypid::int8 AS type_oid, a.atttypmod AS modifier, pg_get_expr(d.adbin, d.adrelid) AS \
              expression, (SELECT coalesce(json_agg(json_build_object('name', i.attname::text, 'type', \
              format_type(i.atttypid, i.atttypmod), 'collation', CASE WHEN i.attcollation <> 0 THEN \
-             i.attcollation::regcollation::text END) ORDER BY i.attnum), '[]') FROM pg_attribute i WHERE \
+             regcollation(i.attcollation)::text END) ORDER BY i.attnum), '[]') FROM pg_attribute i WHERE \
              i.attrelid = a.attrelid AND i.attnum <> a.attnum AND EXISTS (SELECT FROM pg_depend p WHERE \
              p.refclassid = 'pg_class'::regclass AND p.refobjid = i.attrelid AND p.refobjsubid = i.attnum \
              AND ((p.classid = 'pg_class'::regclass AND p.objid = a.attrelid AND p.objsubid = a.attnum) OR \
@@ -110,7 +123,8 @@ impl StreamCatalog {
     pub async fn partition_ancestors(&mut self, oid: u32) -> Result<Vec<RelationName>> {
         let sql = format!(
             "SELECT n.nspname::text AS schema, c.relname::text AS name FROM \
-             pg_partition_ancestors({oid}::oid) WITH ORDINALITY a(oid, at) JOIN pg_class c ON \
+             unnest(ARRAY(SELECT relid FROM pg_partition_ancestors({oid}::oid))) \
+             WITH ORDINALITY a(oid, at) JOIN pg_class c ON \
              c.oid = a.oid JOIN pg_namespace n ON n.oid = c.relnamespace WHERE a.oid <> {oid}::oid \
              ORDER BY a.at"
         );

@@ -14,11 +14,8 @@ use serde::Deserialize;
 use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::{Feature, ServerVersion};
 
-/// The first server version with row filters, column lists and `FOR TABLES IN SCHEMA`.
-const FILTERS_VERSION: u32 = 150_000;
-/// The first server version that can publish stored generated columns.
-const GENERATED_COLUMNS_VERSION: u32 = 180_000;
 /// Condition that the publication `p` publishes every operation.
 const ALL_OPERATIONS: &str = "p.pubinsert AND p.pubupdate AND p.pubdelete AND p.pubtruncate";
 
@@ -26,7 +23,7 @@ const ALL_OPERATIONS: &str = "p.pubinsert AND p.pubupdate AND p.pubdelete AND p.
 #[derive(Clone, Copy)]
 pub struct ExternalPublication<'a> {
     name: &'a str,
-    server_version: u32,
+    server_version: ServerVersion,
 }
 
 /// The tables whose changes a publication must deliver.
@@ -57,7 +54,7 @@ impl<'a> ExternalPublication<'a> {
     /// by name, by schema, through a partitioned table or as one of all tables. Only catalog rows
     /// count for whose `xmin` the condition returned by `counts` holds.
     fn includes_sql(self, table: &str, counts: impl Fn(&str) -> String) -> String {
-        let by_schema = if self.server_version >= FILTERS_VERSION {
+        let by_schema = if self.server_version.has(Feature::PublicationFilters) {
             // Only SET SCHEMA changes a table's dependency on its schema.
             format!(
                 "EXISTS (SELECT FROM up JOIN pg_depend d ON d.classid = 'pg_class'::regclass AND \
@@ -85,7 +82,7 @@ impl<'a> ExternalPublication<'a> {
 
     /// Returns a query for the OIDs of the tables that have a row filter or a column list.
     pub fn filtered_tables_sql(self) -> String {
-        let is_filtered = if self.server_version >= FILTERS_VERSION {
+        let is_filtered = if self.server_version.has(Feature::PublicationFilters) {
             "r.prqual IS NOT NULL OR r.prattrs IS NOT NULL"
         } else {
             "false"
@@ -119,7 +116,7 @@ impl<'a> ExternalPublication<'a> {
         found: &mut CdcBlockers,
     ) -> Result<()> {
         let (name, quoted) = (self.name, ident(self.name));
-        let missing = self.missing_tables(session, host, required.tables).await?;
+        let missing = self.missing_tables(session, host, required).await?;
         let sql = format!(
             "SELECT {ALL_OPERATIONS} AS has_all_operations, p.pubviaroot AS is_via_root, \
              coalesce(to_jsonb(p) ->> 'pubgencols' = 'n', false) AS omits_generated FROM \
@@ -129,7 +126,7 @@ impl<'a> ExternalPublication<'a> {
         let options: Vec<PublicationOptionsRow> = query_as(session, &sql).await?;
         let Some(options) = options.first() else {
             let mut create = format!("CREATE PUBLICATION {quoted} FOR TABLE {}", only(&missing));
-            if self.server_version >= GENERATED_COLUMNS_VERSION {
+            if self.server_version.has(Feature::PublishedGeneratedColumns) {
                 create.push_str(" WITH (publish_generated_columns = stored)");
             }
             found.add(format!("publication {name} does not exist"), Some(create));
@@ -171,7 +168,11 @@ impl<'a> ExternalPublication<'a> {
             (
                 !options.has_all_operations,
                 "does not publish all operations",
-                "publish = 'insert, update, delete, truncate'",
+                if self.server_version.has(Feature::PublishedTruncate) {
+                    "publish = 'insert, update, delete, truncate'"
+                } else {
+                    "publish = 'insert, update, delete'"
+                },
             ),
             (
                 options.is_via_root,
@@ -192,12 +193,12 @@ impl<'a> ExternalPublication<'a> {
     }
 
     /// Returns the quoted names of the `tables` that the publication does not include. A partitioned
-    /// table must itself be included, so that future table partitions are published.
+    /// table must itself be included if possible, so that future table partitions are published.
     async fn missing_tables(
         self,
         session: &mut PgSession,
         host: &PgEndpoint,
-        tables: &[TableSchema],
+        required: &RequiredTables<'_>,
     ) -> Result<Vec<String>> {
         let name = |table: &TableSchema| {
             quote_literal(&qualified(
@@ -205,7 +206,15 @@ impl<'a> ExternalPublication<'a> {
                 &table.name,
             ))
         };
-        let names: Vec<String> = tables.iter().map(name).collect();
+        let names: Vec<String> = if self.server_version.has(Feature::PublishedPartitionedTables) {
+            required.tables.iter().map(name).collect()
+        } else {
+            required
+                .leaves
+                .iter()
+                .map(|leaf| quote_literal(leaf))
+                .collect()
+        };
         let sql = format!(
             "SELECT format('%I.%I', n.nspname, c.relname) FROM unnest(ARRAY[{}]::text[]) v(name) JOIN \
              pg_class c ON c.oid = to_regclass(v.name) JOIN pg_namespace n ON n.oid = \

@@ -6,9 +6,7 @@ use connector_base::{Error, Result};
 
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
-
-/// The first server version with failover slots.
-const FAILOVER_SLOTS_VERSION: u32 = 170_000;
+use crate::connection::version::Feature;
 
 /// Condition on `pg_replication_slots s` for a failover slot. The column is read through JSON,
 /// because older servers lack it.
@@ -31,7 +29,7 @@ pub const ABSENT_STANDBYS_REMEDY: &str =
 
 /// Returns whether a new slot can be a failover slot. A standby's own slots cannot.
 pub fn supports_failover_slots(session: &PgSession) -> bool {
-    session.server.version_num >= FAILOVER_SLOTS_VERSION && !session.server.in_recovery
+    session.server.has(Feature::FailoverSlots) && !session.server.in_recovery
 }
 
 pub async fn is_failover_slot(session: &mut PgSession, slot: &str) -> Result<bool> {
@@ -76,9 +74,7 @@ pub async fn ensure_slot_can_stream(
     session: &mut PgSession,
     slot: &str,
 ) -> Result<()> {
-    if session.server.version_num < FAILOVER_SLOTS_VERSION
-        || !is_failover_slot(session, slot).await?
-    {
+    if !session.server.has(Feature::FailoverSlots) || !is_failover_slot(session, slot).await? {
         return Ok(());
     }
     if session.server.in_recovery {

@@ -89,6 +89,8 @@ pub struct PgChangeStream {
     position: u64,
     /// True if the position has advanced since it was last reported.
     has_advanced: bool,
+    /// The LSN of the last commit or idle event.
+    reported_lsn: u64,
     start_lsn: u64,
     last_received: Instant,
     /// The time at which the last event was returned to the consumer.
@@ -182,6 +184,7 @@ pub async fn open_stream(
         ready: VecDeque::new(),
         position: after,
         has_advanced: false,
+        reported_lsn: after,
         start_lsn: after,
         last_received: Instant::now(),
         last_emitted: Instant::now(),
@@ -250,6 +253,8 @@ impl ChangeStream for PgChangeStream {
                         timeline::ensure_unchanged(session, &self.identity).await?;
                     }
                     self.poller.poll(&mut self.catalog, &self.tables).await?;
+                    self.poller.record_polled_lsn(self.position);
+                    self.has_advanced |= self.poller.checked_lsn(self.position) > self.reported_lsn;
                 }
                 if let Some(drift) = self.poller.due_drift(self.position, self.position) {
                     return Ok(ChangeEvent::Drift(drift));
@@ -263,7 +268,7 @@ impl ChangeStream for PgChangeStream {
             let wait = if self.has_advanced && self.transaction.is_none() {
                 CAUGHT_UP_WAIT
             } else {
-                IDLE_INTERVAL
+                IDLE_INTERVAL.min(self.poller.interval())
             };
             match self.receiver.next(wait).await? {
                 Some(event) => {
@@ -330,7 +335,10 @@ impl PgChangeStream {
     fn idle_event(&mut self) -> ChangeEvent {
         self.has_advanced = false;
         self.last_emitted = Instant::now();
-        let position = self.poller.position(self.position);
+        self.reported_lsn = self
+            .reported_lsn
+            .max(self.poller.checked_lsn(self.position));
+        let position = self.poller.position(self.reported_lsn);
         ChangeEvent::Idle { position }
     }
 
@@ -349,6 +357,7 @@ impl PgChangeStream {
         self.emit_batches(batches).await?;
         self.advance_to(end);
         if open.begin_emitted {
+            self.reported_lsn = end;
             self.ready.push_back(ChangeEvent::Commit {
                 position: self.poller.position(end),
                 at: unix_time(micros),
@@ -537,7 +546,22 @@ impl PgChangeStream {
         let Some((at, plan)) = at.and_then(|at| Some((at, self.tables.get(at)?))) else {
             return self.resolve_unplanned(relation).await;
         };
-        let name = plan.source.full_name();
+        let (no, name) = (TableNo(at as u32), plan.source.full_name());
+        if let Some(open) = self.transaction.as_ref().filter(|_| !self.keeps_history) {
+            let omitted = self.poller.omitted_change(
+                &mut self.catalog,
+                &self.tables,
+                no,
+                open.origin.order.1,
+            );
+            if let Some(statement) = omitted.await? {
+                return Ok(RelationMapping::Drifted {
+                    table: Some(no),
+                    name,
+                    statement,
+                });
+            }
+        }
         let mut generated = Vec::new();
         if relation.columns.len() != plan.source.copied_columns().count() {
             generated = self.catalog.generated_columns(relation.oid).await?;
@@ -545,10 +569,11 @@ impl PgChangeStream {
         let mut columns = relation.columns.clone();
         columns.extend(generated.iter().map(GeneratedColumnRow::to_relation_column));
         let types = self.catalog.column_types(&columns).await?;
-        let (no, digits) = (TableNo(at as u32), self.money_digits);
+        let digits = self.money_digits;
         let facts = (&types[..], &generated[..]);
         let statement = match TupleDecoder::new(no, plan, relation, facts, is_part, digits) {
-            Ok(table) => {
+            Ok(mut table) => {
+                table.floats = self.catalog.float_columns(&relation.columns).await?;
                 let computed = table.missing_generated(generated);
                 if self.register_generated(no, is_part, computed) {
                     return Ok(RelationMapping::Table(Box::new(table)));

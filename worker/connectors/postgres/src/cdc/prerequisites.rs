@@ -1,9 +1,11 @@
 //! Tests whether a source and its tables meet the prerequisites of CDC, and suggests statements
 //! that fix any problems. Nothing is modified.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Failure;
 use common::plan::TablePlan;
-use common::schema::{CellForm, PartitionRole, TableSchema};
+use common::schema::{CellForm, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
@@ -14,6 +16,7 @@ use super::standby;
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 use crate::connection::{managed_services, replication};
 
 /// Number of tables per catalog query.
@@ -21,6 +24,10 @@ const TABLES_PER_QUERY: usize = 500;
 
 /// The alternative to granting the privileges that a publication of Sterna's own requires.
 pub const PUBLICATION_HINT: &str = "with --publication NAME, Sterna reads a publication that a DBA created and need not own the tables";
+
+/// The alternative to CDC on a server that has no publications.
+pub const SNAPSHOT_REMEDY: &str =
+    "-- omit --follow and --incremental to copy a consistent snapshot";
 
 /// The job options on which the prerequisites depend.
 #[derive(Clone, Copy)]
@@ -67,6 +74,7 @@ pub struct LeafRelation {
     pub at: usize,
     /// The quoted, schema-qualified name.
     pub name: String,
+    is_job_table: bool,
     pub persistence: String,
     /// The replica identity setting (`pg_class.relreplident`).
     replica_identity: String,
@@ -98,12 +106,12 @@ pub async fn unmet_prerequisites(
 ) -> Result<Option<Failure>> {
     let (mut found, mut may_set) = (CdcBlockers::default(), false);
     let mut lacks_ownership = false;
-    if session.server.version_num < 140_000 {
-        let version = &session.server.version;
-        found.add(
-            format!("PostgreSQL {version} is not supported; version 14 or newer is required"),
-            None,
-        );
+    if let Err(failure) = session
+        .server
+        .version_num
+        .require(Feature::Publications, "for CDC")
+    {
+        found.add(failure.what, Some(SNAPSHOT_REMEDY.to_owned()));
     } else if let Some(why) = standby_refusal(session, options) {
         let fix = "use the primary server in the source URL".to_owned();
         found.add(format!("the server is a standby, and {why}"), Some(fix));
@@ -280,6 +288,13 @@ pub async fn leaf_relations(
             all.push(relation);
         }
     }
+    // A table partition that is itself a job table has its own key, which its parents may lack.
+    let job_tables: BTreeSet<String> = all
+        .iter()
+        .filter(|it| it.is_job_table)
+        .map(|it| it.name.clone())
+        .collect();
+    all.retain(|relation| relation.is_job_table || !job_tables.contains(&relation.name));
     Ok(all)
 }
 
@@ -304,7 +319,8 @@ async fn query_leaf_relations(
     // the partition tree would scan all of `pg_class` for each table.
     let tree = partition_tree_sql("r.oid");
     let sql = format!(
-        "SELECT v.at, format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
+        "SELECT v.at, c.oid = r.oid AS is_job_table, \
+         format('%I.%I', n.nspname, c.relname) AS name, c.relpersistence::text AS \
          persistence, c.relreplident::text AS replica_identity, pg_get_userbyid(c.relowner)::text \
          AS owner, pg_has_role(c.relowner, 'USAGE') AS is_owner, current_user::text AS connected_role, (SELECT \
          array_agg(a.attname::text) FROM pg_index i JOIN pg_attribute a ON a.attrelid = \
@@ -320,15 +336,7 @@ async fn query_leaf_relations(
          name",
         list.join(", ")
     );
-    let mut relations: Vec<LeafRelation> = query_as(session, &sql).await?;
-    let mut seen = std::collections::BTreeSet::new();
-    // A table partition is listed once under its root, and once more if it is itself a job table.
-    relations.retain(|relation| {
-        let member = tables.get(relation.at).map(|table| table.member.as_ref());
-        let by_root = member == Some(Some(&PartitionRole::Root));
-        member.is_some() && seen.insert((relation.name.clone(), by_root))
-    });
-    Ok(relations)
+    query_as(session, &sql).await
 }
 
 /// Adds a relation's unmet prerequisites to `found`. Returns whether `--set-replica-identity` would

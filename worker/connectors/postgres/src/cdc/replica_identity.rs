@@ -12,10 +12,12 @@ use common::plan::TablePlan;
 use common::schema::TableSchema;
 use connector_base::{Result, Role};
 
+use super::schema_poll::includes_partitions;
 use super::{position, prerequisites};
 use crate::catalog::table_queries::SAVED_IDENTITIES;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::Feature;
 
 /// First element of the publication comment of a job that may change replica identities. The next
 /// constant marks a job that only restores the changes of other jobs.
@@ -169,28 +171,55 @@ pub async fn add_to_publication(
     };
     set_identity_lock(&mut session, true).await?;
     for plan in tables {
-        let table = qualified(
-            host.schema_of(plan.source.schema.as_deref()),
-            &plan.source.name,
-        );
-        let member_query = format!(
-            "SELECT 1::text FROM pg_catalog.pg_publication_rel WHERE prpubid = {publication} AND prrelid \
-             = {}::regclass",
-            quote_literal(&table)
-        );
         // An already published table may have lost its key, so its replica identity is checked too.
         let schemas = std::slice::from_ref(&plan.source);
         let mut add =
             set_identity_statements(&mut session, host, &name, schemas, may_change).await?;
-        if session.scalar(&member_query).await?.is_none() {
-            add.push(format!(
-                "ALTER PUBLICATION {} ADD TABLE ONLY {table}",
-                ident(&name)
-            ));
+        for table in publishable_relations(&mut session, host, plan).await? {
+            let member_query = format!(
+                "SELECT 1::text FROM pg_catalog.pg_publication_rel WHERE prpubid = {publication} AND \
+                 prrelid = {}::regclass",
+                quote_literal(&table)
+            );
+            if session.scalar(&member_query).await?.is_none() {
+                add.push(format!(
+                    "ALTER PUBLICATION {} ADD TABLE ONLY {table}",
+                    ident(&name)
+                ));
+            }
         }
         if !add.is_empty() {
             session.run(&add.join("; ")).await?;
         }
     }
     Ok(())
+}
+
+/// Returns the quoted names under which a publication lists a job table: its own, or those of its
+/// leaf partitions if the server cannot publish a partitioned table.
+pub async fn publishable_relations(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    plan: &TablePlan,
+) -> Result<Vec<String>> {
+    let table = qualified(
+        host.schema_of(plan.source.schema.as_deref()),
+        &plan.source.name,
+    );
+    if plan.source.member.is_none() || session.server.has(Feature::PublishedPartitionedTables) {
+        return Ok(vec![table]);
+    }
+    let sql = format!(
+        "SELECT c.oid::regclass::text FROM pg_partition_tree({0}::regclass) t JOIN pg_class c ON \
+         c.oid = t.relid WHERE c.relkind = 'r' AND ({1} OR c.oid = {0}::regclass)",
+        quote_literal(&table),
+        includes_partitions(plan)
+    );
+    Ok(session
+        .rows(&sql)
+        .await?
+        .into_iter()
+        .flatten()
+        .flatten()
+        .collect())
 }

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::catalog_lookup::{self, StreamCatalog};
 pub use super::position::slot_name;
 use super::position::{self, SlotIdentity, XidSnapshot};
+use super::replica_identity::publishable_relations;
 use super::schema_poll::{PolledPublication, SchemaPoller};
 use super::timeline::{PRIMARY_TIMELINE_SQL, TimelineHistory};
 use super::{failover_slots, prerequisites, replica_identity, standby};
@@ -25,6 +26,7 @@ use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::Feature;
 use crate::error::PgError;
 
 /// SQLSTATE for a replication slot that another session is using.
@@ -192,6 +194,12 @@ async fn published_tables(
     let mut published = Vec::with_capacity(tables.len());
     for plan in tables {
         let table = source_name(host, plan);
+        if plan.source.member.is_some() && !session.server.has(Feature::PublishedPartitionedTables)
+        {
+            let members = publishable_relations(session, host, plan).await?;
+            published.extend(members.iter().map(|table| format!("ONLY {table}")));
+            continue;
+        }
         let native = plan.form == common::schema::CellForm::Native;
         if plan.source.member == Some(PartitionRole::Root) && native {
             let leaves = format!(
@@ -217,16 +225,13 @@ async fn published_tables(
 fn create_publication_sql(session: &PgSession, name: &str) -> String {
     // Otherwise PostgreSQL 18 rejects updates to tables with stored generated columns and REPLICA
     // IDENTITY FULL.
-    let generated = if session.server.version_num >= 180_000 {
-        ", publish_generated_columns = stored"
+    let generated = if session.server.has(Feature::PublishedGeneratedColumns) {
+        " WITH (publish_generated_columns = stored)"
     } else {
         ""
     };
-    format!(
-        "CREATE PUBLICATION {} WITH (publish = 'insert, update, delete, truncate', \
-         publish_via_partition_root = false{generated})",
-        ident(name)
-    )
+    // By default, every operation is published, under the name of the leaf partition.
+    format!("CREATE PUBLICATION {}{generated}", ident(name))
 }
 
 /// Creates the replication slot and returns its LSN. The server waits for open and prepared
@@ -590,7 +595,7 @@ pub async fn check_publication(
         "WITH v AS MATERIALIZED (SELECT name, to_regclass(name)::oid AS oid FROM \
          unnest(ARRAY[{}]::text[]) name) SELECT v.name FROM v JOIN (SELECT oid FROM v EXCEPT SELECT \
          relid FROM pg_catalog.pg_get_publication_tables({})) missing USING (oid) JOIN \
-         pg_catalog.pg_class c USING (oid) WHERE c.relkind = 'r' ORDER BY 1 LIMIT 500",
+         pg_catalog.pg_class c ON c.oid = v.oid WHERE c.relkind = 'r' ORDER BY 1 LIMIT 500",
         list.join(", "),
         quote_literal(name)
     );

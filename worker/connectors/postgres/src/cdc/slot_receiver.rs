@@ -22,6 +22,8 @@ use crate::connection::quote::ident;
 use crate::connection::replication;
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::session_settings::SERVER_SPECIFIC_SETTINGS;
+use crate::connection::version::Feature;
 
 /// Interval between standby status updates to the server. Keepalive requests are answered
 /// immediately.
@@ -147,12 +149,13 @@ async fn try_open(
     let (mut client, relay) = replication::connect_replication(start.host, streaming_config(start))
         .await
         .map_err(Error::from)?;
-    client
-        .simple_query(VALUE_FORMAT_SETTINGS)
-        .await
-        .map_err(named)?;
-    if session.server.server_encoding == "SQL_ASCII" {
-        let sql = "SET client_encoding = 'SQL_ASCII'";
+    let settings = format!("{VALUE_FORMAT_SETTINGS}; {SERVER_SPECIFIC_SETTINGS}");
+    let requests = if session.server.has(Feature::ReplicationScripts) {
+        vec![settings.as_str()]
+    } else {
+        settings.split("; ").collect()
+    };
+    for sql in requests {
         client.simple_query(sql).await.map_err(named)?;
     }
     let system = client.identify_system().await.map_err(named)?;

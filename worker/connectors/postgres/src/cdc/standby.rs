@@ -16,9 +16,8 @@ use tokio::time::{Instant, sleep};
 use super::position;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
+use crate::connection::version::Feature;
 
-/// The first server version that decodes WAL during recovery.
-const DECODING_VERSION: u32 = 160_000;
 /// Longest wait for the replay of one WAL record. The record may be incomplete, or replay paused.
 const RECORD_REPLAY_WAIT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -44,7 +43,7 @@ pub async fn wal_end_lsn(session: &mut PgSession) -> Result<u64> {
 
 /// Returns whether the server's version allows CDC while it is a standby.
 pub fn can_decode(session: &PgSession) -> bool {
-    session.server.version_num >= DECODING_VERSION
+    session.server.has(Feature::StandbyDecoding)
 }
 
 /// Adds the standby's unsuitable settings to `found`.

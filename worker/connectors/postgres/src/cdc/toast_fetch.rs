@@ -82,7 +82,8 @@ impl SnapshotTransaction {
         let sql = format!(
             "SELECT 1::text FROM (SELECT {table}::regclass::oid AS oid UNION SELECT relid FROM \
              pg_catalog.pg_partition_tree({table}::regclass)) now LEFT JOIN pg_catalog.pg_class c \
-             ON c.oid = now.oid WHERE c.relfilenode IS DISTINCT FROM \
+             ON c.oid = now.oid WHERE CASE WHEN c.relkind IN ('p', 'f') THEN 0::oid ELSE \
+             c.relfilenode END IS DISTINCT FROM \
              coalesce(pg_catalog.pg_relation_filenode(now.oid), 0) LIMIT 1"
         );
         if self.session.scalar(&sql).await?.is_none() {

@@ -13,3 +13,4 @@ pub(crate) mod session;
 pub(crate) mod session_settings;
 pub(crate) mod startup;
 mod tls_options;
+pub(crate) mod version;

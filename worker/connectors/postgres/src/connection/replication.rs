@@ -25,7 +25,11 @@ pub async fn connect_replication(
     mut config: ReplicationConfig,
 ) -> Result<(Box<ReplicationClient>, Relay), PgError> {
     let connecting = Box::pin(async {
-        let (directory, relay) = host.options.connect(Protocol::Replication).await?.relay()?;
+        let (directory, relay) = host
+            .options
+            .connect(Protocol::Replication)
+            .await?
+            .relay(Protocol::Replication)?;
         config.host = directory.to_string_lossy().into_owned();
         let client = ReplicationClient::connect_gated(config.with_port(RELAY_PORT)).await;
         let client = Box::new(client.map_err(std::io::Error::other)?);

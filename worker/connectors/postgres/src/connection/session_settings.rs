@@ -71,7 +71,7 @@ pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
          SET lock_timeout = {lock_wait_ms}; SET idle_in_transaction_session_timeout = 0; \
          SET default_transaction_isolation = 'read committed'; \
          SET default_transaction_read_only = {read_only}; \
-         SET default_transaction_deferrable = off; SET jit = off; SET exit_on_error = off; \
+         SET default_transaction_deferrable = off; SET exit_on_error = off; \
          SET enable_tidscan = on; \
          SET transform_null_equals = off; SET gin_fuzzy_search_limit = 0; \
          SET constraint_exclusion = partition; SET backslash_quote = safe_encoding{pass}; \
@@ -81,9 +81,10 @@ pub fn session_settings(purpose: PgPurpose, role: Role) -> String {
 
 /// The settings that depend on the server's version, encoding and configuration. SQL_ASCII text is
 /// transferred without conversion, and an acknowledged commit must survive a crash.
-const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value, false)) FROM (VALUES \
+pub const SERVER_SPECIFIC_SETTINGS: &str = "SELECT count(set_config(name, value, false)) FROM (VALUES \
     ('idle_session_timeout', '0', current_setting('idle_session_timeout', true) IS NOT NULL), \
-    ('transaction_timeout', '0', current_setting('transaction_timeout', true) IS NOT NULL), \
+    ('jit', 'off', current_setting('jit', true) IS NOT NULL), \
+     ('transaction_timeout', '0', current_setting('transaction_timeout', true) IS NOT NULL), \
     ('client_encoding', 'SQL_ASCII', current_setting('server_encoding') = 'SQL_ASCII'), \
     ('synchronous_commit', 'on', current_setting('synchronous_commit') = 'off')) \
     AS setting (name, value, applies) WHERE applies";

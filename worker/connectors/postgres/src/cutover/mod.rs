@@ -41,6 +41,8 @@ use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::query_rewrite::adapt_fragment;
+use crate::connection::version::{Feature, ServerVersion};
 use crate::error::{LOCK_NOT_AVAILABLE, UNDEFINED_TABLE};
 use crate::load::metadata_tables;
 
@@ -187,12 +189,16 @@ fn replace_function_sql(
     work: &WriteBlockRequest,
     (state, refuse): (&str, &str),
     extra_sql: &str,
+    version: ServerVersion,
 ) -> String {
     let (function, or_missing) = match function {
         MayCreate(function) => (function, ""),
         MustExist(function) => (function, " OR held IS NULL"),
     };
-    let (token, locks) = (work.turn, function_locks_sql(function, work));
+    let (token, locks) = (
+        work.turn,
+        adapt_fragment(&function_locks_sql(function, work), version),
+    );
     let body = format!("-- {state} by turn {token}\nBEGIN {refuse}RETURN NULL; END");
     let create = format!(
         "CREATE OR REPLACE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql AS {}",
@@ -233,10 +239,14 @@ async fn replace_function(
         sql => format!("EXECUTE {};", quote_literal(sql)),
     };
     work.current.still_ours().await?;
-    match session
-        .run(&replace_function_sql(function, work, state, &extra_sql))
-        .await
-    {
+    let sql = replace_function_sql(
+        function,
+        work,
+        state,
+        &extra_sql,
+        session.server.version_num,
+    );
+    match session.run(&sql).await {
         Ok(_) => Ok(()),
         Err(failed) if failed.sqlstate == STALE_TOKEN => {
             // The function raises the current fencing token as its message.
@@ -366,9 +376,14 @@ async fn install_write_block(
     let name = ident(&block_trigger_name(work));
     let missing = tables.iter().filter(|table| !table.has_guard);
     let creates = missing.map(|table| {
+        let create = if session.server.has(Feature::ReplaceTrigger) {
+            "CREATE OR REPLACE".to_owned()
+        } else {
+            format!("DROP TRIGGER IF EXISTS {name} ON {}; CREATE", table.name)
+        };
         format!(
-            "CREATE OR REPLACE TRIGGER {name} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {} FOR EACH \
-             STATEMENT EXECUTE FUNCTION {function}()",
+            "{create} TRIGGER {name} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {} FOR EACH \
+             STATEMENT EXECUTE PROCEDURE {function}()",
             table.name
         )
     });

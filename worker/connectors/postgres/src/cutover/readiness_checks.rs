@@ -18,6 +18,7 @@ use crate::connection::lock_holders::{DESCRIBE_PREPARED, DESCRIBE_SESSION};
 use crate::connection::pg_stat_visibility;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 use crate::load::metadata_tables;
 
 /// Age after which an open transaction fails the check, because it could extend write downtime
@@ -323,7 +324,7 @@ impl PgCutoverChecker<'_> {
         }
         if !can_disable {
             let user = ident(&self.host.options.user);
-            fixes = vec![if self.session.server.version_num >= 150_000 {
+            fixes = vec![if self.session.server.has(Feature::ParameterPrivileges) {
                 format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
             } else {
                 format!("ALTER ROLE {user} SUPERUSER")

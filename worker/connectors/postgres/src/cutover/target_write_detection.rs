@@ -26,10 +26,9 @@ use super::{block_function_name, table_names_array};
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::Feature;
 use crate::load::metadata_tables;
 
-/// First server version that can report the row counts of a single transaction.
-const XACT_STATS_VERSION_MIN: u32 = 150_000;
 /// Number of samples taken. Statistics are read before the fence counter, so that the job's
 /// concurrent writes are never attributed to other sessions. Each sample can only underestimate, so
 /// the largest is used.
@@ -82,7 +81,7 @@ pub fn transaction_writes_sql<'a>(
     session: &PgSession,
     tables: impl Iterator<Item = (&'a str, bool)>,
 ) -> String {
-    if session.server.version_num < XACT_STATS_VERSION_MIN {
+    if !session.server.has(Feature::StatisticsFlush) {
         return "1".to_owned();
     }
     let (mut plain, mut partitioned) = (Vec::new(), Vec::new());
@@ -159,7 +158,7 @@ pub async fn take_baseline(
     baseline: Option<&str>,
 ) -> Result<Option<String>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
-    if session.server.version_num < XACT_STATS_VERSION_MIN {
+    if !session.server.has(Feature::StatisticsFlush) {
         return Ok(None);
     }
     let Some(metadata) = metadata_tables::find(&mut session, host).await? else {
@@ -201,7 +200,7 @@ pub async fn detect_external_writes(
     if session.scalar(&closed).await?.is_some() {
         return Ok(ExternalWrites::Shut);
     }
-    if session.server.version_num < XACT_STATS_VERSION_MIN {
+    if !session.server.has(Feature::StatisticsFlush) {
         let why = "per-transaction write counts require PostgreSQL 15 or newer";
         return Ok(ExternalWrites::Unknown(why.to_owned()));
     }

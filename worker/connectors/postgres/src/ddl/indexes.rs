@@ -12,6 +12,7 @@ use connector_base::{Error, Result};
 
 use super::{DdlSession, existing_relations, moved_rows, query_each_relation, sql_builder};
 use crate::connection::quote::ident;
+use crate::connection::version::Feature;
 use crate::error::PgError;
 
 /// Creates the primary keys that the tables lack.
@@ -112,8 +113,13 @@ fn attached_index_names(attach: &str) -> Option<(String, String)> {
 /// the role does not own.
 pub async fn analyze(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
     let names = sql_builder::qualified_table_names(tables, &ddl.schema);
+    let separator = if ddl.session.server.has(Feature::AnalyzeList) {
+        ", "
+    } else {
+        "; ANALYZE "
+    };
     Ok(ddl
-        .execute(&format!("ANALYZE {}", names.join(", ")))
+        .execute(&format!("ANALYZE {}", names.join(separator)))
         .await?)
 }
 

@@ -19,6 +19,7 @@ use crate::catalog::roles_and_grants::{RoleScope, THIS_DATABASE, read_rules};
 use crate::catalog::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::version::Feature;
 
 /// SQLSTATE of a role that a concurrent job or an interrupted batch has created.
 const DUPLICATE_OBJECT: &str = "42710";
@@ -125,7 +126,7 @@ impl AccessSync {
         let rules = self.wanted.iter().filter(|rule| !is_container(rule));
         let rules = Vec::from_iter(rules.chain(&pending).filter(|rule| needs_membership(rule)));
         let owners = BTreeSet::from_iter(rules.iter().map(|rule| &rule.account));
-        let can_set = if self.ddl.session.server.version_num >= 160_000 {
+        let can_set = if self.ddl.session.server.has(Feature::MembershipOptions) {
             "SET"
         } else {
             "MEMBER"

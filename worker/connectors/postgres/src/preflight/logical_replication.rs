@@ -16,6 +16,7 @@ use crate::cdc::slot_and_publication::has_running_job_sql;
 use crate::cdc::standby;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
+use crate::connection::version::Feature;
 
 /// Smallest `max_slot_wal_keep_size` that is accepted without a warning.
 const WAL_KEEP_MIN_MB: i64 = 1024;
@@ -36,6 +37,15 @@ pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
         let names = ["log", "log-slots", "log-retention", "log-privileges"];
         let names = names.into_iter().chain(["storage", "keyless-tables"]);
         return names.map(|name| checker.passed(name, found)).collect();
+    }
+    if let Err(failure) = checker
+        .session
+        .server
+        .version_num
+        .require(Feature::Publications, "for CDC")
+    {
+        let check = checker.cdc_unavailable("log", failure.what, "the server has no publications");
+        return vec![check.fix(prerequisites::SNAPSHOT_REMEDY)];
     }
     let result = check_wal_level(checker).await;
     checks.push(checker.finish_check("log", result).await);
@@ -191,6 +201,7 @@ async fn check_retention(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     }
     if found.is_empty() {
         let found = match keep_mb {
+            _ if keep.is_empty() => "replication slots can retain unlimited WAL".to_owned(),
             -1 => "max_slot_wal_keep_size is -1: replication slots can retain unlimited WAL"
                 .to_owned(),
             some => format!("max_slot_wal_keep_size is {some} MB"),

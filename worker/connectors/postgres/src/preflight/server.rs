@@ -10,9 +10,8 @@ use connector_base::{NotVisible, Probed, Result};
 use super::check_context::{PostgresChecker, SETTINGS_QUERY};
 use crate::connection::pg_stat_visibility;
 use crate::connection::quote::ident;
+use crate::connection::version::Feature;
 
-/// Oldest supported server version, as `server_version_num`.
-const VERSION_MIN: u32 = 140_000;
 /// Age after which an open transaction is reported as long-running.
 const LONG_TRANSACTION_SECONDS: u32 = 60;
 /// Time after which a session that is idle in a transaction is reported as possibly abandoned.
@@ -125,13 +124,15 @@ fn check_definition_encoding(checker: &PostgresChecker<'_>) -> Option<Check> {
 
 fn check_version(checker: &PostgresChecker<'_>) -> Check {
     let found = format!("PostgreSQL {}", checker.session.server.version);
-    if checker.session.server.version_num >= VERSION_MIN {
-        checker.passed("version", found)
-    } else {
-        checker
-            .failed("version", Code::NotBuilt, found)
-            .means("PostgreSQL versions before 14 are not supported")
-            .fix("upgrade the server to PostgreSQL 14 or newer")
+    let (request, version) = (checker.request, checker.session.server.version_num);
+    match version.ensure_supported(request.role, &request.spec) {
+        Ok(()) => checker.passed("version", found),
+        Err(failure) => with_fixes(
+            checker
+                .failed("version", failure.code, found)
+                .means(failure.what),
+            failure.fixes,
+        ),
     }
 }
 
@@ -182,14 +183,18 @@ async fn check_collations(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     // those in use are checked. With `IN`, a large catalog would be scanned once per collation.
     let mut sql =
         "WITH used AS MATERIALIZED (SELECT c.oid, format('%I.%I', n.nspname, c.collname) \
-         AS name, c.collversion FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
+         AS name, c.collversion AS recorded FROM pg_catalog.pg_collation c JOIN pg_catalog.pg_namespace n ON \
          n.oid = c.collnamespace WHERE c.collversion IS NOT NULL AND (n.nspname <> 'pg_catalog' OR \
          c.oid = ANY (ARRAY(SELECT DISTINCT a.attcollation FROM pg_catalog.pg_attribute a WHERE \
          a.attrelid >= 16384)))) \
-         SELECT name, collversion, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
-         ' REFRESH VERSION' FROM used WHERE collversion <> pg_collation_actual_version(oid)"
+         SELECT name, recorded, pg_collation_actual_version(oid), 'ALTER COLLATION ' || name || \
+         ' REFRESH VERSION' FROM used WHERE recorded <> pg_collation_actual_version(oid)"
             .to_owned();
-    if checker.session.server.version_num >= 150_000 {
+    if checker
+        .session
+        .server
+        .has(Feature::DatabaseCollationVersion)
+    {
         sql.push_str(
             " UNION ALL SELECT format('database %I', datname), datcollversion, \
              pg_database_collation_actual_version(oid), format('ALTER DATABASE %I REFRESH \

@@ -12,6 +12,7 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use super::check_context::PostgresChecker;
 use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::quote::ident;
+use crate::connection::version::Feature;
 
 const TRIGGER_CONSEQUENCE: &str = "copied rows already include the effects of the source's triggers, so target triggers \
      would apply those effects twice";
@@ -59,7 +60,7 @@ pub async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result
         return Err(failed.into());
     }
     let user = ident(&checker.host.options.user);
-    let fix = if checker.session.server.version_num >= 150_000 {
+    let fix = if checker.session.server.has(Feature::ParameterPrivileges) {
         format!("GRANT SET ON PARAMETER session_replication_role TO {user}")
     } else {
         format!("ALTER ROLE {user} SUPERUSER")

@@ -22,6 +22,7 @@ use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
 use crate::connection::session::{PgEndpoint, PgPurpose, pooler_detection};
 use crate::connection::session_settings::{RESTORE_SEARCH_PATH, session_settings};
 use crate::connection::startup::Protocol;
+use crate::connection::version::ServerVersion;
 use crate::error::{PgError, classify_response};
 
 /// Size of a protocol message header: one type byte and a four-byte length.
@@ -31,6 +32,7 @@ const LATENCY_SAMPLES: u32 = 3;
 
 /// A connection for bulk reads that bypasses the SQL driver.
 pub struct PgBulkConnection {
+    pub version: ServerVersion,
     wire: BufferedSocket,
     name: String,
     role: Role,
@@ -83,6 +85,7 @@ impl PgBulkConnection {
         // The server counts session startup as a transaction.
         own_statement_counts::record_statement(&host.name);
         let rows = PgBulkConnection {
+            version: established.version(),
             wire: established.wire,
             name: host.name.clone(),
             role,

@@ -12,6 +12,7 @@ use connector_base::{ReadRequest, Result, Role};
 use super::reader::{range_conditions, relation};
 use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::version::Feature;
 
 /// Returns the server-side checksum of the requested key ranges, or `None` if it is unavailable.
 /// Implements `Connector::fold`.
@@ -20,6 +21,9 @@ pub async fn compute_checksum(host: &PgEndpoint, request: &ReadRequest) -> Resul
         return Ok(None);
     }
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    if !session.server.has(Feature::RecordHashes) {
+        return Ok(None);
+    }
     let mut digest = Digest::default();
     for sql in checksum_queries(host, request) {
         let rows = session.rows_within(&sql, deadline_ms(request)).await?;

@@ -8,9 +8,8 @@ use connector_base::{Error, ReadRequest, Result};
 
 use crate::connection::quote::{idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 
-/// The first version with TID range scans. Older versions scan the whole table for each range.
-pub const TID_RANGE_SCAN_VERSION: u32 = 140_000;
 /// The size of the sample that shows how the key is spread over the heap, and the number of key
 /// ranges into which that sample is divided.
 const SAMPLE_PAGES: u32 = 64;
@@ -26,7 +25,7 @@ pub async fn inspect_heap(
     host: &PgEndpoint,
     table: &InspectedTable,
 ) -> Result<Option<HeapLayout>> {
-    if session.server.version_num < TID_RANGE_SCAN_VERSION {
+    if !session.server.has(Feature::TidRangeScans) {
         return Ok(None);
     }
     let is_scattered = if table.key.columns.is_empty() {

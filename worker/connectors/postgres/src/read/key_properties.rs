@@ -6,6 +6,7 @@ use connector_base::{Result, Role};
 
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::version::Feature;
 
 /// Correlation between a column's order and the physical order below which the column is scattered.
 const CORRELATION_MIN: f64 = 0.9;
@@ -13,7 +14,11 @@ const CORRELATION_MIN: f64 = 0.9;
 /// Implements `Connector::key_properties`.
 pub async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyProperties> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
-    let sql = properties_query(host, table, session.server.version_num >= 150_000);
+    let sql = properties_query(
+        host,
+        table,
+        session.server.has(Feature::DatabaseCollationVersion),
+    );
     let mut properties = KeyProperties::default();
     for row in session.rows(&sql).await? {
         let [
@@ -28,6 +33,10 @@ pub async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyPropertie
             continue;
         };
         properties.native_hash_id = format!("{encoding} {hash}");
+        if !session.server.has(Feature::ShortestFloats) {
+            // Values are hashed as text.
+            properties.native_hash_id.push_str(" long floats");
+        }
         properties.has_unknown_encoding = encoding == "SQL_ASCII";
         if is_ordered.as_deref() != Some("true") {
             properties.scattered.insert(name.clone());

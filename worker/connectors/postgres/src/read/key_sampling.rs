@@ -6,9 +6,10 @@ use common::base::limits;
 use common::schema::{KeyBound, KeySample, PartitionRole, TableSchema};
 use connector_base::Result;
 
-use super::heap_layout::{TID_RANGE_SCAN_VERSION, evenly_spaced_sample, page_sample};
+use super::heap_layout::{evenly_spaced_sample, page_sample};
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession, TextRow};
+use crate::connection::version::Feature;
 
 /// Number of pages sampled per bucket. The sample is measured in pages, because a row estimate may
 /// be missing or outdated.
@@ -68,7 +69,7 @@ async fn query_quantiles(
 ) -> Result<Vec<TextRow>> {
     let deadline = limits::TRANSFER_DEADLINE_MS;
     let has_storage = !matches!(table.member, Some(PartitionRole::Root));
-    if has_storage && session.server.version_num >= TID_RANGE_SCAN_VERSION {
+    if has_storage && session.server.has(Feature::TidRangeScans) {
         let sample = evenly_spaced_sample(host, table, columns, pages);
         match session
             .rows_within(&sample_query(&sample, columns, buckets), deadline)
@@ -92,7 +93,7 @@ pub async fn ctid_bounds(
     table: &TableSchema,
     parts: u32,
 ) -> Result<KeySample> {
-    if session.server.version_num < TID_RANGE_SCAN_VERSION {
+    if !session.server.has(Feature::TidRangeScans) {
         return Ok(KeySample::default());
     }
     let relation = quote_literal(&qualified(

@@ -25,6 +25,7 @@ use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::{Feature, ServerVersion};
 use crate::load::large_objects;
 
 /// An exported snapshot and the session that keeps it alive.
@@ -33,6 +34,7 @@ pub struct ExportedSnapshot {
     id: String,
     holder: Arc<SnapshotPool<PgSession>>,
     protected: Vec<TableRef>,
+    version: ServerVersion,
 }
 
 pub async fn open_snapshot(
@@ -58,6 +60,7 @@ pub async fn open_snapshot(
     Ok(ExportedSnapshot {
         host: host.clone(),
         id: id.ok_or_else(|| snapshot_lost_error("pg_export_snapshot() returned no snapshot"))?,
+        version: session.server.version_num,
         holder: SnapshotPool::new(vec![session], PgSession::is_alive),
         protected: request.protected.iter().map(TableSchema::place).collect(),
     })
@@ -103,7 +106,7 @@ impl ExportedSnapshot {
             format!("{}::regclass::oid", quote_literal(&name)),
             quote_literal(&table.name),
         );
-        let same_file = "c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0)";
+        let same_file = "(c.relkind IN ('p', 'f') OR c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0))";
         if !request.includes_partitions() {
             return format!(
                 "SELECT (c.relname = {relname} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \
@@ -121,7 +124,35 @@ impl ExportedSnapshot {
 
     async fn check_table(&self, session: &mut PgSession, request: &ReadRequest) -> Result<bool> {
         let row = session.row(&self.table_check_query(request)).await?;
+        self.compare_partitions(session, request).await?;
         is_covered(request, &row.unwrap_or_default())
+    }
+
+    /// Returns whether [`Self::table_check_query`] misses table partitions that were attached or
+    /// detached after the snapshot.
+    fn must_compare_partitions(&self, request: &ReadRequest) -> bool {
+        request.includes_partitions() && !self.version.has(Feature::PartitionTree)
+    }
+
+    /// Fails if a new session sees other table partitions than `session`, which has locked the table.
+    async fn compare_partitions(
+        &self,
+        session: &mut PgSession,
+        request: &ReadRequest,
+    ) -> Result<()> {
+        if !self.must_compare_partitions(request) {
+            return Ok(());
+        }
+        let name = quote_literal(&qualified_name(&self.host, &request.table));
+        let sql = format!("SELECT relid::oid FROM pg_partition_tree({name}::regclass) ORDER BY 1");
+        let mut current = self.host.open(Role::Source, PgPurpose::Read).await?;
+        if session.rows(&sql).await? == current.rows(&sql).await? {
+            return Ok(());
+        }
+        Err(table_invalidated_error(
+            &request.table,
+            "a table partition was attached or detached",
+        ))
     }
 
     async fn count_tables(
@@ -142,6 +173,9 @@ impl ExportedSnapshot {
             .zip(checked)
             .map(|(request, checked)| is_covered(request, &checked.rows.concat()))
             .collect::<Result<_>>()?;
+        for request in requests {
+            self.compare_partitions(session, request).await?;
+        }
         let counts = row_count::count_tables(session, &self.host, requests).await?;
         let both = counts.into_iter().zip(covered);
         Ok(both
@@ -184,7 +218,9 @@ impl Snapshot for ExportedSnapshot {
                 .map_err(|failed| snapshot_lost_error(&failed.error.failure.what))?;
             self.check_table(&mut session, &request).await?;
             PostgresReader::on_session(session, host, &request, true).await?
-        } else if let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await {
+        } else if !self.must_compare_partitions(&request)
+            && let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await
+        {
             rows.defer(&import_sql(&self.id));
             let check = self.table_check_query(&request);
             match rows

@@ -80,7 +80,12 @@ pub struct Relay {
 
 impl Relay {
     pub fn start(driver: BufferedSocket, server: BufferedSocket) -> Relay {
-        let forwarding = Arc::new(Mutex::new(Some(forward(driver, server).boxed())));
+        Relay::run(forward(driver, server))
+    }
+
+    /// Starts a relay with a replacement for [`forward`].
+    pub fn run(forwarding: impl Future<Output = ()> + Send + 'static) -> Relay {
+        let forwarding = Arc::new(Mutex::new(Some(forwarding.boxed())));
         let shared = Arc::clone(&forwarding);
         let task = tokio::spawn(std::future::poll_fn(move |context| {
             let mut future = shared.lock().unwrap_or_else(PoisonError::into_inner);

@@ -70,6 +70,8 @@ struct SequenceRow {
 struct SequenceStateRow {
     last_value: i64,
     is_called: bool,
+    /// Set only if the server has no catalog that reports the cache size.
+    cache_value: Option<i64>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -200,15 +202,32 @@ async fn read_sequence_values(
         let each = some.iter().enumerate();
         let each = each.map(|(at, sequence)| {
             let name = &sequence.name;
-            format!("SELECT {at} AS at, last_value, is_called FROM {name}")
+            format!("SELECT {at} AS at, * FROM {name}")
         });
         let union: Vec<String> = each.collect();
         let sql = format!("{} ORDER BY at", union.join(" UNION ALL "));
         let rows: Vec<SequenceStateRow> = query_as(session, &sql).await?;
-        let both = some.iter().zip(rows);
-        found.extend(both.map(|(sequence, value)| sequence_value_object(sequence, &value)));
+        for (sequence, state) in some.iter().zip(rows) {
+            if let Some(size @ 2..) = state.cache_value {
+                set_cache_size(found, &sequence.name, size);
+            }
+            found.push(sequence_value_object(sequence, &state));
+        }
     }
     Ok(())
+}
+
+/// Replaces the default cache size in the definition of the sequence `name`.
+fn set_cache_size(found: &mut [CatalogObject], name: &str, size: i64) {
+    let sequence = found
+        .iter_mut()
+        .map(|item| &mut item.object)
+        .find(|object| object.kind == "sequence" && object.name == name);
+    if let Some(create) = sequence.and_then(|object| object.statements.first_mut())
+        && let Some((before, after)) = create.rsplit_once(" CACHE 1")
+    {
+        *create = format!("{before} CACHE {size}{after}");
+    }
 }
 
 fn sequence_value_object(sequence: &SequenceRow, value: &SequenceStateRow) -> CatalogObject {
@@ -407,6 +426,13 @@ fn unmigrated_objects_query() -> String {
     let mut queries = vec![
         scoped("foreign table", "pg_class", "rel", " AND x.relkind = 'f'"),
         scoped("base type", "pg_type", "typ", base),
+        // WITH OIDS was removed in PostgreSQL 12.
+        scoped(
+            "hidden oid column of table",
+            "pg_class",
+            "rel",
+            " AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = x.oid AND attname = 'oid' AND attnum < 0)",
+        ),
         scoped(
             "range type with a canonical function",
             "pg_type",

@@ -196,7 +196,7 @@ fn extensions_query() -> String {
 }
 
 fn collations_query() -> String {
-    let name = "c.oid::regcollation::text";
+    let name = "regcollation(c.oid)::text";
     let locale = "coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', \
                   c.collcollate)";
     let create = format!(
@@ -233,7 +233,7 @@ fn type_queries() -> [String; 3] {
     let fields = format!(
         "format('CREATE TYPE %s AS (%s)', {name}, (SELECT string_agg(format('%I %s', a.attname, \
          format_type(a.atttypid, a.atttypmod)) || CASE WHEN a.attcollation <> u.typcollation AND \
-         a.attcollation <> 0 THEN ' COLLATE ' || a.attcollation::regcollation ELSE '' END, ', ' \
+         a.attcollation <> 0 THEN ' COLLATE ' || regcollation(a.attcollation) ELSE '' END, ', ' \
          ORDER BY a.attnum) FROM pg_attribute a JOIN pg_type u ON u.oid = a.atttypid WHERE \
          a.attrelid = t.typrelid AND a.attnum > 0 AND NOT a.attisdropped))"
     );
@@ -246,7 +246,7 @@ fn type_queries() -> [String; 3] {
         "format('CREATE TYPE %s AS RANGE (%s)', {name}, concat_ws(', ', 'subtype = ' || \
          format_type(r.rngsubtype, NULL), CASE WHEN NOT o.opcdefault THEN format('subtype_opclass \
          = %I.%I', oc.nspname, o.opcname) END, CASE WHEN r.rngcollation <> 0 AND r.rngcollation <> \
-         u.typcollation THEN 'collation = ' || r.rngcollation::regcollation END, CASE WHEN \
+         u.typcollation THEN 'collation = ' || regcollation(r.rngcollation) END, CASE WHEN \
          r.rngsubdiff <> 0 THEN 'subtype_diff = ' || r.rngsubdiff::regproc END, \
          'multirange_type_name = ' || format_type(r.rngmultitypid, NULL)))"
     );
@@ -278,7 +278,7 @@ fn domains_query() -> String {
     let create = format!(
         "concat_ws(' ', 'CREATE DOMAIN ' || {name}, 'AS ' || format_type(t.typbasetype, \
          t.typtypmod), CASE WHEN t.typcollation <> u.typcollation AND t.typcollation <> 0 THEN \
-         'COLLATE ' || t.typcollation::regcollation END, 'DEFAULT ' || pg_get_expr(\
+         'COLLATE ' || regcollation(t.typcollation) END, 'DEFAULT ' || pg_get_expr(\
          t.typdefaultbin, 0), CASE WHEN t.typnotnull THEN 'NOT NULL' END, (SELECT string_agg(\
          format('CONSTRAINT %I %s', k.conname, pg_get_constraintdef(k.oid)), ' ' ORDER BY \
          k.conname) FROM pg_constraint k WHERE k.contypid = t.oid AND k.contype = 'c' AND \

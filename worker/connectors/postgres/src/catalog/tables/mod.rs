@@ -7,8 +7,8 @@ mod native_ddl;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{
-    CanonicalType, CheckConstraint, Column, Engine, ForeignKey, GeneratedExpression, Index,
-    IndexColumn, PartialIndex, PartitionRole, TableSchema, partition_definitions,
+    CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
+    PartialIndex, PartitionRole, TableSchema,
 };
 use connector_base::Result;
 use serde::Deserialize;
@@ -119,7 +119,7 @@ pub async fn read_tables(
                 columns,
                 constraints: &constraints,
                 parents: parents.map(String::as_str).collect(),
-                version_num: session.server.version_num,
+                version: session.server.version_num,
             };
             let mut table = build_table(&parts, &enum_values, default_schema);
             if flatten {
@@ -138,13 +138,7 @@ pub async fn read_tables(
         }
         columns.retain(|oid, _| parents.contains(oid));
     }
-    if flatten {
-        let tables = found.iter_mut().map(|found| &mut found.table).collect();
-        notes.extend(partition_definitions::merge_into_roots(
-            Engine::Postgres,
-            tables,
-        ));
-    }
+
     Ok(found)
 }
 

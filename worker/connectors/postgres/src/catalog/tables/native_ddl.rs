@@ -6,6 +6,7 @@ use common::schema::ForeignKey;
 
 use super::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
 use crate::connection::quote::{ident, quote_literal};
+use crate::connection::version::{Feature, ServerVersion};
 
 /// The catalog rows from which one table's DDL is built.
 pub struct TableCatalogRows<'a> {
@@ -14,8 +15,7 @@ pub struct TableCatalogRows<'a> {
     pub constraints: &'a [ConstraintRow],
     /// SQL names of the table's inheritance parents, or of its partitioned table.
     pub parents: Vec<&'a str>,
-    /// The server's `server_version_num`, such as 150020 for 15.20.
-    pub version_num: u32,
+    pub version: ServerVersion,
 }
 
 /// Returns the DDL that adds the primary key after the load, which is faster than loading with it.
@@ -116,7 +116,7 @@ fn column_definition(column: &ColumnRow, parts: &TableCatalogRows<'_>) -> String
     }
     // Since PostgreSQL 17, a table partition inherits its parent's identity column and cannot
     // declare its own.
-    let inherited = parts.relation.partition && parts.version_num >= 170_000;
+    let inherited = parts.relation.partition && parts.version.has(Feature::InheritedIdentity);
     match (column.identity.as_str(), column.generated.as_str()) {
         ("", "") => {
             if let Some(expression) = &column.expression {

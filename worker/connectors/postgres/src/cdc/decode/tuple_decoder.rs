@@ -13,6 +13,7 @@ use super::generated_columns::{BatchColumn, GeneratedColumnRow, GeneratedColumns
 use super::pgoutput::{RelationMessage, TupleValue};
 use crate::catalog::value_format::pgoutput_text_conversion::{self, TextConversion};
 use crate::connection::copy_format::column_codec;
+use crate::connection::version::float_text::FloatColumns;
 
 /// The resolved type of a column in a Relation message.
 #[derive(Clone, Debug, serde::Deserialize)]
@@ -35,6 +36,8 @@ pub struct TupleDecoder {
     identity_covers_key: bool,
     /// True if the relation is a partition of the planned table.
     pub is_partition: bool,
+    /// The floating-point numbers to rewrite, by index in the tuple.
+    pub floats: FloatColumns,
 }
 
 #[derive(Debug)]
@@ -108,6 +111,7 @@ impl TupleDecoder {
             identity_covers_key: !key.is_empty() && key.iter().all(in_old),
             fields,
             is_partition,
+            floats: FloatColumns::default(),
         })
     }
 
@@ -233,6 +237,9 @@ impl TupleDecoder {
     }
 
     fn push_value(&self, field: &DecodedColumn, text: &[u8], rows: &mut RowBatch) -> Result<()> {
+        let text = &field
+            .tuple_index
+            .map_or(text.into(), |at| self.floats.rewrite(at, text, false));
         pgoutput_text_conversion::push_converted(
             &self.name,
             &field.name,

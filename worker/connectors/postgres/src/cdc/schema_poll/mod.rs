@@ -8,6 +8,7 @@
 //! A change is reported at the end of the WAL as of the poll, which is certain to follow the DDL.
 //! Changes that affect neither rows nor their meaning are ignored: defaults, NOT NULL, statistics,
 //! other indexes, privileges, VACUUM FULL, CLUSTER, new empty partitions and added enum values.
+//! PostgreSQL 10 does not publish TRUNCATE, so there every new table file counts as a change.
 
 mod query;
 
@@ -31,11 +32,14 @@ use super::standby;
 use super::wal_end::current_wal_end;
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgEndpoint;
+use crate::connection::version::Feature;
 
 /// Minimum interval between polls. The interval is also at least [`POLL_DURATION_FACTOR`] times the
 /// duration of the last poll.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_DURATION_FACTOR: u32 = 30;
+/// Replaces [`POLL_INTERVAL`] where a cutover waits for the next poll.
+const ROW_CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The publication whose coverage of the job's tables is polled.
 pub enum PolledPublication {
@@ -57,6 +61,10 @@ pub struct SchemaPoller {
     state: PolledCatalogState,
     next_poll: Instant,
     pending: Option<PendingSchemaChanges>,
+    /// True if the server omits some row changes from the stream, so that only a poll reveals them.
+    finds_row_changes: bool,
+    /// The LSN before which polls have found no change.
+    polled_lsn: u64,
 }
 
 struct PendingSchemaChanges {
@@ -93,6 +101,8 @@ struct PolledTable {
     is_made: bool,
     is_partition: bool,
     is_published: bool,
+    /// True if the table may have been truncated on a server that does not publish TRUNCATE.
+    may_have_new_file: bool,
     /// False if different rows may have shared a value of the planned change key.
     has_key: bool,
     /// True if a column was added after another was dropped. Like the next field, which reports a
@@ -141,6 +151,8 @@ impl SchemaPoller {
             state: position::parse_catalog_state(&after.text),
             next_poll: Instant::now(),
             pending: None,
+            finds_row_changes: false,
+            polled_lsn: 0,
         }
     }
 
@@ -158,6 +170,32 @@ impl SchemaPoller {
         position::with_catalog_state(lsn, &self.state)
     }
 
+    /// Returns how far an idle stream that has read to `lsn` may claim to be complete. A cutover must not
+    /// pass a change that only the next poll reveals.
+    pub fn checked_lsn(&self, lsn: u64) -> u64 {
+        if self.finds_row_changes {
+            lsn.min(self.polled_lsn)
+        } else {
+            lsn
+        }
+    }
+
+    /// Records that the stream had read to `lsn` before the last poll.
+    pub fn record_polled_lsn(&mut self, lsn: u64) {
+        if self.pending.is_none() {
+            self.polled_lsn = lsn;
+        }
+    }
+
+    /// Returns the minimum interval between polls.
+    pub fn interval(&self) -> Duration {
+        if self.finds_row_changes {
+            ROW_CHANGE_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        }
+    }
+
     pub fn is_due(&self) -> bool {
         self.pending.is_none() && Instant::now() >= self.next_poll
     }
@@ -170,14 +208,15 @@ impl SchemaPoller {
         let followed = (0u32..).zip(plans);
         let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
         let session = catalog.session().await?;
+        let version = session.server.version_num;
         let published = match &self.publication {
             PolledPublication::Unpolled => "true".to_owned(),
-            PolledPublication::Own(name) => query::in_own_publication(name),
+            PolledPublication::Own(name) => query::in_own_publication(name, version),
             PolledPublication::External(name) => {
-                query::in_external_publication(ExternalPublication::new(name, session))
+                query::in_external_publication(ExternalPublication::new(name, session), version)
             }
         };
-        let sql = query::poll_query(&self.host, followed, &self.state, &published);
+        let sql = query::poll_query(&self.host, followed, &self.state, &published, version);
         if !session.server.in_recovery {
             return query_as(session, &sql).await;
         }
@@ -206,6 +245,10 @@ impl SchemaPoller {
     pub async fn poll(&mut self, catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<()> {
         let started = Instant::now();
         let answers = self.query(catalog, plans).await?;
+        let server = &catalog.session().await?.server;
+        self.finds_row_changes = !server.has(Feature::PublishedTruncate)
+            || (!server.has(Feature::PublishedPartitionedTables)
+                && plans.iter().any(includes_partitions));
         let mut known = PolledCatalogState::default();
         let mut detected = Vec::new();
         for answer in answers {
@@ -253,8 +296,10 @@ impl SchemaPoller {
                 changes: detected,
             });
         }
-        self.next_poll =
-            Instant::now() + POLL_INTERVAL.max(started.elapsed() * POLL_DURATION_FACTOR);
+        self.next_poll = Instant::now()
+            + self
+                .interval()
+                .max(started.elapsed() * POLL_DURATION_FACTOR);
         Ok(())
     }
 
@@ -273,6 +318,33 @@ impl SchemaPoller {
         let change = changes
             .find(|change| !only_partitioned || includes_partitions(&plans[change.no.0 as usize]));
         Ok(change.map(|change| (change.no, change.name.clone(), change.statement.clone())))
+    }
+
+    /// Describes a change of table `no` that the stream omits and that may precede the transaction at
+    /// `lsn`. The server describes a table again before its first row after a TRUNCATE, and that row
+    /// must not reach a target that still has the old ones.
+    pub async fn omitted_change(
+        &mut self,
+        catalog: &mut StreamCatalog,
+        plans: &[TablePlan],
+        no: TableNo,
+        lsn: u64,
+    ) -> Result<Option<String>> {
+        if !self.finds_row_changes {
+            return Ok(None);
+        }
+        if lsn
+            > self
+                .pending
+                .as_ref()
+                .map_or(self.state.lsn, |found| found.lsn)
+        {
+            self.pending = None;
+            self.poll(catalog, plans).await?;
+        }
+        let mut changes = self.pending.iter().flat_map(|found| &found.changes);
+        let change = changes.find(|change| change.no == no && change.effect == DdlEffect::Rows);
+        Ok(change.map(|change| change.statement.clone()))
     }
 
     /// Returns the detected schema changes once the stream has reached their LSN. `lsn` is the
@@ -319,8 +391,14 @@ fn detect_table_change(
     if seen.is_made || (seen.is_renamed && (tables_changed || !seen.is_published)) {
         return rows("the table was replaced by another table with the same name");
     }
+    if !seen.is_published && seen.came.is_some() {
+        return rows("a table partition was added, which this server version does not publish");
+    }
     if !seen.is_published {
         return rows("the table was removed from the job's publication");
+    }
+    if seen.may_have_new_file && tables_changed {
+        return rows("the table was truncated or rewritten");
     }
     if let Some(columns) = &seen.columns {
         let planned: Vec<(&str, &str)> = { plan.source.copied_columns() }

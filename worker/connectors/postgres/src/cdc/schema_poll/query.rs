@@ -9,6 +9,7 @@ use crate::cdc::external_publication::ExternalPublication;
 use crate::cdc::position::PolledCatalogState;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgEndpoint;
+use crate::connection::version::{Feature, ServerVersion};
 
 /// Returns an SQL condition that holds if a catalog row written by `xid` is newer than the previous
 /// poll. The cheap `age` test comes first and excludes most rows. The 32-bit ID is then widened to
@@ -20,25 +21,43 @@ fn new(xid: &str) -> String {
     )
 }
 
-/// Returns an SQL condition that holds if table `t` is in the job's own publication.
-pub fn in_own_publication(name: &str) -> String {
-    // A partitioned table need not be published if its partitions are separate job tables.
+/// Returns an SQL condition that holds if `condition` does for the OID of each relation under which
+/// table `t` is published.
+fn for_published_relations(version: ServerVersion, condition: impl Fn(&str) -> String) -> String {
+    if version.has(Feature::PublishedPartitionedTables) {
+        return condition("t.oid");
+    }
     format!(
-        "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR EXISTS (SELECT FROM pg_publication_rel r JOIN \
-         pg_publication p ON p.oid = r.prpubid WHERE r.prrelid = t.oid AND p.pubname = {})",
-        quote_literal(name)
+        "t.no NOT IN (SELECT h.no FROM h WHERE h.relkind = 'r' AND NOT ({}))",
+        condition("h.oid")
     )
+}
+
+/// Returns an SQL condition that holds if table `t` is in the job's own publication.
+pub fn in_own_publication(name: &str, version: ServerVersion) -> String {
+    let is_listed = for_published_relations(version, |oid| {
+        format!(
+            "EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
+             WHERE r.prrelid = {oid} AND p.pubname = {})",
+            quote_literal(name)
+        )
+    });
+    // A partitioned table need not be published if its partitions are separate job tables.
+    format!("coalesce(t.relkind = 'p' AND NOT t.whole, false) OR {is_listed}")
 }
 
 /// Returns an SQL condition that holds if a DBA's publication has delivered all changes of table `t`
 /// since the previous poll. A table that is not published by name can also be made unlogged.
-pub fn in_external_publication(publication: ExternalPublication<'_>) -> String {
+pub fn in_external_publication(
+    publication: ExternalPublication<'_>,
+    version: ServerVersion,
+) -> String {
     let is_old = |xid: &str| format!("NOT (SELECT {} FROM w)", new(xid));
     format!(
         "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR ({} AND t.no NOT IN (SELECT h.no FROM h \
          JOIN pg_class c ON c.oid = h.oid WHERE c.relkind = 'r' AND (c.relpersistence <> 'p' OR c.oid \
          IN ({}))))",
-        publication.stayed_published_sql("t.oid", is_old),
+        for_published_relations(version, |oid| publication.stayed_published_sql(oid, is_old)),
         publication.filtered_tables_sql()
     )
 }
@@ -51,6 +70,7 @@ pub fn poll_query<'a>(
     plans: impl Iterator<Item = (u32, &'a TablePlan)>,
     known: &PolledCatalogState,
     published: &str,
+    version: ServerVersion,
 ) -> String {
     let list: Vec<String> = plans
         .map(|(no, plan)| planned_row(host, no, plan))
@@ -74,14 +94,16 @@ pub fn poll_query<'a>(
         partitions_cte(),
     );
     let has_key = key_condition();
+    let (files, may_have_new_file) = file_tracking_sql(version);
     format!(
         "WITH RECURSIVE w AS MATERIALIZED (SELECT {age} AS age, {seen}::pg_snapshot AS seen, \
          pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole, key, is_primary) AS \
          (VALUES {}), {tables}, {columns}, {types}, {partitions} SELECT pg_current_snapshot()::text AS \
-         seen, (SELECT left(md5(string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no)), 16) FROM t) AS \
+         seen, (SELECT left(md5(string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no)), 16) FROM t){files} AS \
          objects, (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
          coalesce(t.touched, false) AS is_touched, coalesce(t.renamed, false) AS is_renamed, coalesce(t.made, false) AS is_made, \
          coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, a.made_again, \
+         {may_have_new_file} AS may_have_new_file, \
          {has_key} AS has_key, a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
          coalesce(json_agg(json_build_array(b.attname, format_type(b.atttypid, b.atttypmod), b.attgenerated <> \
          '') ORDER BY b.attnum), '[]') FROM pg_attribute b WHERE b.attrelid = t.oid AND b.attnum > 0 AND NOT \
@@ -90,6 +112,23 @@ pub fn poll_query<'a>(
          OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
          NULL OR o.now IS NOT NULL OR NOT o.has_key) AS tables",
         list.join(", ")
+    )
+}
+
+/// If the server does not publish TRUNCATE, returns SQL that appends a hash of the tables' files to
+/// that of their OIDs, and a condition that holds if table `t` may account for a change of that hash.
+/// One hash for all tables keeps positions short.
+fn file_tracking_sql(version: ServerVersion) -> (&'static str, String) {
+    if version.has(Feature::PublishedTruncate) {
+        return ("", "false".to_owned());
+    }
+    let hash = " || (SELECT left(md5(concat(array_agg(relfilenode ORDER BY oid))), 16) FROM h)";
+    (
+        hash,
+        format!(
+            "t.no IN (SELECT h.no FROM w, h WHERE h.relkind = 'r' AND h.relfilenode <> h.oid AND {})",
+            new("h.changed_by")
+        ),
     )
 }
 
@@ -149,7 +188,8 @@ fn tables_cte() -> String {
          command) AS (SELECT no, oid, false, NULL::xid, NULL::int8 FROM t WHERE oid IS NOT NULL UNION \
          ALL SELECT f.no, i.inhrelid, f.came OR {}, CASE WHEN f.came THEN f.xid ELSE i.xmin END, CASE \
          WHEN f.came THEN f.command ELSE i.cmin::text::int8 END FROM w, f JOIN t ON t.no = f.no AND \
-         t.whole JOIN pg_inherits i ON i.inhparent = f.oid), h AS MATERIALIZED (SELECT f.*, c.relkind, {} \
+         t.whole JOIN pg_inherits i ON i.inhparent = f.oid), h AS MATERIALIZED (SELECT f.*, c.relkind, \
+         c.relfilenode, c.xmin AS changed_by, {} \
          AND age(c.relfrozenxid) BETWEEN 0 AND w.age AS rewritten FROM w, f JOIN pg_class c ON c.oid = \
          f.oid)",
         new("c.xmin"),

@@ -31,6 +31,8 @@ pub use self::endpoint::PgEndpoint;
 use super::quote::{ident, quote_literal};
 pub use super::session_settings::PgPurpose;
 use super::startup::DriverConnection;
+use super::version::query_rewrite::adapt_statements;
+use super::version::{Feature, ServerVersion};
 use crate::error::{CopyInError, PgError, classify};
 
 /// A result row of text values, with `None` for NULL.
@@ -40,8 +42,7 @@ pub type TextRow = Vec<Option<String>>;
 #[derive(Clone, Debug, Default)]
 pub struct PgServerInfo {
     pub version: String,
-    /// The server's `server_version_num`, such as 150020 for 15.20.
-    pub version_num: u32,
+    pub version_num: ServerVersion,
     pub server_encoding: String,
     /// True if the server is a standby.
     pub in_recovery: bool,
@@ -52,6 +53,12 @@ pub struct PgServerInfo {
     pub started_us: u64,
     /// True if the database has user-defined functions written in SQL.
     pub has_sql_functions: bool,
+}
+
+impl PgServerInfo {
+    pub fn has(&self, feature: Feature) -> bool {
+        self.version_num.has(feature)
+    }
 }
 
 /// A configured connection to PostgreSQL, with a timeout on every statement.
@@ -96,6 +103,10 @@ impl BatchSession for PgSession {
 
 impl PgSession {
     fn new(conn: DriverConnection, name: String, role: Role) -> PgSession {
+        let server = PgServerInfo {
+            version_num: conn.version,
+            ..PgServerInfo::default()
+        };
         PgSession {
             conn: Some(conn),
             name,
@@ -108,7 +119,7 @@ impl PgSession {
             needs_cleanup: false,
             read_setup: None,
             metadata: None,
-            server: PgServerInfo::default(),
+            server,
         }
     }
 
@@ -142,6 +153,7 @@ impl PgSession {
 
     /// Runs a statement and returns the number of affected rows. A timeout closes the session.
     pub async fn run_within(&mut self, sql: &str, deadline_ms: u64) -> Result<u64, PgError> {
+        let sql = &*adapt_statements(sql, self.server.version_num);
         self.track_transaction(sql);
         let conn = self.begin_statement()?;
         let deadline = Duration::from_millis(deadline_ms);
@@ -157,6 +169,7 @@ impl PgSession {
         deadline_ms: u64,
     ) -> Result<Vec<StatementOutput>, PgError> {
         let sql = statements.join("; ");
+        let sql = adapt_statements(&sql, self.server.version_num);
         let was_open = self.in_transaction;
         self.track_transaction(&sql);
         let track = |open, statement: &String| leaves_transaction_open(statement, open);
@@ -200,6 +213,7 @@ impl PgSession {
         sql: &str,
         deadline_ms: u64,
     ) -> Result<Vec<TextRow>, PgError> {
+        let sql = &*adapt_statements(sql, self.server.version_num);
         self.track_transaction(sql);
         let conn = self.begin_statement()?;
         let deadline = Duration::from_millis(deadline_ms);

@@ -13,6 +13,7 @@ use crate::connection::session_settings::{
     HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH, bypass_cutover_read_only,
     session_settings,
 };
+use crate::connection::version::{Feature, ServerVersion};
 use crate::error::PgError;
 
 /// Not every platform supports this setting. Without it, the server detects a lost client on its
@@ -31,6 +32,14 @@ impl PgSession {
         purpose: PgPurpose,
         is_reused: bool,
     ) -> Result<bool, PgError> {
+        let supported = self
+            .server
+            .version_num
+            .require(Feature::Source, "by Sterna");
+        supported.map_err(|failure| PgError {
+            sqlstate: String::new(),
+            error: connector_base::Error::refused(failure),
+        })?;
         let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
         if purpose == PgPurpose::Read && self.read_setup.as_ref().is_some_and(is_valid) {
             return Ok(true);
@@ -39,7 +48,12 @@ impl PgSession {
         if is_reused {
             sql = format!("{RESET_SESSION}; {sql}");
         }
-        let with_optional = format!("{sql}; {CHECK_CLIENT}; {RUNTIME_ID_QUERY}");
+        let check_client = if self.server.has(Feature::ClientConnectionCheck) {
+            CHECK_CLIENT
+        } else {
+            ""
+        };
+        let with_optional = format!("{sql}; {check_client}; {RUNTIME_ID_QUERY}");
         let (rows, runtime_id) = match self.rows(&with_optional).await {
             Ok(mut rows) => {
                 let runtime_id = rows.pop();
@@ -108,11 +122,10 @@ impl PgSession {
     /// Returns the statement that releases advisory locks and flushes statistics, as a disconnect
     /// would. Write detection on the target relies on the statistics.
     pub fn cleanup_sql(&self) -> &'static str {
-        match self.server.version_num {
-            150_000.. => {
-                "SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.pg_stat_force_next_flush()"
-            }
-            _ => "SELECT pg_catalog.pg_advisory_unlock_all()",
+        if self.server.has(Feature::StatisticsFlush) {
+            "SELECT pg_catalog.pg_advisory_unlock_all(), pg_catalog.pg_stat_force_next_flush()"
+        } else {
+            "SELECT pg_catalog.pg_advisory_unlock_all()"
         }
     }
 }
@@ -120,7 +133,7 @@ impl PgSession {
 fn parse_server_info(row: &TextRow) -> PgServerInfo {
     PgServerInfo {
         version: text_column(row, 0),
-        version_num: number_column(row, 1) as u32,
+        version_num: ServerVersion(number_column(row, 1) as u32),
         server_encoding: text_column(row, 2),
         in_recovery: text_column(row, 3) == "true",
         max_prepared_transactions: number_column(row, 4) as u32,

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use connector_base::Role;
 use connector_base::shared::connection::buffered_socket::{BufferedSocket, Keepalive};
 use connector_base::shared::connection::secrets::Password;
-use connector_base::shared::connection::socket_relay::{LocalSocket, Relay};
+use connector_base::shared::connection::socket_relay::{LocalSocket, Relay, forward};
 use connector_base::shared::tls;
 use pgwire_replication::protocol::messages::ErrorFields;
 use postgres_protocol::message::frontend;
@@ -21,6 +21,7 @@ use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
 use super::tls_options::{PgTlsSettings, SecurityPolicy};
+use super::version::{Feature, ServerVersion};
 use crate::error::{PgError, classify, classify_response};
 
 /// The port in the name of a relay's socket file.
@@ -96,6 +97,7 @@ pub struct DriverConnection {
     _relay: Relay,
     /// The process ID in the BackendKeyData message. A pooler invents one.
     pub announced_pid: Option<i32>,
+    pub version: ServerVersion,
 }
 
 impl Deref for DriverConnection {
@@ -166,7 +168,8 @@ impl PostgresConnectOptions {
             .find(|message| message[0] == b'K');
         let announced_pid = key_data
             .and_then(|message| Some(i32::from_be_bytes(*message[HEADER_BYTES..].first_chunk()?)));
-        let (directory, relay) = connection.relay()?;
+        let version = connection.version();
+        let (directory, relay) = connection.relay(Protocol::Sql)?;
         let options = PgConnectOptions::new_without_pgpass()
             .socket(directory)
             .port(RELAY_PORT)
@@ -180,6 +183,7 @@ impl PostgresConnectOptions {
             driver,
             _relay: relay,
             announced_pid,
+            version,
         })
     }
 
@@ -224,8 +228,8 @@ impl PostgresConnectOptions {
         let mut options = self.options.clone();
         if protocol == Protocol::Replication {
             parameters.push(("replication", "database"));
-            // Timeouts configured for the role or database would end an idle replication stream.
-            options.push_str(" -c idle_session_timeout=0 -c statement_timeout=0");
+            // A timeout configured for the role or database would end an idle replication stream.
+            options.push_str(" -c statement_timeout=0");
         }
         if !options.is_empty() {
             parameters.push(("options", options.trim_start()));
@@ -238,9 +242,21 @@ impl PostgresConnectOptions {
 }
 
 impl AuthenticatedConnection {
+    /// Returns the major version that the server announced. A proxy that announces none is taken to be current.
+    pub fn version(&self) -> ServerVersion {
+        let mut parameters = self.greeting.iter().filter(|message| message[0] == b'S');
+        let text = parameters
+            .find_map(|message| message[HEADER_BYTES..].strip_prefix(b"server_version\0"));
+        text.and_then(|text| ServerVersion::parse(&String::from_utf8_lossy(text)))
+            .unwrap_or(ServerVersion(u32::MAX))
+    }
+
     /// Returns a socket directory for a driver, and a future that completes once the driver has connected there. To
     /// the driver, the relay looks like a server that requires no password.
-    pub fn relay(self) -> io::Result<(PathBuf, impl Future<Output = io::Result<Relay>>)> {
+    pub fn relay(
+        self,
+        protocol: Protocol,
+    ) -> io::Result<(PathBuf, impl Future<Output = io::Result<Relay>>)> {
         let socket = LocalSocket::bind(&format!(".s.PGSQL.{RELAY_PORT}"))?;
         Ok((socket.directory(), async move {
             let mut driver = socket.accept().await?;
@@ -249,8 +265,43 @@ impl AuthenticatedConnection {
             driver
                 .send(&[&AUTHENTICATION_OK[..], &self.greeting.concat()].concat())
                 .await?;
+            if protocol == Protocol::Replication && !self.version().has(Feature::PgoutputMessages) {
+                return Ok(Relay::run(forward_without_messages_option(
+                    driver, self.wire,
+                )));
+            }
             Ok(Relay::start(driver, self.wire))
         }))
+    }
+}
+
+/// Relays a replication connection, and removes the option that the client always adds to
+/// START_REPLICATION. Sterna ignores logical messages.
+async fn forward_without_messages_option(mut driver: BufferedSocket, mut server: BufferedSocket) {
+    let until_started = async {
+        loop {
+            let length = tokio::select! {
+                length = wait_for_message(&mut driver, 1) => length?,
+                received = server.fill_to(1) => {
+                    received?;
+                    driver.send(server.buffered()).await?;
+                    server.consume(server.buffered().len());
+                    continue;
+                }
+            };
+            let mut message = BytesMut::from(&driver.buffered()[..length]);
+            driver.consume(length);
+            let body = String::from_utf8_lossy(&message[HEADER_BYTES..]).into_owned();
+            if let Some(command) = body.strip_suffix(", messages 'true')\0") {
+                message.clear();
+                frontend::query(&format!("{command})"), &mut message)?;
+                return server.send(&message).await;
+            }
+            server.send(&message).await?;
+        }
+    };
+    if until_started.await.is_ok() {
+        forward(driver, server).await;
     }
 }
 

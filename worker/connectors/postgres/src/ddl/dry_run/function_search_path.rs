@@ -57,7 +57,7 @@ pub async fn find_search_path_failures(
     let sql = format!(
         "SELECT DISTINCT p.oid::regprocedure::text AS function, format('%s.%I(%s)', p.pronamespace::regnamespace, \
          p.proname, (SELECT string_agg(format('NULL::%s.%I', t.typnamespace::regnamespace, t.typname), ', ' ORDER BY \
-         a.at) FROM unnest(p.proargtypes::oid[]) WITH ORDINALITY AS a (oid, at) JOIN pg_type t USING (oid))) AS sql, \
+         a.at) FROM unnest(p.proargtypes::oid[]) WITH ORDINALITY AS a (oid, at) JOIN pg_type t ON t.oid = a.oid)) AS sql, \
          CASE c.relkind WHEN 'm' THEN 'materialized view ' || c.oid::regclass END AS view, n.nspname AS \
          schema, c.relname AS table FROM pg_proc p JOIN pg_depend d ON d.refclassid = 'pg_proc'::regclass AND \
          d.refobjid = p.oid LEFT JOIN pg_rewrite r ON \

@@ -27,6 +27,9 @@ use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row
 use crate::connection::copy_format::{binary_copy, column_codec};
 use crate::connection::quote::qualified;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::float_text::FloatColumns;
+use crate::connection::version::query_rewrite::adapt_fragment;
+use crate::connection::version::{Feature, ServerVersion};
 
 /// Statement that restores the database's `lc_monetary`, which determines the scale of `money`
 /// values.
@@ -95,6 +98,7 @@ struct CopyOutDecoder {
     partial_row: Vec<u8>,
     /// The decoder for the binary COPY format, or `None` for the text format.
     binary: Option<binary_copy::BinaryCopyDecoder>,
+    floats: FloatColumns,
 }
 
 impl PostgresReader {
@@ -109,13 +113,19 @@ impl PostgresReader {
     /// Creates a reader on a bulk connection. If `in_transaction` is set, the caller has begun the
     /// transaction and the reader commits it.
     pub async fn on_bulk(
-        rows: PgBulkConnection,
+        mut rows: PgBulkConnection,
         host: &PgEndpoint,
         request: &ReadRequest,
         in_transaction: bool,
     ) -> Result<PostgresReader> {
         tracing::debug!(table = %request.table.name, "reading through the bulk connection");
-        let (lines, selects) = plan_read(host, request, range_conditions(host, request));
+        let (mut lines, selects) = plan_read(host, request, range_conditions(host, request));
+        if let Some(query) = float_columns_query(host, request, rows.version) {
+            let mut row = rows
+                .row_within(&query, limits::TRANSFER_DEADLINE_MS)
+                .await?;
+            lines.floats = FloatColumns::parse(row.pop().flatten());
+        }
         let rows = rows.with_memory_budget(request.room.clone());
         let mut copies = BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical);
         copies.in_transaction = in_transaction || request.pinned || request.counted;
@@ -167,7 +177,10 @@ impl PostgresReader {
         if request.counted {
             server_count = Some(row_count::count_on_session(&mut session, host, request).await?);
         }
-        let (lines, selects) = plan_read(host, request, range_conditions(host, request));
+        let (mut lines, selects) = plan_read(host, request, range_conditions(host, request));
+        if let Some(query) = float_columns_query(host, request, session.server.version_num) {
+            lines.floats = FloatColumns::parse(session.scalar(&query).await?);
+        }
         let work = DriverReadPlan {
             decoder: lines,
             selects,
@@ -234,6 +247,9 @@ pub async fn read_matching_rows(
 ) -> Result<RowBatch> {
     let conditions = conditions.into_iter().map(Some).collect();
     let (mut lines, selects) = plan_read(host, request, conditions);
+    if let Some(query) = float_columns_query(host, request, session.server.version_num) {
+        lines.floats = FloatColumns::parse(session.scalar(&query).await?);
+    }
     let table = format!("table {}", lines.table);
     let named = |failed: crate::error::PgError| failed.context(&table);
     let mut batch = RowBatch::new(lines.fields.len());
@@ -302,7 +318,8 @@ impl BulkRead {
     /// Begins the transaction for all following reads if necessary, and returns its snapshot.
     async fn pin_snapshot(&mut self, in_transaction: bool) -> Result<String> {
         let begin = if in_transaction { "" } else { BEGIN_SNAPSHOT };
-        let sql = format!("{begin}; COPY ({SNAPSHOT_QUERY}) TO STDOUT");
+        let query = adapt_fragment(SNAPSHOT_QUERY, self.conn.version);
+        let sql = format!("{begin}; COPY ({query}) TO STDOUT");
         self.conn.send_query(&sql).await?;
         let mut line = Vec::new();
         let reading = self.conn.fill(|chunk| {
@@ -438,7 +455,13 @@ impl CopyOutDecoder {
         let mut rest = chunk;
         while let Some(end) = memchr::memchr(b'\n', rest) {
             let (line, after) = (&rest[..end], &rest[end + 1..]);
-            if self.partial_row.is_empty() {
+            if !self.floats.is_empty() {
+                self.partial_row.extend_from_slice(line);
+                let line = self
+                    .floats
+                    .rewrite_line(&std::mem::take(&mut self.partial_row));
+                decode_row(&self.table, &self.fields, &line, batch)?;
+            } else if self.partial_row.is_empty() {
                 decode_row(&self.table, &self.fields, line, batch)?;
             } else {
                 self.partial_row.extend_from_slice(line);
@@ -513,9 +536,35 @@ fn plan_read(
         table: request.table.full_name(),
         fields: fields.collect(),
         partial_row: Vec::new(),
+        floats: FloatColumns::default(),
         binary: request.binary.then(binary_copy::BinaryCopyDecoder::default),
     };
     (lines, select_statements(host, request, &pairs, conditions))
+}
+
+/// Returns the query for the [`FloatColumns`] of a read, or `None` if its text needs no rewriting.
+fn float_columns_query(
+    host: &PgEndpoint,
+    request: &ReadRequest,
+    version: ServerVersion,
+) -> Option<String> {
+    if request.binary || version.has(Feature::ShortestFloats) {
+        return None;
+    }
+    let pairs = request
+        .table
+        .copied_columns()
+        .zip(request.canonical.copied_columns());
+    let types = Vec::from_iter(pairs.map(|(column, rows)| {
+        let value = column_codec::select_expression(column, &rows.canonical, request.form);
+        // A cast to text prints the numbers of the original type.
+        format!("pg_typeof({})", value.trim_end_matches("::text"))
+    }));
+    Some(FloatColumns::query(&format!(
+        "(SELECT ARRAY[{}]::oid[] FROM (SELECT) one LEFT JOIN {} t ON false)",
+        types.join(", "),
+        relation(host, request)
+    )))
 }
 
 /// Returns one SELECT per condition. A `None` condition selects all rows.
