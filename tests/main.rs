@@ -16,6 +16,7 @@ mod copy;
 mod cutover;
 mod faults;
 mod manual;
+mod old_versions;
 mod operations;
 mod preflight;
 mod random;

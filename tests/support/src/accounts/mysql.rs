@@ -92,7 +92,13 @@ pub fn provision(port: u16, database: &str, account: Account) {
          CREATE USER IF NOT EXISTS {name} IDENTIFIED BY '{ACCOUNT_PASSWORD}';"
     );
     for (accounts, flavor, privileges, object) in GRANTS {
-        if accounts.contains(&account) && [Flavor::Any, server].contains(flavor) {
+        // MySQL 5.7 has the tables of both flavors, and the global privileges of neither.
+        let applies = if version.starts_with("5.7.") {
+            *object != "*.*"
+        } else {
+            *flavor == server
+        };
+        if accounts.contains(&account) && (*flavor == Flavor::Any || applies) {
             let object = object.replace(DATABASE, &database);
             script += &format!("GRANT {privileges} ON {object} TO {name};");
         }

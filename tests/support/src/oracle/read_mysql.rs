@@ -17,7 +17,7 @@ pub async fn tables(database: &Database) -> Vec<Table> {
         .query(
             "SELECT c.table_name, c.column_name, c.data_type, c.column_type \
              FROM information_schema.columns c JOIN information_schema.tables t \
-             ON t.table_schema = c.table_schema AND t.table_name = c.table_name \
+             ON t.table_schema = c.table_schema AND BINARY t.table_name = c.table_name \
              WHERE c.table_schema = DATABASE() AND t.table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') \
              ORDER BY BINARY c.table_name, c.ordinal_position",
         )

@@ -28,7 +28,9 @@ pub async fn connect(database: &Database) -> sqlx::PgConnection {
 pub async fn tables(database: &Database, view: CompareMode) -> Vec<Table> {
     let kinds = match view {
         CompareMode::Exact => "c.relkind = 'r' OR (c.relkind = 'm' AND c.relispopulated)",
-        CompareMode::Meaning => "c.relkind IN ('r', 'p') AND NOT c.relispartition",
+        CompareMode::Meaning => {
+            "c.relkind IN ('r', 'p') AND to_jsonb(c) -> 'relispartition' IS DISTINCT FROM 'true'"
+        }
     };
     let query = format!(
         "SELECT n.nspname::text AS schema, c.relname::text AS name, c.relkind::text AS kind, \

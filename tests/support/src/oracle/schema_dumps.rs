@@ -165,13 +165,20 @@ async fn dump_postgres(database: &Database) -> SchemaDump {
         dump.insert(object_key(name), body.join("\n"));
     }
     let mut conn = database.pg().await;
-    let values = "SELECT format('VALUE of %I.%I', schemaname, sequencename) AS key, \
-                  coalesce(last_value::text, 'none') AS value FROM pg_sequences";
-    let rows = sqlx::query(values)
+    // PostgreSQL 9.6 has no `pg_sequences`.
+    let sequences = "SELECT format('%s.%I', relnamespace::regnamespace, relname) FROM pg_class WHERE relkind = 'S'";
+    let names: Vec<String> = sqlx::query_scalar(sequences)
         .fetch_all(&mut conn)
         .await
         .expect("sequences");
-    dump.extend(rows.iter().map(|row| (row.get("key"), row.get("value"))));
+    for name in names {
+        let sql =
+            format!("SELECT CASE WHEN is_called THEN last_value::text ELSE 'none' END FROM {name}");
+        let value = sqlx::query_scalar(sqlx::AssertSqlSafe(sql))
+            .fetch_one(&mut conn)
+            .await;
+        dump.insert(format!("VALUE of {name}"), value.expect("a value"));
+    }
     dump
 }
 

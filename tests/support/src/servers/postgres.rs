@@ -46,9 +46,13 @@ const INIT: &str = r#"
 set -e
 mkdir -p "$DIR"
 if [ "$(id -u)" = 0 ]; then chown postgres "$DIR"; fi
-$AS "$BIN/initdb" -D "$DIR/data" -U bootstrap --auth=trust --encoding=UTF8 --locale=C.UTF-8 --no-sync
+$AS "$BIN/initdb" -D "$DIR/data" -U bootstrap --auth=trust --encoding=UTF8 --locale=C.UTF-8 -N
 verifier='SCRAM-SHA-256$16:c3Rlcm5hLXRlc3Qtc2FsdA==$lrLW3xnFxE1S+ymswKO6pZvJ93cNEviPXFCUdzAKzSg=:/kT845s66o/WVK+BVm1bU2Lg6yFLc+c8QfXAHrvJBKw='
-if [ "$(cat "$DIR/data/PG_VERSION")" -ge 15 ]; then
+major=$(cut -d. -f1 "$DIR/data/PG_VERSION")
+read_all='IN ROLE pg_read_all_data' read_stats=', pg_read_all_stats' method=scram-sha-256
+if [ "$major" -lt 14 ]; then read_all=; fi
+if [ "$major" -lt 10 ]; then read_stats= method=md5 verifier=$PASSWORD; fi
+if [ "$major" -ge 15 ]; then
   disable_triggers='GRANT SET ON PARAMETER session_replication_role, deadlock_timeout TO job_target'
 else
   disable_triggers='ALTER ROLE job_target SUPERUSER; ALTER ROLE job_cutover SUPERUSER'
@@ -56,13 +60,13 @@ fi
 $AS "$BIN/postgres" --single -F -D "$DIR/data" -c exit_on_error=on postgres <<END
 CREATE ROLE postgres LOGIN SUPERUSER CREATEDB CREATEROLE REPLICATION BYPASSRLS
 ALTER DATABASE postgres OWNER TO postgres
-CREATE ROLE job_reader LOGIN PASSWORD '$verifier' IN ROLE pg_read_all_data
+CREATE ROLE job_reader LOGIN PASSWORD '$verifier' $read_all
 CREATE ROLE job_target LOGIN BYPASSRLS PASSWORD '$verifier' IN ROLE postgres
 CREATE ROLE job_source LOGIN REPLICATION BYPASSRLS PASSWORD '$verifier' IN ROLE job_target
-CREATE ROLE job_cutover LOGIN REPLICATION BYPASSRLS PASSWORD '$verifier' IN ROLE job_target, pg_signal_backend, pg_read_all_stats
+CREATE ROLE job_cutover LOGIN REPLICATION BYPASSRLS PASSWORD '$verifier' IN ROLE job_target, pg_signal_backend $read_stats
 $disable_triggers
 END
-$AS sed -i '1i host all job_reader,job_source,job_target,job_cutover 127.0.0.1/32 scram-sha-256' "$DIR/data/pg_hba.conf"
+$AS sed -i '1i host all job_reader,job_source,job_target,job_cutover 127.0.0.1/32 '$method "$DIR/data/pg_hba.conf"
 "#;
 
 /// Script that resets the WAL to match the system identifier in `pg_control`.
@@ -178,12 +182,17 @@ impl PgServer {
 
     /// Starts a server of another PostgreSQL version, whose binaries are in `bin`.
     pub fn start_with_binaries(bin: &Path) -> PgServer {
+        PgServer::start_binaries_with(bin, &[])
+    }
+
+    /// Starts a server like [`PgServer::start_with_binaries`], with additional settings.
+    pub fn start_binaries_with(bin: &Path, settings: &[&str]) -> PgServer {
         let dir = format!("sterna-pg-{}-{}", std::process::id(), free_port());
         let dir = std::env::temp_dir().join(dir);
         std::fs::create_dir(&dir).expect("writable");
         std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
         run_script(INIT, &dir, &[]);
-        PgServer::with_data(dir, &[])
+        PgServer::with_data(dir, settings)
     }
 
     /// Starts a hot standby of this server and waits until it accepts connections.
@@ -431,6 +440,7 @@ fn script_command(script: &str, dir: &Path) -> Command {
         .args(["-c", script])
         .current_dir("/")
         .env("DIR", dir)
+        .env("PASSWORD", ACCOUNT_PASSWORD)
         .env(
             "BIN",
             dir.join("bin").read_link().unwrap_or_else(|_| bin_dir()),

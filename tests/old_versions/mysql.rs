@@ -1,0 +1,104 @@
+//! MySQL 5.7 and 8.0.
+
+use std::process::Command;
+
+use test_support::oracle::row_diff;
+use test_support::servers::old_version::OldServer;
+use test_support::test_env::{Kind, TestEnv};
+
+use super::version_tests;
+use crate::faults::fixture::server_control::query_strings;
+use crate::verify::assertions::assert_verifies_equal;
+
+version_tests! {
+    torture_5_7 = torture("mysql-5.7");
+    default_settings_5_7 = default_settings("mysql-5.7");
+    cutover_5_7 = cutover("mysql-5.7");
+    column_defaults_5_7 = column_defaults("mysql-5.7");
+    torture_8_0 = torture("mysql-8.0");
+    default_settings_8_0 = default_settings("mysql-8.0");
+    cutover_8_0 = cutover("mysql-8.0");
+    column_defaults_8_0 = column_defaults("mysql-8.0");
+}
+
+async fn torture(version: &str) -> Option<()> {
+    let server = OldServer::start(version, true).await?;
+    let lab = TestEnv::new(&[Kind::Mysql9]).await?;
+    let (source, target) = (
+        server.database("torture").await,
+        lab.database(Kind::Mysql9, "upgraded").await,
+    );
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/tests/torture/mysql_torture.sql"
+    );
+    // With --force, each version skips the statements that it does not know.
+    Command::new("mariadb")
+        .args([
+            "--no-defaults",
+            "--force",
+            "--binary-mode",
+            "--default-character-set=utf8mb4",
+            "-uroot",
+            "-h127.0.0.1",
+            "-P",
+            source.port(),
+        ])
+        .stdin(std::fs::File::open(script).expect("readable"))
+        .output()
+        .expect("the client runs");
+    source.exec(&["DELETE FROM bulk WHERE id > 9000", "CREATE TABLE narrow (id int PRIMARY KEY, a text, b text CHARACTER SET utf8mb4) CHARACTER SET utf8"]).await;
+    lab.copy(&source, &target, &[]).await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    // The default collation of utf8mb4 changed in 8.0, and SHOW CREATE TABLE of 5.7 omits it.
+    let columns = "SELECT CONCAT_WS(' ', table_name, column_name, is_nullable, REPLACE(collation_name, 'utf8mb3', 'utf8')) \
+                   FROM information_schema.columns WHERE table_schema = DATABASE() AND table_name IN (SELECT \
+                   table_name FROM information_schema.tables WHERE table_type = 'BASE TABLE')";
+    let (mut missing, found) = (
+        query_strings(&source, columns).await,
+        query_strings(&target, columns).await,
+    );
+    missing.retain(|column| !found.contains(column));
+    assert!(missing.is_empty(), "{missing:?}");
+    assert_verifies_equal(&lab, &source, &target, &[]).await;
+    Some(())
+}
+
+async fn default_settings(version: &str) -> Option<()> {
+    super::copy_with_default_settings(
+        version,
+        &[Kind::Mysql9, Kind::Mariadb, Kind::Postgres, Kind::Sqlite],
+    )
+    .await
+}
+
+async fn cutover(version: &str) -> Option<()> {
+    super::cut_over_and_fail_back(version, &[Kind::Mysql9, Kind::Postgres]).await
+}
+
+/// The catalog of MySQL 5.7 shows each of these defaults with a question mark.
+async fn column_defaults(version: &str) -> Option<()> {
+    let server = OldServer::start(version, true).await?;
+    let kinds = [Kind::Mysql9, Kind::Mariadb, Kind::Postgres];
+    let (lab, source) = (TestEnv::new(&kinds).await?, server.database("shop").await);
+    source.exec(&["CREATE TABLE post (id int PRIMARY KEY, title varchar(9) DEFAULT 'a😀', \
+             mood varchar(9) NOT NULL DEFAULT '😀?', tag varbinary(4) NOT NULL DEFAULT 0xff0041, body json)"]).await;
+    for (id, kind) in kinds.into_iter().enumerate() {
+        let target = lab.database(kind, "defaults").await;
+        lab.follow_until_synced(&source, &target, &[]).await;
+        source
+            .exec(&[format!(
+                r#"INSERT INTO post (id, body) VALUES (1{id}, '{{"a": [1.5,  1e30, "😀"]}}')"#
+            )])
+            .await;
+        lab.follow(&source, &target, &["--complete"]).ok().await;
+        for database in [&source, &target] {
+            database
+                .exec(&[format!("INSERT INTO post (id) VALUES ({id})")])
+                .await;
+        }
+        row_diff::assert_same(&source, &target, &[]).await;
+        assert_verifies_equal(&lab, &source, &target, &[]).await;
+    }
+    Some(())
+}

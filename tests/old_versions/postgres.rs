@@ -1,0 +1,200 @@
+//! PostgreSQL 9.6 to 13. A copy must equal what `pg_dump` restores on the target's server.
+
+use std::process::Command;
+
+use test_support::oracle::{row_diff, schema_dumps};
+use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::servers::old_version::OldServer;
+use test_support::servers::postgres::bin_dir;
+use test_support::test_env::{Database, Kind, TestEnv};
+
+use super::version_tests;
+use crate::cutover::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+use crate::verify::assertions::assert_verifies_equal;
+
+version_tests! {
+    torture_9_6 = torture("postgres-9.6");
+    default_settings_9_6 = default_settings("postgres-9.6");
+    limits_are_reported_9_6 = limits_are_reported("postgres-9.6");
+    torture_10 = torture("postgres-10");
+    default_settings_10 = default_settings("postgres-10");
+    cutover_10 = cutover("postgres-10");
+    changes_10 = changes("postgres-10");
+    late_truncate_10 = late_truncate("postgres-10");
+    torture_11 = torture("postgres-11");
+    default_settings_11 = default_settings("postgres-11");
+    cutover_11 = cutover("postgres-11");
+    changes_11 = changes("postgres-11");
+    torture_12 = torture("postgres-12");
+    default_settings_12 = default_settings("postgres-12");
+    cutover_12 = cutover("postgres-12");
+    changes_12 = changes("postgres-12");
+    torture_13 = torture("postgres-13");
+    default_settings_13 = default_settings("postgres-13");
+    cutover_13 = cutover("postgres-13");
+    changes_13 = changes("postgres-13");
+}
+
+const VERSION_SPECIFIC: &str = include_str!("postgres.sql");
+
+async fn start(version: &str) -> Option<(OldServer, TestEnv, Database, Database)> {
+    let server = OldServer::start(version, true).await?;
+    let lab = TestEnv::new(&[Kind::Postgres]).await?;
+    let (source, target) = (
+        server.database("shop").await,
+        lab.database(Kind::Postgres, "upgraded").await,
+    );
+    Some((server, lab, source, target))
+}
+
+async fn assert_equals_dump(lab: &TestEnv, source: &Database, target: &Database) {
+    let dump = Command::new(bin_dir().join("pg_dump"))
+        .args(["--no-owner", "--no-acl", &source.url])
+        .output()
+        .expect("pg_dump runs");
+    assert!(dump.status.success(), "{dump:?}");
+    let restored = lab.database(Kind::Postgres, "dumped").await;
+    restored
+        .script(&String::from_utf8_lossy(&dump.stdout))
+        .await;
+    row_diff::assert_same(&restored, target, &[]).await;
+    schema_dumps::assert_same(&restored, target, &[]).await;
+    assert_verifies_equal(lab, source, target, &[]).await;
+}
+
+async fn torture(version: &str) -> Option<()> {
+    let (server, lab, source, target) = start(version).await?;
+    if let OldServer::Postgres(server) = &server {
+        // Each version skips the statements that it does not know.
+        let script = include_str!("../torture/pg_torture.sql");
+        server.sql(&source.name, &format!("\\set ON_ERROR_STOP off\n{script}"));
+    }
+    source
+        .exec(&[
+            VERSION_SPECIFIC,
+            "DELETE FROM torture.bulk WHERE id > 9000",
+            // Before PostgreSQL 15, such a "char" is printed as invalid UTF-8, which no server reads back.
+            "UPDATE torture.t_text SET c1 = NULL WHERE c1::int < 0",
+        ])
+        .await;
+    lab.copy(&source, &target, &[]).await;
+    assert_equals_dump(&lab, &source, &target).await;
+    assert_verifies_equal(&lab, &source, &target, &["--fast", "-t", "measure"]).await;
+    Some(())
+}
+
+async fn default_settings(version: &str) -> Option<()> {
+    super::copy_with_default_settings(version, &[Kind::Postgres, Kind::Mariadb, Kind::Sqlite]).await
+}
+
+async fn cutover(version: &str) -> Option<()> {
+    super::cut_over_and_fail_back(version, &[Kind::Postgres, Kind::Mariadb]).await
+}
+
+/// Floating-point values, TRUNCATE and new table partitions, within the engine and to another one.
+async fn changes(version: &str) -> Option<()> {
+    let (_server, lab, source, target) = start(version).await?;
+    let merged = lab.database(Kind::Sqlite, "merged").await;
+    source
+        .exec(&[
+            VERSION_SPECIFIC,
+            "DELETE FROM measure WHERE id BETWEEN 99 AND 22000",
+            "CREATE TABLE cache (id int PRIMARY KEY)",
+            "CREATE TABLE visit (id int NOT NULL) PARTITION BY RANGE (id)",
+            "CREATE TABLE early PARTITION OF visit (PRIMARY KEY (id)) FOR VALUES FROM (0) TO (10)",
+            "INSERT INTO visit VALUES (1); INSERT INTO cache VALUES (1), (2)",
+        ])
+        .await;
+    let options = ["--drift", "apply"];
+    for copy in [&target, &merged] {
+        lab.follow_until_synced(&source, copy, &options).await;
+    }
+    source
+        .exec(&[
+            "UPDATE measure SET id = -id",
+            "UPDATE visit SET id = 2",
+            "TRUNCATE cache; INSERT INTO cache VALUES (2), (3)",
+            "CREATE TABLE late PARTITION OF visit (PRIMARY KEY (id)) FOR VALUES FROM (10) TO (20)",
+            "INSERT INTO visit VALUES (11)",
+        ])
+        .await;
+    for copy in [&target, &merged] {
+        lab.follow_until_synced(&source, copy, &options).await;
+    }
+    source.exec(&["UPDATE visit SET id = id + 1"]).await;
+    for copy in [&target, &merged] {
+        lab.follow(&source, copy, &options)
+            .args(&["--complete"])
+            .ok()
+            .await;
+    }
+    assert_equals_dump(&lab, &source, &target).await;
+    row_diff::assert_same(&target, &merged, &[]).await;
+    Some(())
+}
+
+/// A TRUNCATE just before writes stop is in neither the stream nor the last schema poll.
+async fn late_truncate(version: &str) -> Option<()> {
+    let (_server, _lab, source, target) = start(version).await?;
+    source
+        .exec(&["CREATE TABLE cache (id int PRIMARY KEY); INSERT INTO cache VALUES (1)"])
+        .await;
+    let hooks = format!(
+        "hold = {{ exec = ['{}', '-Xc', 'TRUNCATE cache', '{}'] }}\nrelease = {{ exec = ['true'] }}",
+        bin_dir().join("psql").display(),
+        source.url
+    );
+    let job = CutoverFixture::start(TestDir::new(), &source.url, &target.url, &hooks, &[]).await;
+    let cutover = job.run(&["cutover", "--yes", "--wait"]).await;
+    assert_eq!(
+        query_strings(&source, "SELECT count(*)::text FROM cache").await,
+        ["0"],
+        "{cutover}"
+    );
+    assert_ne!(cutover.code, 0, "{cutover}");
+    let (_dir, ended) = job.stop("INT").await;
+    assert!(
+        format!("{cutover}{ended}").contains("truncated"),
+        "{cutover}{ended}"
+    );
+    Some(())
+}
+
+async fn limits_are_reported(version: &str) -> Option<()> {
+    let (server, lab, source, target) = start(version).await?;
+    source
+        .exec(&[
+            "CREATE TABLE numbered (id serial PRIMARY KEY) WITH OIDS",
+            "GRANT SELECT ON numbered, numbered_id_seq TO job_reader",
+        ])
+        .await;
+    let refused = lab.follow(&source, &target, &[]).run().await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains("10 or newer"),
+        "{refused}"
+    );
+    let reader = source.url.replace(
+        "//postgres@",
+        &format!(
+            "//job_reader:{}@",
+            test_support::servers::postgres::ACCOUNT_PASSWORD
+        ),
+    );
+    let report = Sterna::new(lab.dir.path(), &["clone", &reader, &target.url])
+        .ok()
+        .await;
+    assert!(
+        report.stdout.contains("oid column of table numbered"),
+        "{report}"
+    );
+    let refused = lab
+        .clone(&target, &server.database("back").await, &[])
+        .run()
+        .await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("14 or newer"),
+        "{refused}"
+    );
+    Some(())
+}
