@@ -13,7 +13,7 @@ pub trait SqlDialect: Sync {
     fn semantics(&self) -> &'static Semantics;
 
     /// Replaces a token that the grammar lacks by equivalent ones. Returns `None` to refuse it.
-    fn normalize_token(&self, token: Token) -> Option<Vec<Token>> {
+    fn normalize_token(&self, token: Token, _previous: &Token) -> Option<Vec<Token>> {
         Some(vec![token])
     }
 
@@ -121,6 +121,8 @@ pub enum Storage {
     Varying,
     /// Text in an encoding other than UTF-8.
     OtherEncoding,
+    /// A floating-point number with a scale, to which computed results are also rounded.
+    FixedScale,
     /// The declared type does not convert values to the canonical type.
     Untyped,
     /// A type with operators of its own, such as an array.
@@ -174,6 +176,8 @@ pub enum Function {
     Time(TimeFunction),
     /// A window function that has no arguments and the same name in every engine.
     Ranking(&'static str),
+    /// A window function that returns its argument from a neighboring row.
+    Neighbor(&'static str),
     RandomUuid,
     /// A call that always returns this JSON document.
     JsonConstant(&'static str),
@@ -238,6 +242,10 @@ pub enum TimeFunction {
     },
     /// Days since the year 0.
     DayNumber,
+    /// Extracts the field that the first argument names, as a floating-point number.
+    Part,
+    /// Truncates to the field that the first argument names.
+    Truncate,
     /// `AT TIME ZONE`, with the zone as first argument.
     InZone,
 }
@@ -254,6 +262,8 @@ impl Function {
             "row_number" => Function::Ranking("row_number"),
             "rank" => Function::Ranking("rank"),
             "dense_rank" => Function::Ranking("dense_rank"),
+            "lag" => Function::Neighbor("lag"),
+            "lead" => Function::Neighbor("lead"),
             "coalesce" => Function::Conditional(Conditional::Coalesce),
             "nullif" => Function::Conditional(Conditional::NullIf),
             "abs" => Function::Number(NumberFunction::Abs),

@@ -55,8 +55,13 @@ impl SqlDialect for MysqlSql {
     }
 
     /// MariaDB prints `%` as MOD and NOT as `!`. The latter binds as tightly as `~`.
-    fn normalize_token(&self, token: Token) -> Option<Vec<Token>> {
+    fn normalize_token(&self, token: Token, previous: &Token) -> Option<Vec<Token>> {
+        let is_charset =
+            |token: &Token| matches!(token, Token::Word(word) if word.keyword == Keyword::CHARSET);
         Some(match token {
+            // `CAST(x AS char charset utf8mb4)`. Any other character set remains as a syntax error.
+            _ if is_charset(&token) => Vec::new(),
+            Token::Word(word) if is_charset(previous) && word.value == "utf8mb4" => Vec::new(),
             Token::Word(word) if word.keyword == Keyword::MOD => vec![Token::Mod],
             Token::Word(word)
                 if word.quote_style.is_none()
@@ -120,6 +125,7 @@ impl SqlDialect for MysqlSql {
 
     fn cast_type(&self, name: &str) -> Option<CastType> {
         let canonical = match name.split('(').next()? {
+            "char" if name == "char" => CanonicalType::Text { max_chars: None },
             "signed" => CanonicalType::Int {
                 bits: 64,
                 unsigned: false,
@@ -136,6 +142,12 @@ impl SqlDialect for MysqlSql {
         let is_utf8 = |charset: &str| charset.starts_with("utf8") || charset == "ascii";
         if column.native_type.contains("zerofill") {
             Storage::Padded
+        } else if matches!(
+            column.canonical,
+            CanonicalType::Float32 | CanonicalType::Float64
+        ) && column.native_type.contains(',')
+        {
+            Storage::FixedScale
         } else if Engine::Mysql.dialect().is_own_kind(column) {
             Storage::Special
         } else if column.charset.as_deref().is_none_or(is_utf8) {
@@ -172,7 +184,7 @@ impl SqlDialect for MysqlSql {
             O::ToText | O::Concat => "concat({, })",
             O::DivideIntegers => "({0} DIV {1})",
             O::DivideDecimals => "(CAST({0} AS DECIMAL(65,26)) / {1})",
-            O::RoundFloat => "round({0}, {1})",
+            O::RoundFloat => "(round({0}, {1}) + 0e0)",
             O::Floor => "floor({0})",
             O::Ceiling => "ceiling({0})",
             O::CollateBinary if is_mariadb(version) => {

@@ -85,6 +85,8 @@ impl SqlDialect for PostgresSql {
             "to_char" => Function::Time(TimeFunction::Format {
                 format_first: false,
             }),
+            "date_part" => Function::Time(TimeFunction::Part),
+            "date_trunc" => Function::Time(TimeFunction::Truncate),
             "timezone" => Function::Time(TimeFunction::InZone),
             "json_build_array" | "jsonb_build_array" => Function::JsonConstant("[]"),
             "json_build_object" | "jsonb_build_object" => Function::JsonConstant("{}"),

@@ -86,7 +86,7 @@ impl SqlDialect for SqliteSql {
         &SEMANTICS
     }
 
-    fn normalize_token(&self, token: Token) -> Option<Vec<Token>> {
+    fn normalize_token(&self, token: Token, _: &Token) -> Option<Vec<Token>> {
         Some(match token {
             Token::Word(word)
                 if word.quote_style.is_none() && word.value.eq_ignore_ascii_case("isnull") =>

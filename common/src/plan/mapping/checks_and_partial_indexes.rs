@@ -201,6 +201,16 @@ fn translate_keys(
         };
         keys.push(sql + if descending { " DESC" } else { "" });
     }
+    require_expression_index(&read, table, context)?;
+    Ok((keys, caveats))
+}
+
+/// Fails unless the target can index expressions that read these columns.
+fn require_expression_index(
+    read: &[String],
+    table: &TableSchema,
+    context: &MappingContext<'_>,
+) -> Result<(), String> {
     let chars = |name: &String| match table.column(name)?.canonical {
         CanonicalType::Text { max_chars: length } | CanonicalType::Bytes { max_len: length } => {
             length.map(u64::from)
@@ -226,5 +236,5 @@ fn translate_keys(
         };
         return Err(format!("the target has no expression indexes{which}"));
     }
-    Ok((keys, caveats))
+    Ok(())
 }

@@ -250,6 +250,26 @@ impl<'a> Context<'a> {
         })
     }
 
+    pub fn neighbor(
+        &mut self,
+        name: &str,
+        call: &'a ast::Function,
+        arguments: Vec<&'a Expr>,
+    ) -> Result<Value> {
+        let (value, rows) = match self.exprs(arguments)?.as_slice() {
+            [value] => (value.clone(), Value::integer(1)),
+            [value, rows] if rows.as_integer() >= Some(0) => (value.clone(), rows.clone()),
+            _ => return unsupported(format!("{name}() with a default or a variable offset")),
+        };
+        let (values, kind) = self.unify(&[value])?;
+        let window = self.window(call)?;
+        self.build(
+            &format!("{name}({{0}}, {{1}}){{2}}"),
+            &[&values[0], &rows, &window],
+            kind,
+        )
+    }
+
     fn window(&mut self, call: &'a ast::Function) -> Result<Value> {
         let window = match &call.over {
             None => return Ok(Value::default()),

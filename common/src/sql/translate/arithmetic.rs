@@ -6,7 +6,7 @@ use sqlparser::ast::BinaryOperator;
 use super::context::Context;
 use super::value::{Fidelity, Kind, Value};
 use super::{Result, refuse, unsupported};
-use crate::engine::sql_dialect::{NumberFunction, Operation, Typing};
+use crate::engine::sql_dialect::{NumberFunction, Operation, Storage, Typing};
 use crate::schema::CanonicalType;
 
 /// The largest scale that every engine with decimals keeps.
@@ -17,6 +17,9 @@ const QUOTIENT_DIGIT_GROUP: u16 = 9;
 impl Context<'_> {
     /// Converts an operand to the type in which the source computes with it.
     pub fn numeric_operand(&mut self, value: &Value) -> Result<Value> {
+        if value.has_storage(Storage::FixedScale) && !self.is_same_engine() {
+            self.rounding_caveat();
+        }
         match value.kind {
             Kind::Null | Kind::Boolean if !self.source_is_strict() => {
                 self.convert(value, Kind::Integer)
@@ -272,12 +275,15 @@ impl Context<'_> {
                 } else {
                     Operation::Ceiling
                 };
-                let kind = if kind == Kind::Float {
-                    kind
-                } else {
-                    Kind::Decimal(Some(0))
-                };
-                self.apply(operation, &[&value], kind)
+                if kind != Kind::Float {
+                    return self.apply(operation, &[&value], Kind::Decimal(Some(0)));
+                }
+                // In MySQL, the result behaves like `Storage::FixedScale` until it is converted.
+                if self.source.typing == Typing::Coercing {
+                    self.rounding_caveat();
+                }
+                let integral = self.apply(operation, &[&value], kind)?;
+                self.apply(Operation::ToFloat, &[&integral], kind)
             }
         }
     }

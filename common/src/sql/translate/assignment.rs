@@ -9,7 +9,7 @@ use super::context::Context;
 use super::conversion::no_conversion;
 use super::value::{Clock, Kind, Value};
 use super::{Purpose, Result, TranslatedExpression, refuse};
-use crate::engine::sql_dialect::{Operation, Storage, Zone};
+use crate::engine::sql_dialect::{Operation, Storage, Typing, Zone};
 use crate::schema::{CanonicalType, Column};
 
 impl<'a> Context<'a> {
@@ -19,7 +19,7 @@ impl<'a> Context<'a> {
         purpose: Purpose,
     ) -> Result<TranslatedExpression> {
         let value = match purpose {
-            Purpose::Check | Purpose::IndexPredicate => self.condition(expr)?,
+            Purpose::Check | Purpose::IndexPredicate => self.constraint(expr)?,
             Purpose::IndexKey | Purpose::UniqueKey => {
                 self.index_key(expr, purpose == Purpose::UniqueKey)?
             }
@@ -58,6 +58,16 @@ impl<'a> Context<'a> {
             caveats,
             is_current_timestamp,
         })
+    }
+
+    /// MySQL requires a predicate, and does not accept a Boolean column, function or CASE for one.
+    fn constraint(&mut self, expr: &'a Expr) -> Result<Value> {
+        let condition = self.condition(expr)?;
+        let is_predicate = condition.sql.starts_with('(') && !condition.sql.starts_with("(CASE");
+        if is_predicate || self.target.typing != Typing::Coercing {
+            return Ok(condition);
+        }
+        self.build("({0} <> 0)", &[&condition], Kind::Boolean)
     }
 
     fn index_key(&mut self, expr: &'a Expr, is_unique: bool) -> Result<Value> {

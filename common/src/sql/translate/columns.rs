@@ -289,6 +289,11 @@ impl Context<'_> {
             if value.kind == Kind::Boolean && value.column.is_none() && !self.source_is_strict() {
                 *value = self.convert(value, Kind::Integer)?;
             }
+            if value.kind == Kind::PaddedText && value.column.is_none() {
+                return refuse(format!(
+                    "{name} is computed from blank-padded text, which loses its padding on the target"
+                ));
+            }
             *value = self.round_quotient(value)?;
             let like = |column: &Column| Column {
                 charset: column.charset.clone(),

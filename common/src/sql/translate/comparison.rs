@@ -239,6 +239,9 @@ impl<'a> Context<'a> {
 
     /// Adapts values so that the target compares them as the source does.
     pub fn comparable(&mut self, values: &[Value], usage: Usage) -> Result<Vec<Value>> {
+        if usage != Usage::Order && are_mapped_one_to_one(values) {
+            return Ok(values.to_vec());
+        }
         let mut values = self.coerce_constants(values)?;
         let kind = self.result_kind(&values)?;
         let constants = values
@@ -267,7 +270,10 @@ impl<'a> Context<'a> {
                 }
             }
             Kind::DateTime
-                if self.source_is_dynamic() && usage == Usage::Equality && against_constants =>
+                if self.source_is_dynamic()
+                    && !self.is_same_engine()
+                    && ((usage == Usage::Equality && against_constants)
+                        || self.may_mix_notations(&values)) =>
             {
                 self.text_date_caveat()
             }
@@ -285,6 +291,21 @@ impl<'a> Context<'a> {
             _ => {}
         }
         Ok(values)
+    }
+
+    /// Whether timestamps that the source holds as text may be written in different ways.
+    fn may_mix_notations(&self, values: &[Value]) -> bool {
+        let variables = values
+            .iter()
+            .filter(|value| value.literal.is_none() && value.clock.is_none());
+        // A table's definition must not depend on the rows that were sampled.
+        let notation = |value: &Value| {
+            Some(value.pair()?.source.always_has_fraction && self.purpose.is_none())
+        };
+        let notations = Vec::from_iter(variables.map(notation));
+        notations
+            .iter()
+            .any(|notation| notation.is_none() || *notation != notations[0])
     }
 
     /// Converts constants to the type of the value that they are compared with.
@@ -502,4 +523,18 @@ fn have_same_notation(values: &[Value]) -> bool {
     values
         .iter()
         .all(|value| digits(value).is_some() && digits(value) == digits(&values[0]))
+}
+
+/// Whether all values are columns with the same mapping, under which distinct values stay distinct.
+fn are_mapped_one_to_one(values: &[Value]) -> bool {
+    use CanonicalType as T;
+    let types = Vec::from_iter(values.iter().map(|value| {
+        value
+            .pair()
+            .map(|pair| (&pair.source.canonical, &pair.target.canonical))
+    }));
+    matches!(
+        types[0],
+        Some((T::Bytes { .. }, T::Uuid) | (T::Bit { .. }, T::Bit { .. }))
+    ) && types.iter().all(|other| *other == types[0])
 }

@@ -6,7 +6,9 @@ use super::columns::computed_column;
 use super::context::Context;
 use super::value::{Fidelity, Kind, Value};
 use super::{Result, refuse, unsupported};
-use crate::engine::sql_dialect::{CastType, Collation, NumberFunction, Operation, Storage, Zone};
+use crate::engine::sql_dialect::{
+    CastType, Collation, NumberFunction, Operation, Storage, Typing, Zone,
+};
 use crate::row::canonical_text::canonical_uuid;
 use crate::schema::CanonicalType;
 
@@ -190,6 +192,11 @@ impl Context<'_> {
             _ => value.clone(),
         };
         match *canonical {
+            // The result has the connection's collation.
+            T::Text { max_chars } if self.source.typing == Typing::Coercing => Ok(Value {
+                source_collation: Some(self.source.literal_collation),
+                ..self.cast_to_text(value, max_chars)?
+            }),
             T::Text { max_chars } => self.cast_to_text(value, max_chars),
             T::Int { bits, .. } => Ok(Value {
                 is_bigint: bits == 64,
@@ -275,7 +282,7 @@ impl Context<'_> {
                     ..self.apply(Operation::ToText, &[value], Kind::Text)?
                 }
             }
-            _ if value.labels().is_some() && self.target.typing == self.source.typing => {
+            _ if value.labels().is_some() && self.is_same_engine() => {
                 self.apply(Operation::ToText, &[value], Kind::Text)?
             }
             _ => self.convert(value, Kind::Text)?,

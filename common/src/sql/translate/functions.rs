@@ -57,6 +57,9 @@ impl<'a> Context<'a> {
             Some(Function::Ranking(name)) if call.over.is_some() && arguments.is_empty() => {
                 self.ranking(name, call)
             }
+            Some(Function::Neighbor(name)) if call.over.is_some() => {
+                self.neighbor(name, call, arguments)
+            }
             Some(_) if has_clauses || call.over.is_some() || call.filter.is_some() => {
                 unsupported(call)
             }

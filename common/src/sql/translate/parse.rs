@@ -99,14 +99,17 @@ fn parser(sql: &str, engine: Engine) -> Result<Parser<'static>> {
         return too_complex();
     }
     let dialect = engine.sql_dialect();
-    let mut tokens = Vec::new();
+    let (mut tokens, mut previous) = (Vec::new(), Token::EOF);
     for token in Tokenizer::new(dialect.grammar(), sql)
         .tokenize()
         .map_err(syntax_error)?
     {
-        match dialect.normalize_token(token.clone()) {
+        match dialect.normalize_token(token.clone(), &previous) {
             Some(normalized) => tokens.extend(normalized),
             None => return unsupported(format!("the operator {token}")),
+        }
+        if !matches!(token, Token::Whitespace(_)) {
+            previous = token;
         }
     }
     if tree_height(&tokens).is_none_or(|height| height > TREE_HEIGHT_MAX) {

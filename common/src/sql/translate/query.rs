@@ -221,7 +221,7 @@ impl<'a> Context<'a> {
                     && a.target.native_type == b.target.native_type
             })
         };
-        if !is_distinct && !values[0].kind.is_text() && values.iter().all(has_same_types) {
+        if !is_distinct && values[0].kind != Kind::Text && values.iter().all(has_same_types) {
             return Ok(values[0].clone());
         }
         let (mut values, kind) = self.unify(&values)?;

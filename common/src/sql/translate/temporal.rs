@@ -67,6 +67,18 @@ fn parse_interval(text: &str) -> Option<(Operation, i64)> {
     Some((operation, i64::from(count.parse::<i32>().ok()?) * factor))
 }
 
+fn named_field(name: &str) -> Result<DateField> {
+    Ok(match name.to_ascii_lowercase().as_str() {
+        "year" => DateField::Year,
+        "month" => DateField::Month,
+        "day" => DateField::Day,
+        "hour" => DateField::Hour,
+        "minute" => DateField::Minute,
+        "epoch" => DateField::Epoch,
+        _ => return unsupported(format!("the date field '{name}'")),
+    })
+}
+
 impl<'a> Context<'a> {
     pub fn now(&mut self, zone: Zone, fraction: u8) -> Result<Value> {
         self.read_clock(Clock {
@@ -224,6 +236,7 @@ impl<'a> Context<'a> {
                 Ok(Value {
                     kind,
                     column: None,
+                    clock: None,
                     ..self.convert(value, Kind::DateTime)?
                 })
             }
@@ -297,28 +310,49 @@ impl<'a> Context<'a> {
                 let days = self.apply(Operation::DaysBetween, &[&date, &epoch], Kind::Integer)?;
                 self.build("({0} + 719528)", &[&days], Kind::Integer)
             }
-            (F::InZone, [zone, value])
-                if zone
-                    .as_text()
-                    .is_some_and(|zone| zone.eq_ignore_ascii_case("utc")) =>
-            {
-                match (value.kind, &value.clock) {
-                    (Kind::Timestamp, Some(clock)) => self.read_clock(Clock {
-                        zone: Zone::Utc,
-                        ..clock.clone()
-                    }),
-                    (Kind::Timestamp, None) => {
-                        self.apply(Operation::ToUtc, &[value], Kind::DateTime)
-                    }
-                    (Kind::DateTime, _) => {
-                        self.apply(Operation::FromUtc, &[value], Kind::Timestamp)
-                    }
-                    _ => no_conversion(value, Kind::Timestamp),
-                }
+            (F::Part, [field, value]) => {
+                let number =
+                    self.extract(named_field(field.as_text().unwrap_or_default())?, value)?;
+                self.convert(&number, Kind::Float)
             }
-            (F::InZone, _) => unsupported("a time zone other than UTC"),
+            (F::Truncate, [field, value]) => {
+                self.truncate(named_field(field.as_text().unwrap_or_default())?, value)
+            }
+            (F::InZone, [zone, value]) => self.in_zone(zone, value),
             _ => unsupported("a date or time function with these arguments"),
         }
+    }
+
+    fn in_zone(&mut self, zone: &Value, value: &Value) -> Result<Value> {
+        if !zone
+            .as_text()
+            .is_some_and(|zone| zone.eq_ignore_ascii_case("utc"))
+        {
+            return unsupported("a time zone other than UTC");
+        }
+        match (value.kind, &value.clock) {
+            (Kind::Timestamp, Some(clock)) => self.read_clock(Clock {
+                zone: Zone::Utc,
+                ..clock.clone()
+            }),
+            (Kind::Timestamp, None) => self.apply(Operation::ToUtc, &[value], Kind::DateTime),
+            (Kind::DateTime, _) => self.apply(Operation::FromUtc, &[value], Kind::Timestamp),
+            _ => no_conversion(value, Kind::Timestamp),
+        }
+    }
+
+    /// Formats the fields up to `last`, and completes the text with the least values of the others.
+    fn truncate(&mut self, last: DateField, value: &Value) -> Result<Value> {
+        let Some(position) = ISO_FORMAT.iter().position(|(_, field)| *field == last) else {
+            return unsupported("truncation to this date field");
+        };
+        let text = self.format_fields(
+            value,
+            &ISO_FORMAT[..=position],
+            &"-01-01 00:00:00"[3 * position..],
+        )?;
+        let local = self.apply(Operation::ToDateTime, &[&text], Kind::DateTime)?;
+        self.convert(&local, value.kind)
     }
 
     /// Evaluates the time that a function receives, with any modifiers after it. It defaults to now.
@@ -416,15 +450,7 @@ impl<'a> Context<'a> {
     }
 
     pub fn extract_clause(&mut self, field: &DateTimeField, operand: &'a Expr) -> Result<Value> {
-        let field = match field {
-            DateTimeField::Year => DateField::Year,
-            DateTimeField::Month => DateField::Month,
-            DateTimeField::Day => DateField::Day,
-            DateTimeField::Hour => DateField::Hour,
-            DateTimeField::Minute => DateField::Minute,
-            DateTimeField::Epoch => DateField::Epoch,
-            _ => return unsupported(format!("EXTRACT of {field}")),
-        };
+        let field = named_field(&field.to_string())?;
         let value = self.expr(operand)?;
         let number = self.extract(field, &value)?;
         if self.source_is_strict() {

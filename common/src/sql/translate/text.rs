@@ -43,10 +43,15 @@ impl Context<'_> {
             (F::Position { needle_first }, [first, second]) => {
                 let mut operands = [self.text_argument(first)?, self.text_argument(second)?];
                 operands.rotate_left(usize::from(needle_first));
-                if self.source_collation(&operands).is_insensitive && !self.source_is_dynamic() {
+                let collations =
+                    [&operands[..1], &operands].map(|values| self.source_collation(values));
+                if collations.iter().any(|collation| collation.is_insensitive)
+                    && !self.source_is_dynamic()
+                {
                     self.collation_caveat();
                 }
-                self.collate_binary(&mut operands, false)?;
+                // MySQL uses only the collation of the text that is searched.
+                self.collate_binary(&mut operands[..1], false)?;
                 Ok(Value {
                     is_not_negative: true,
                     is_bigint: false,
