@@ -57,6 +57,23 @@ async fn untyped_sqlite_defaults_are_converted_or_reported() {
             "= '2020-01-01 10:00:00'",
         ),
         ("datetime DEFAULT '2020-01-01 noon'", ""),
+        ("int DEFAULT (7 / 2)", "= 3"),
+        (
+            "int DEFAULT (strftime('%s', 'now', '+1 day'))",
+            "> 1700000000",
+        ),
+        (
+            "text DEFAULT (strftime('%Y-%m-%dT%H:%M:%fZ'))",
+            "LIKE '2___-__-__T__:__:__.___Z'",
+        ),
+        ("text DEFAULT (lower(hex(randomblob(3))))", "LIKE '______'"),
+        (
+            "char(36) DEFAULT (lower(hex(randomblob(4)) || '-' || hex(randomblob(2)) || '-4' || \
+             substr(hex(randomblob(2)), 2) || '-a' || substr(hex(randomblob(2)), 2) || '-' || \
+             hex(randomblob(6))))",
+            "LIKE '________-____-____-____-____________'",
+        ),
+        ("text DEFAULT (sqlite_version())", ""),
     ];
     assert_defaults(Kind::Sqlite, &[Kind::Postgres, Kind::Mysql9], &cases).await;
 }
@@ -66,6 +83,13 @@ async fn implicitly_cast_postgres_defaults_are_converted_or_reported() {
     let cases = [
         ("bytea DEFAULT ''", "= x''"),
         ("int DEFAULT 1.5", ""),
+        (
+            "uuid DEFAULT gen_random_uuid()",
+            "LIKE '________-____-____-____-____________'",
+        ),
+        ("text DEFAULT 'it''s' || 1 + 1", "= 'it''s2'"),
+        ("date DEFAULT current_date + 7", "> current_date"),
+        ("text DEFAULT current_user", ""),
         ("date DEFAULT now()", TODAY),
         (
             "timestamp DEFAULT '2020-01-01'::date",

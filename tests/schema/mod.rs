@@ -11,4 +11,5 @@ mod partitioned_targets;
 mod ported_objects;
 mod quoting;
 mod sequences;
+mod sql_translation;
 mod table_definitions;
