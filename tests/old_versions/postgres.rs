@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use test_support::oracle::{row_diff, schema_dumps};
-use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::servers::old_version::OldServer;
 use test_support::servers::postgres::bin_dir;
 use test_support::test_env::{Database, Kind, TestEnv};
@@ -22,6 +23,8 @@ version_tests! {
     cutover_10 = cutover("postgres-10");
     changes_10 = changes("postgres-10");
     late_truncate_10 = late_truncate("postgres-10");
+    split_comparison_10 = split_comparison("postgres-10");
+    detach_after_snapshot_10 = detach_after_snapshot("postgres-10");
     torture_11 = torture("postgres-11");
     default_settings_11 = default_settings("postgres-11");
     cutover_11 = cutover("postgres-11");
@@ -195,6 +198,53 @@ async fn limits_are_reported(version: &str) -> Option<()> {
     assert!(
         refused.code != 0 && refused.stderr.contains("14 or newer"),
         "{refused}"
+    );
+    Some(())
+}
+
+/// A large table is compared in slices, by a hash that both servers must compute alike.
+async fn split_comparison(version: &str) -> Option<()> {
+    let (_server, lab, source, target) = start(version).await?;
+    source.exec(&["CREATE TABLE event AS SELECT md5(n::text), ARRAY[random()] FROM generate_series(1, 9000) n"]).await;
+    for copy in [target, lab.database(Kind::Sqlite, "events").await] {
+        lab.copy(&source, &copy, &[]).await;
+        assert_verifies_equal(&lab, &source, &copy, &["--partition-size", "128KiB"]).await;
+    }
+    Some(())
+}
+
+/// The old snapshot would show the rows neither in the partitioned table nor in a table of their own.
+async fn detach_after_snapshot(version: &str) -> Option<()> {
+    let (_server, lab, source, _) = start(version).await?;
+    source
+        .exec(&[
+            "CREATE TABLE visit (id int) PARTITION BY LIST (id)",
+            "CREATE TABLE one PARTITION OF visit FOR VALUES IN (1)",
+            "CREATE TABLE two PARTITION OF visit FOR VALUES IN (2)",
+            "INSERT INTO visit VALUES (1), (2)",
+        ])
+        .await;
+    let (copy, hold) = (lab.database(Kind::Sqlite, "visits").await, FaultHold::new());
+    let mut running = lab
+        .clone(
+            &source,
+            &copy,
+            &["--snapshot", "-t", "visit", "--target-mode", "truncate"],
+        )
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &hold.at("worker-before-begin"))
+        .spawn();
+    running
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    source
+        .exec(&["ALTER TABLE visit DETACH PARTITION two; INSERT INTO visit VALUES (1)"])
+        .await;
+    hold.release();
+    running.finish(short_wait()).await.expect_ok();
+    assert_eq!(
+        copy.query_bool("SELECT count(*) = 2 FROM visit").await,
+        Ok(true)
     );
     Some(())
 }

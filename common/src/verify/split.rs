@@ -44,6 +44,10 @@ pub struct KeyProperties {
     pub native_hash_id: String,
     /// Whether the server does not know the encoding of its text.
     pub has_unknown_encoding: bool,
+    /// Whether the server cannot compute the hashes of text, bytes and UUIDs that all engines share.
+    pub lacks_sha256: bool,
+    /// Whether the server prints floating-point numbers with more digits than necessary.
+    pub prints_long_floats: bool,
 }
 
 /// The sort order of a text column.
@@ -195,7 +199,13 @@ impl ComparisonSplitter<'_> {
         use CanonicalType as T;
         let pair = self.identifying_pair(name)?;
         let (source, target) = (pair.source, pair.target);
-        let is_native = self.table.form == CellForm::Native
+        // Any type without a portable hash may contain floating-point numbers.
+        let has_same_text = self.source.prints_long_floats == self.target.prints_long_floats
+            || pair.portable_hash().is_some_and(|hash| {
+                pair.hash_sql(self.spec, MonitoredSide::Source, hash)
+                    .is_some()
+            });
+        let is_native = self.table.form == CellForm::Native && has_same_text
             && self.source.native_hash_id == self.target.native_hash_id
             && (&source.native_type, &source.charset) == (&target.native_type, &target.charset)
             // Equal values of these types have several notations.
@@ -203,6 +213,7 @@ impl ComparisonSplitter<'_> {
         let hash = match pair.portable_hash() {
             Some(ColumnHash::Integer) => ColumnHash::Integer,
             _ if is_native => ColumnHash::Native,
+            _ if self.source.lacks_sha256 || self.target.lacks_sha256 => return None,
             Some(ColumnHash::Text)
                 if self.source.has_unknown_encoding || self.target.has_unknown_encoding =>
             {

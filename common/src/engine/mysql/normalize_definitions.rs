@@ -7,19 +7,24 @@ use crate::sql::lexer::TokenKind;
 /// The types whose display width MySQL no longer prints since 8.0.19.
 const INTEGER_TYPES: [&str; 6] = ["tinyint", "smallint", "mediumint", "int", "bigint", "year"];
 
-/// The default collations of common character sets. That of utf8mb4 depends on the version.
-const DEFAULT_COLLATIONS: &str = "utf8mb3_general_ci latin1_swedish_ci ascii_general_ci latin2_general_ci \
-     cp1250_general_ci cp1251_general_ci ucs2_general_ci utf16_general_ci utf32_general_ci \
-     sjis_japanese_ci ujis_japanese_ci cp932_japanese_ci gbk_chinese_ci gb2312_chinese_ci \
-     gb18030_chinese_ci big5_chinese_ci euckr_korean_ci";
+/// Returns the character set whose default this collation is. That of utf8mb4 depends on the version.
+fn charset_with_default(collation: &str) -> Option<&str> {
+    let (charset, language) = collation.strip_suffix("_ci")?.split_once('_')?;
+    let is_default = match charset {
+        "utf8mb4" => false,
+        "latin1" | "dec8" | "swe7" => language == "swedish",
+        "latin5" | "hp8" => true,
+        _ => ["general", "japanese", "chinese", "korean", "thai"].contains(&language),
+    };
+    is_default.then_some(charset)
+}
 
 /// Rewrites DDL, a type name or a collation name to one of its equivalent forms.
 pub fn normalize_ddl(text: &str) -> String {
-    let mut text = with_current_type_names(text);
-    for collation in DEFAULT_COLLATIONS.split(' ') {
-        if let Some((charset, _)) = collation.split_once('_')
-            && text.contains(collation)
-        {
+    let current = with_current_type_names(text);
+    let mut text = current.clone();
+    for collation in current.split([' ', '=', ',', '\n']) {
+        if let Some(charset) = charset_with_default(collation) {
             text = text.replace(&format!(" COLLATE={collation}"), "").replace(
                 &format!(" COLLATE {collation}"),
                 &format!(" CHARACTER SET {charset}"),

@@ -19,7 +19,11 @@ pub async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyPropertie
         table,
         session.server.has(Feature::DatabaseCollationVersion),
     );
-    let mut properties = KeyProperties::default();
+    let mut properties = KeyProperties {
+        lacks_sha256: !session.server.has(Feature::Sha256),
+        prints_long_floats: !session.server.has(Feature::ShortestFloats),
+        ..KeyProperties::default()
+    };
     for row in session.rows(&sql).await? {
         let [
             Some(name),
@@ -33,10 +37,7 @@ pub async fn read(host: &PgEndpoint, table: &TableSchema) -> Result<KeyPropertie
             continue;
         };
         properties.native_hash_id = format!("{encoding} {hash}");
-        if !session.server.has(Feature::ShortestFloats) {
-            // Values are hashed as text.
-            properties.native_hash_id.push_str(" long floats");
-        }
+
         properties.has_unknown_encoding = encoding == "SQL_ASCII";
         if is_ordered.as_deref() != Some("true") {
             properties.scattered.insert(name.clone());

@@ -24,6 +24,8 @@ pub enum Feature {
 
     /// Logical decoding delivers TRUNCATE.
     PublishedTruncate,
+    /// The function `sha256`.
+    Sha256,
     /// ANALYZE accepts several tables.
     AnalyzeList,
     /// Floating-point numbers are printed with the fewest digits that identify them.
@@ -71,7 +73,7 @@ impl Feature {
         match self {
             Self::Source => 90_600,
             Self::Publications => 100_000,
-            Self::PublishedTruncate | Self::AnalyzeList => 110_000,
+            Self::PublishedTruncate | Self::AnalyzeList | Self::Sha256 => 110_000,
             Self::ShortestFloats | Self::PartitionTree => 120_000,
             Self::PublishedPartitionedTables => 130_000,
             Self::Target
