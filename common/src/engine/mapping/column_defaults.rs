@@ -135,11 +135,6 @@ pub fn replace_sequence_default(
     }
 }
 
-/// Returns the note that a column's ON UPDATE CURRENT_TIMESTAMP clause is not migrated.
-pub fn on_update_note(table: &str, column: &str) -> String {
-    format!("{table}.{column}: ON UPDATE CURRENT_TIMESTAMP is not migrated")
-}
-
 /// Returns whether the expression is NULL, possibly with a cast such as `NULL::character varying`.
 fn is_null(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
 use crate::schema::{CanonicalType, CheckConstraint, Index, Omission, PartialIndex, TableSchema};
-use crate::sql::condition::index_keys;
+use crate::sql::condition::{index_keys, where_clause};
 use crate::sql::translate::{Purpose, TranslatedExpression};
 
 /// The total length of strings that fits in an index entry on every engine, next to other keys.
@@ -173,6 +173,8 @@ fn translate_keys(
     let found = index
         .native
         .as_deref()
+        // A predicate that the catalog did not report would be lost.
+        .filter(|native| index.partial.is_some() || where_clause(native, context.from).is_none())
         .and_then(|native| index_keys(native, context.from));
     let Some(found) = found else {
         return Err(format!(

@@ -217,7 +217,7 @@ fn all_mapping_errors_are_reported_together() {
 #[test]
 fn omitted_defaults_and_indexes_are_noted() {
     let mut text = column("s", "TEXT", TEXT);
-    text.default = Some(ColumnDefault::Expression("1+2".into()));
+    text.default = Some(ColumnDefault::Expression("sqlite_version()".into()));
     let mut at = column("at", "DATETIME", CanonicalType::DateTime { fraction: 6 });
     at.default = Some(ColumnDefault::CurrentTimestamp {
         fraction: 0,
@@ -232,10 +232,7 @@ fn omitted_defaults_and_indexes_are_noted() {
     assert_eq!(mapped[0].columns[0].default, None);
     assert_eq!(
         mapped[0].columns[1].default,
-        Some(ColumnDefault::CurrentTimestamp {
-            fraction: 6,
-            on_update: false
-        })
+        Some(ColumnDefault::Expression("utc_timestamp(6)".into()))
     );
     let names: Vec<_> = mapped[0]
         .indexes
