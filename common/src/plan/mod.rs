@@ -436,7 +436,7 @@ pub fn build_plan_among(
         snapshot,
         strategy,
     });
-    objects::plan_objects(&mut plan, spec, &catalog.objects, &mapped.taken);
+    objects::plan_objects(&mut plan, spec, &catalog.objects, catalog.there.as_deref());
     finish_partitioning(plan, heaps, spec, writers)
 }
 

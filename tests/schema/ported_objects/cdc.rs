@@ -5,15 +5,14 @@ use test_support::processes::sterna_command::{TestDir, read_lossy, short_wait};
 use test_support::test_env::Database;
 use test_support::wait::until;
 
-use super::{PEOPLE, assert_states, count, has_view};
+use super::{PEOPLE, assert_states, count, is_readable};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_pool::Engine;
 
 async fn until_row(database: &Database, rows: &str) {
-    let query = format!("SELECT count(*) = 1 FROM {rows}");
     until(rows, short_wait(), || async {
-        (database.query_bool(&query).await == Ok(true)).then_some(())
+        (is_readable(database, rows).await && count(database, rows).await == 1).then_some(())
     })
     .await;
 }
@@ -43,7 +42,7 @@ async fn check_translated_objects(engine: Engine) {
     let (source, target) = (&pair.source, &pair.target);
     source.exec(&PEOPLE).await;
     let fixture = start_and_abort_cutover(dir, &pair, "").await;
-    assert!(has_view(target, "average").await);
+    assert!(is_readable(target, "average").await);
     source
         .exec(&["UPDATE person SET score = 11, changed = changed WHERE id = 1"])
         .await;
@@ -145,6 +144,51 @@ async fn an_endless_view_does_not_stop_a_cutover() {
         "information_schema.processlist WHERE info LIKE '%endless%'",
     )
     .await;
+    let _dir = fixture.complete().await;
+    pair.tear_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unverified_view_is_compared_again_while_writes_are_blocked() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared, Engine::Mariadb], &dir)
+        .await
+        .expect("available");
+    pair.source
+        .exec(&["CREATE VIEW words AS SELECT n FROM word"])
+        .await;
+    let (created, blocked) = (FaultHold::new(), FaultHold::new());
+    let held = [(
+        "STERNA_FAULT",
+        [created.at("objects-midway"), blocked.at("cutover-closed")].join(","),
+    )];
+    let fixture = CutoverFixture::start(dir, &pair.source.url, &pair.target.url, "", &held).await;
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    until_row(&pair.target, "words WHERE n = 1").await;
+    pair.source
+        .exec(&["ALTER VIEW words RENAME TO unreadable"])
+        .await;
+    created.release();
+    let status = fixture
+        .until("blocked writes", |status| {
+            status["cutover"]["step"] == "closing"
+        })
+        .await;
+    assert_states(&status, "words=unverified");
+    pair.source
+        .exec(&["ALTER VIEW unreadable RENAME TO words"])
+        .await;
+    blocked.release();
+    let status = fixture
+        .until("the cutover", |status| status["cutover"]["step"] == "done")
+        .await;
+    // A busy machine may need more than the one second, but then the reason changes.
+    let view = &status["objects"][0];
+    assert!(
+        view["state"] == "verified" || view["detail"].to_string().contains("time limit"),
+        "{view}"
+    );
+    fixture.switch("reverse").await;
     let _dir = fixture.complete().await;
     pair.tear_down().await;
 }

@@ -9,13 +9,13 @@ mod views;
 use serde_json::Value;
 use test_support::test_env::{Database, TestEnv};
 
-use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_control::{HeldSession, query_strings};
 
-/// A MySQL schema. `named_ann` is wrong on other engines, which compare text case-sensitively.
+/// A MySQL schema. `named_ann` is wrong on other engines, whose comparisons do not ignore accents.
 const PEOPLE: [&str; 7] = [
     "CREATE TABLE person (id int PRIMARY KEY, name varchar(20), score int, changed datetime NULL ON \
      UPDATE CURRENT_TIMESTAMP)",
-    "INSERT INTO person VALUES (1, 'Ann', 10, '2001-01-01'), (2, 'Bob', 25, '2001-01-01')",
+    "INSERT INTO person VALUES (1, 'Ánn', 10, '2001-01-01'), (2, 'Bob', 25, '2001-01-01')",
     "CREATE VIEW scores AS SELECT id, name, score FROM person WHERE score > 0",
     "CREATE VIEW average AS SELECT avg(score) AS score, count(*) AS people FROM scores",
     "CREATE VIEW named_ann AS SELECT id FROM person WHERE name = 'ann'",
@@ -48,11 +48,12 @@ fn assert_states(report: &Value, expected: &str) {
     }
 }
 
-async fn has_view(database: &Database, name: &str) -> bool {
-    database
-        .query_bool(&format!("SELECT count(*) >= 0 FROM {name}"))
-        .await
-        .is_ok()
+/// Returns whether `SELECT * FROM rows` succeeds.
+async fn is_readable(database: &Database, rows: &str) -> bool {
+    let mut session = HeldSession::connect(database).await;
+    let result = session.run(&format!("SELECT count(*) FROM {rows}")).await;
+    session.close().await;
+    result.is_ok()
 }
 
 /// Returns the number of rows of `SELECT * FROM rows`.

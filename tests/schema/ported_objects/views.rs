@@ -5,7 +5,7 @@ use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
-use super::{PEOPLE, assert_states, copy, count, has_view};
+use super::{PEOPLE, assert_states, copy, count, is_readable};
 
 async fn people_to(kind: Kind) -> (TestEnv, Database, Database) {
     let env = TestEnv::new(&[Kind::Mariadb, kind])
@@ -39,7 +39,10 @@ async fn only_views_with_equal_rows_stay_and_reruns_update_them() {
                 "named_ann=omitted above_ann=omitted sounds=omitted",
             );
             assert_eq!(count(&target, "scores").await, rows);
-            assert!(!has_view(&target, "named_ann").await && !has_view(&target, "above_ann").await);
+            assert!(
+                !is_readable(&target, "named_ann").await
+                    && !is_readable(&target, "above_ann").await
+            );
         }
     }
 }
@@ -106,7 +109,7 @@ async fn a_write_to_the_source_leaves_a_view_unverified() {
         .env("STERNA_FAULT", &hold.at("objects-midway"))
         .spawn();
     until("the first view", short_wait(), || async {
-        has_view(&target, "named_ann").await.then_some(())
+        is_readable(&target, "named_ann").await.then_some(())
     })
     .await;
     source
@@ -166,7 +169,7 @@ async fn views_that_were_not_compared_can_be_verified_later() {
         unverified,
     );
     let archive = format!("file://{}", env.dir.file("archive"));
-    run(&["backup", &source.url, &archive]).await;
+    run(&["backup", "create", &source.url, &archive]).await;
     assert_states(
         &run(&[
             "restore",
@@ -183,7 +186,7 @@ async fn views_that_were_not_compared_can_be_verified_later() {
         "scores=verified named_ann=different",
     );
     assert!(
-        has_view(&target, "named_ann").await,
+        is_readable(&target, "named_ann").await,
         "verification must not change the target"
     );
 }
@@ -204,5 +207,20 @@ async fn recreating_one_table_does_not_drop_a_view_of_several() {
         refused.code != 0 && refused.stderr.contains("owners"),
         "{refused}"
     );
-    assert!(has_view(&target, "owners").await);
+    assert!(is_readable(&target, "owners").await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_outdated_view_beneath_one_of_the_application_is_kept() {
+    let (env, source, target) = people_to(Kind::Postgres).await;
+    copy(&env, &source, &target, &[]).await;
+    target
+        .exec(&["CREATE VIEW own AS SELECT id FROM scores"])
+        .await;
+    source
+        .exec(&["ALTER VIEW scores AS SELECT id, name, score FROM person"])
+        .await;
+    let report = copy(&env, &source, &target, &["--target-mode", "truncate"]).await;
+    assert_states(&report, "scores=kept average=verified");
+    assert_eq!(count(&target, "own").await, 2);
 }

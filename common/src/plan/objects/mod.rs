@@ -15,6 +15,7 @@ pub use self::views::{ComparedRelation, ViewComparison};
 use super::{Plan, naming};
 use crate::engine::flavors_differ;
 use crate::schema::ported_object::{ObjectStatus, PortState, PortedObject, TargetObject};
+use crate::schema::table_index::TableIndex;
 use crate::schema::{
     EndpointFacts, Engine, ExistingObjects, Omission, SchemaObject, TableRef, TableSchema,
 };
@@ -64,13 +65,13 @@ pub fn dependency_reason(needed: &SchemaObject) -> String {
     format!("it uses {}, which is not migrated", needed.title())
 }
 
-/// Adds the source's `objects` to a plan between two products. `existing_tables` are the full names
-/// of the target tables that the job does not create.
+/// Adds the source's `objects` to a plan between two products. `existing` has the target tables
+/// that the job does not create.
 pub(super) fn plan_objects(
     plan: &mut Plan,
     spec: &JobSpec,
     objects: &[SchemaObject],
-    existing_tables: &BTreeSet<String>,
+    existing: Option<&ExistingObjects>,
 ) {
     // The parent job is responsible for the objects.
     if !is_other_product(&plan.source, &plan.target)
@@ -84,12 +85,17 @@ pub(super) fn plan_objects(
         .filter(|object| !object.is_state() && spec.excluding(object).is_some());
     plan.notes
         .extend(excluded.map(|object| format!("{} is excluded", object.title())));
-    let tables = plan.tables.iter().map(|table| {
-        (
-            &table.source,
-            existing_tables.contains(&table.target.full_name()),
-        )
-    });
+    let existing = TableIndex::new(existing.into_iter().flat_map(|existing| &existing.tables));
+    let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
+    let exists = |table: &TableSchema| {
+        existing
+            .find(table, |left, right| names.alike_tables(left, right, folds))
+            .is_some()
+    };
+    let tables = plan
+        .tables
+        .iter()
+        .map(|table| (&table.source, exists(&table.target)));
     let sources = source_objects(plan, spec, objects, tables);
     plan.ported = sources.into_iter().map(PortedObject::planned).collect();
     plan.strategy.ports_objects = spec.migrates_objects();
@@ -102,10 +108,7 @@ pub(super) fn plan_objects(
         omitted.extend(reason.map(|reason| ObjectStatus::omitted(&step.object.source, reason)));
     }
     record_states(plan, omitted);
-    let created = plan
-        .tables
-        .iter()
-        .filter(|table| !existing_tables.contains(&table.target.full_name()));
+    let created = plan.tables.iter().filter(|table| !exists(&table.target));
     let engine = plan.source.engine;
     plan.omissions
         .extend(created.filter_map(|table| omitted_hierarchy(engine, &table.source)));
@@ -267,19 +270,44 @@ pub fn port_objects<'a>(plan: &'a Plan, spec: &JobSpec) -> Porting<'a> {
     porting
 }
 
+/// Returns the lower-case source names of the tables whose name or column names a rule changes.
+fn restructured_tables(plan: &Plan) -> BTreeSet<String> {
+    let tables = plan.tables.iter().filter(|table| {
+        table.rule.as_ref().is_some_and(|rule| {
+            rule.rename.is_some()
+                || rule
+                    .columns
+                    .iter()
+                    .any(|column| column.drop || column.rename.is_some())
+        })
+    });
+    tables
+        .map(|table| table.source.name.to_lowercase())
+        .collect()
+}
+
 /// Adds the objects that go to the other flavor with their own definitions. A server does not
 /// resolve the names in a trigger or routine until it runs, so dependencies are checked here.
 fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) {
     let engine = plan.source.engine;
     let schema = naming::schema_in_target(spec, None, engine, engine).unwrap_or_default();
-    let mut steps = BTreeMap::new();
+    let (mut steps, restructured) = (BTreeMap::new(), restructured_tables(plan));
     for (position, uses) in dependencies::in_dependency_order(plan) {
         let object = &plan.ported[position];
         if unsupported_kind_reason(plan, &object.source).is_some() {
             continue;
         }
-        if let Some(missing) = uses.iter().find(|used| !steps.contains_key(*used)) {
-            let reason = dependency_reason(&plan.ported[*missing].source);
+        let missing = uses.iter().find(|used| !steps.contains_key(*used));
+        let reason = missing
+            .map(|missing| dependency_reason(&plan.ported[*missing].source))
+            .or_else(|| {
+                let names = dependencies::identifiers(engine, object.source.statements.last()?);
+                let table = names.intersection(&restructured).next()?;
+                Some(format!(
+                    "it uses table {table}, whose name or columns the job's rules change"
+                ))
+            });
+        if let Some(reason) = reason {
             porting
                 .omitted
                 .push(ObjectStatus::omitted(&object.source, &reason));

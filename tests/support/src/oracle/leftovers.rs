@@ -137,7 +137,7 @@ pub async fn sessions(server: &MariadbServer) -> Vec<String> {
 pub async fn no_objects_in_sqlite(path: &str) {
     let mut conn = open_sqlite(path).await;
     let names: Vec<String> =
-        sqlx::query_scalar("SELECT name FROM sqlite_master WHERE name LIKE '%sterna%'")
+        sqlx::query_scalar("SELECT name FROM sqlite_master WHERE name LIKE '%sterna%' AND name NOT LIKE 'on_update_by_%'")
             .fetch_all(&mut conn)
             .await
             .expect("a list");

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::plan::TablePlan;
-use common::plan::objects::{self, PortStep};
+use common::plan::objects::{self, PortStep, Porting};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::ported_object::{ObjectStatus, PortState};
 use common::spec::job::VerifyMode;
@@ -37,53 +37,58 @@ pub fn describe_error(context: &str, error: Error) -> String {
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let porting = objects::port_objects(ctx.plan()?, &ctx.job.spec);
-    let steps = &porting.steps;
     let editor = &mut *open_editor(ctx).await?;
     let mut statuses: Vec<ObjectStatus> = Vec::new();
-    for (position, step) in steps.iter().enumerate() {
-        let source = &step.object.source;
-        let missing = step
-            .needs
-            .iter()
-            .find(|needed| statuses[**needed].state == PortState::Omitted);
-        let missing =
-            missing.map(|needed| objects::dependency_reason(&steps[*needed].object.source));
-        let creating = async {
-            match (
-                editor.presence(&step.target).await?,
-                step.withheld.or(missing.as_deref()),
-            ) {
-                (Presence::Foreign, _) => {
-                    return Ok(ObjectStatus::new(source, PortState::Kept, KEPT.to_owned()));
-                }
-                (Presence::Absent, Some(reason)) => {
-                    return Ok(ObjectStatus::omitted(source, reason));
-                }
-                (Presence::Absent, None) => editor.create(&step.target).await?,
-                (Presence::Outdated, None) => {
-                    // Later steps create the dependents again.
-                    let outdated = porting.with_dependents(BTreeSet::from([position]));
-                    editor
-                        .remove_own(&Vec::from_iter(
-                            outdated.iter().map(|at| &steps[*at].target),
-                        ))
-                        .await?;
-                    editor.create(&step.target).await?;
-                }
-                (Presence::Current | Presence::Outdated, _) => {}
-            }
-            created_status(ctx, step)
-        };
-        statuses.push(match ctx.meter.timed(WaitOn::Target, creating).await {
-            Err(error) if error.class == ErrorClass::Permanent => {
-                ObjectStatus::omitted(source, &describe_error("the target rejected it", error))
-            }
+    for step in &porting.steps {
+        let creating = run_next_step(ctx, editor, &porting, &statuses);
+        let status = match ctx.meter.timed(WaitOn::Target, creating).await {
+            Err(error) if error.class == ErrorClass::Permanent => ObjectStatus::omitted(
+                &step.object.source,
+                &describe_error("the target rejected it", error),
+            ),
             status => status?,
-        });
+        };
+        statuses.push(status);
         fault_injection::point(Fault::ObjectsMidway).await?;
     }
     statuses.extend(porting.omitted);
     Ok(TaskResult::Ported(statuses))
+}
+
+/// Runs the step that follows those whose results are `done`.
+async fn run_next_step(
+    ctx: &TaskContext,
+    editor: &mut dyn ObjectEditor,
+    porting: &Porting<'_>,
+    done: &[ObjectStatus],
+) -> Result<ObjectStatus> {
+    let (steps, position) = (&porting.steps, done.len());
+    let step = &steps[position];
+    let missing = step
+        .needs
+        .iter()
+        .find(|needed| done[**needed].state == PortState::Omitted);
+    let missing = missing.map(|needed| objects::dependency_reason(&steps[*needed].object.source));
+    let obstacle = step.withheld.or(missing.as_deref());
+    let mut presence = editor.presence(&step.target).await?;
+    if presence == Presence::Outdated && obstacle.is_none() {
+        // Later steps create the dependents again.
+        let outdated = porting.with_dependents(BTreeSet::from([position]));
+        let outdated = Vec::from_iter(outdated.iter().map(|at| &steps[*at].target));
+        editor.remove_own(&outdated).await?;
+        presence = editor.presence(&step.target).await?;
+    }
+    let source = &step.object.source;
+    match (presence, obstacle) {
+        // An outdated object remains if an object of the user depends on it.
+        (Presence::Foreign, _) | (Presence::Outdated, None) => {
+            return Ok(ObjectStatus::new(source, PortState::Kept, KEPT.to_owned()));
+        }
+        (Presence::Absent, Some(reason)) => return Ok(ObjectStatus::omitted(source, reason)),
+        (Presence::Absent, None) => editor.create(&step.target).await?,
+        (Presence::Current | Presence::Outdated, _) => {}
+    }
+    created_status(ctx, step)
 }
 
 fn created_status(ctx: &TaskContext, step: &PortStep<'_>) -> Result<ObjectStatus> {
