@@ -15,6 +15,7 @@ version_tests! {
     default_settings_5_7 = default_settings("mysql-5.7");
     cutover_5_7 = cutover("mysql-5.7");
     column_defaults_5_7 = column_defaults("mysql-5.7");
+    stored_programs_5_7 = stored_programs("mysql-5.7");
     torture_8_0 = torture("mysql-8.0");
     default_settings_8_0 = default_settings("mysql-8.0");
     cutover_8_0 = cutover("mysql-8.0");
@@ -99,6 +100,28 @@ async fn column_defaults(version: &str) -> Option<()> {
         }
         row_diff::assert_same(&source, &target, &[]).await;
         assert_verifies_equal(&lab, &source, &target, &[]).await;
+    }
+    Some(())
+}
+
+/// The default SQL mode of MySQL 5.7 includes NO_AUTO_CREATE_USER, which later versions reject.
+async fn stored_programs(version: &str) -> Option<()> {
+    let server = OldServer::start(version, true).await?;
+    let kinds = [Kind::Mysql9, Kind::Mariadb];
+    let (lab, source) = (TestEnv::new(&kinds).await?, server.database("shop").await);
+    source
+        .exec(&[
+            "SET sql_mode = 'NO_AUTO_CREATE_USER,NO_KEY_OPTIONS,PIPES_AS_CONCAT'",
+            "CREATE TABLE item (id int PRIMARY KEY, tag char(9))",
+            "CREATE TRIGGER tagged BEFORE INSERT ON item FOR EACH ROW SET NEW.tag = 'a' || NEW.id",
+        ])
+        .await;
+    for kind in kinds {
+        let target = lab.database(kind, "programs").await;
+        lab.copy(&source, &target, &[]).await;
+        assert_verifies_equal(&lab, &source, &target, &[]).await;
+        target.exec(&["INSERT INTO item (id) VALUES (5)"]).await;
+        assert_eq!(query_strings(&target, "SELECT tag FROM item").await, ["a5"]);
     }
     Some(())
 }

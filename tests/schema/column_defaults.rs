@@ -129,7 +129,7 @@ async fn assert_on_update_works(target: &Database) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn on_update_is_kept_or_reported_with_any_default() {
+async fn on_update_works_with_any_default() {
     let Some(lab) = TestEnv::new(&[Kind::Mariadb, Kind::Mysql9]).await else {
         return;
     };
@@ -145,12 +145,7 @@ async fn on_update_is_kept_or_reported_with_any_default() {
             assert_on_update_works(&target).await;
         }
         let target = lab.database(Kind::Sqlite, "updating_copy").await;
-        let report = lab.copy(&source, &target, &["-o", "json"]).await;
-        let is_named = |column| report.stdout.contains(&format!("t.{column}: ON UPDATE"));
-        assert_eq!(
-            ["never", "once", "still"].map(is_named),
-            [true, true, false],
-            "{report}"
-        );
+        lab.copy(&source, &target, &[]).await;
+        assert_on_update_works(&target).await;
     }
 }

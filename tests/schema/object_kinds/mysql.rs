@@ -80,14 +80,14 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "COLUMNS",
         "engine-specific default",
-        "ALTER TABLE k_table ADD e INT DEFAULT (crc32('k_length'))",
+        "ALTER TABLE k_table ADD e BIGINT DEFAULT (crc32('k_length'))",
         "k_length",
         SAME_ENGINE,
     ),
     (
         "COLUMNS",
         "engine-specific generation expression",
-        "ALTER TABLE k_table ADD k_generated INT AS (crc32(a)) STORED",
+        "ALTER TABLE k_table ADD k_generated BIGINT AS (crc32(a)) STORED",
         "k_generated",
         SAME_ENGINE,
     ),

@@ -12,7 +12,7 @@ mod views;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::views::{ComparedRelation, ViewComparison};
-use super::{Plan, naming};
+use super::{Plan, TablePlan, naming};
 use crate::engine::flavors_differ;
 use crate::schema::ported_object::{ObjectStatus, PortState, PortedObject, TargetObject};
 use crate::schema::table_index::TableIndex;
@@ -32,7 +32,7 @@ pub struct PortStep<'a> {
     /// For a translated view, the way to compare it with the source's.
     pub comparison: Option<ViewComparison>,
     /// The reason why the object must not be added to the target, although one that an earlier job
-    /// created is still used.
+    /// created is kept up to date.
     pub withheld: Option<&'static str>,
 }
 
@@ -347,11 +347,24 @@ fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) 
     }
 }
 
-/// Returns the translated views and triggers that may depend on the columns of `tables`, given by
-/// their source names. Dependents come first.
-pub fn objects_on_tables(plan: &Plan, spec: &JobSpec, tables: &[TableRef]) -> Vec<TargetObject> {
+/// Returns the translated views and triggers that may depend on the columns of the tables that
+/// the `reloaded` ones replace. Dependents come first.
+pub fn objects_on_tables(
+    plan: &Plan,
+    spec: &JobSpec,
+    reloaded: &[&TablePlan],
+) -> Vec<TargetObject> {
+    let names = Vec::from_iter(reloaded.iter().map(|table| table.source.place()));
+    // A job that fills existing tables only updates a trigger that it finds, so one that is still
+    // needed must stay.
+    let loses_trigger = |old: &TablePlan| {
+        let new = reloaded
+            .iter()
+            .find(|new| new.source.place() == old.source.place());
+        new.is_some_and(|new| spec.makes_tables() || on_update::trigger(plan, new).is_err())
+    };
     let (porting, spec) = (port_objects(plan, spec), &spec.reading(&plan.source));
-    let views = dependencies::views_above(plan, tables).into_iter();
+    let views = dependencies::views_above(plan, &names).into_iter();
     let views = views.filter_map(|view| {
         let step = porting
             .steps
@@ -367,10 +380,7 @@ pub fn objects_on_tables(plan: &Plan, spec: &JobSpec, tables: &[TableRef]) -> Ve
         };
         step.map(|step| step.target.clone()).or_else(by_name)
     });
-    let planned = plan
-        .tables
-        .iter()
-        .filter(|table| spec.makes_tables() && tables.contains(&table.source.place()));
+    let planned = plan.tables.iter().filter(|table| loses_trigger(table));
     views
         .chain(planned.filter_map(|table| on_update::trigger(plan, table).ok()))
         .collect()

@@ -69,8 +69,9 @@ async fn run_next_step(
         .iter()
         .find(|needed| done[**needed].state == PortState::Omitted);
     let missing = missing.map(|needed| objects::dependency_reason(&steps[*needed].object.source));
-    let obstacle = step.withheld.or(missing.as_deref());
     let mut presence = editor.presence(&step.target).await?;
+    let withheld = step.withheld.filter(|_| presence == Presence::Absent);
+    let obstacle = withheld.or(missing.as_deref());
     if presence == Presence::Outdated && obstacle.is_none() {
         // Later steps create the dependents again.
         let outdated = porting.with_dependents(BTreeSet::from([position]));
@@ -118,7 +119,7 @@ pub async fn drop_before_swap(
     }
     let mut before = plan.header();
     (before.tables, before.ported) = (current.to_vec(), plan.ported.clone());
-    let tables = Vec::from_iter(swaps.iter().map(|swap| swap.table.source.place()));
+    let tables = Vec::from_iter(swaps.iter().map(|swap| &swap.table));
     let dependents = objects::objects_on_tables(&before, &ctx.job.spec, &tables);
     if !dependents.is_empty() {
         // The swap transfers whatever remains, or reports why it cannot.
