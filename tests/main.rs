@@ -16,7 +16,6 @@ mod copy;
 mod cutover;
 mod faults;
 mod manual;
-mod old_versions;
 mod operations;
 mod preflight;
 mod random;

@@ -4,6 +4,7 @@
 mod clone_basics;
 pub(crate) mod engine_pairs;
 mod memory_limits;
+mod old_versions;
 mod postgres_upgrade;
 mod resume;
 mod server_configurations;

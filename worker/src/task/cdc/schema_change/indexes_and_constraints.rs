@@ -230,22 +230,7 @@ pub fn replan_table(
     let missing = || Failure::new(Code::Internal, "the job has no plan");
     let plan = ctx.job.plan.as_deref().ok_or_else(missing)?;
     let others = buffer.plans();
-    // Omit foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
-    // after every reload.
-    let unreplicated = &buffer.checkpoint().apart;
-    let exists = |(no, other): &(TableNo, &TablePlan)| {
-        let is_dropped = unreplicated
-            .aside
-            .get(no)
-            .is_some_and(|suspended| suspended.gone);
-        !is_dropped || unreplicated.newcomers.contains(&other.source.full_name())
-    };
-    let existing = (0u32..).map(TableNo).zip(others).filter(exists);
-    let names: Vec<String> = existing
-        .map(|(_, other)| other.source.name.clone())
-        .collect();
-    let mut schema = present.clone();
-    table_selection::remove_dangling_keys(std::slice::from_mut(&mut schema), &names);
+    let schema = without_dangling_keys(buffer, present);
     let catalog = Catalog {
         source: plan.source.clone(),
         target: plan.target.clone(),
@@ -411,4 +396,24 @@ fn with_added_columns(before: &TablePlan, now: &TablePlan) -> Option<TableSchema
         native_ddl: None,
         ..before.target.clone()
     })
+}
+
+/// Omits foreign keys to dropped tables, as a reload does. Otherwise the table would differ again
+/// after every reload.
+fn without_dangling_keys(buffer: &ApplyBuffer<'_>, present: &TableSchema) -> TableSchema {
+    let unreplicated = &buffer.checkpoint().apart;
+    let exists = |(no, other): &(TableNo, &TablePlan)| {
+        let is_dropped = unreplicated
+            .aside
+            .get(no)
+            .is_some_and(|suspended| suspended.gone);
+        !is_dropped || unreplicated.newcomers.contains(&other.source.full_name())
+    };
+    let existing = (0u32..).map(TableNo).zip(buffer.plans()).filter(exists);
+    let names: Vec<String> = existing
+        .map(|(_, other)| other.source.name.clone())
+        .collect();
+    let mut schema = present.clone();
+    table_selection::remove_dangling_keys(std::slice::from_mut(&mut schema), &names);
+    schema
 }

@@ -70,7 +70,7 @@ async fn torture(version: &str) -> Option<()> {
     let (server, lab, source, target) = start(version).await?;
     if let OldServer::Postgres(server) = &server {
         // Each version skips the statements that it does not know.
-        let script = include_str!("../torture/pg_torture.sql");
+        let script = include_str!("../../torture/pg_torture.sql");
         server.sql(&source.name, &format!("\\set ON_ERROR_STOP off\n{script}"));
     }
     source
