@@ -3,7 +3,8 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{CaseFolding, IdentifierLimit, IdentifierRules, MappingDiagnostics};
-use crate::schema::Engine;
+use crate::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
+use crate::schema::{Engine, TableRef, TableSchema};
 
 impl IdentifierRules {
     /// Returns a column name in the case-folded form in which the engine compares it.
@@ -108,6 +109,17 @@ pub fn shorten_identifier(
         "{kind} {name} of {table} is renamed to {short} on the target"
     ));
     *name = short;
+}
+
+/// Returns the name of a table's trigger for `ON UPDATE CURRENT_TIMESTAMP`.
+pub(super) fn on_update_trigger_name(engine: Engine, table: &TableSchema) -> TableRef {
+    let mut name = format!("{ON_UPDATE_TRIGGER_PREFIX}{}", table.name);
+    let unreported = &mut MappingDiagnostics::default();
+    shorten_identifier(&mut name, engine, "trigger", &table.name, unreported);
+    TableRef {
+        schema: table.schema.clone(),
+        name,
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! The SQL with which an engine defines the objects that come from another engine.
 
-use super::{MappingDiagnostics, identifiers};
-use crate::schema::ported_object::{ON_UPDATE_TRIGGER_PREFIX, TargetObject};
+use crate::schema::ported_object::TargetObject;
 use crate::schema::{Engine, TableRef, TableSchema};
 
 /// A column with `ON UPDATE CURRENT_TIMESTAMP`, under its name on the target.
@@ -47,14 +46,4 @@ impl ObjectSyntax for StandardObjectSyntax {}
 pub fn qualified_name(engine: Engine, name: &TableRef) -> String {
     let parts = name.schema.iter().chain([&name.name]);
     Vec::from_iter(parts.map(|part| engine.facts().lexis.quoted(part))).join(".")
-}
-
-pub(super) fn on_update_trigger_name(engine: Engine, table: &TableSchema) -> TableRef {
-    let mut name = format!("{ON_UPDATE_TRIGGER_PREFIX}{}", table.name);
-    let unreported = &mut MappingDiagnostics::default();
-    identifiers::shorten_identifier(&mut name, engine, "trigger", &table.name, unreported);
-    TableRef {
-        schema: table.schema.clone(),
-        name,
-    }
 }

@@ -39,6 +39,7 @@ use self::inspect::source_and_target;
 use self::schema::{
     create_foreign_keys, create_indexes, create_objects, create_tables, replicate_drop_table,
 };
+use self::verify::compare_views::run as compare_views;
 use self::verify::{
     compare_after_cdc, lost_commits, range_comparison, range_coverage, repair, schema_check,
     table_digest,
@@ -257,11 +258,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         | TaskKind::Batch(_) => run_members(ctx, kind).await,
         TaskKind::Drop { table } => replicate_drop_table::run(ctx, table).await,
         TaskKind::Objects => create_objects::run(ctx).boxed().await,
-        TaskKind::CompareViews { states, limit_ms } => {
-            verify::compare_views::run(ctx, &states, limit_ms)
-                .boxed()
-                .await
-        }
+        TaskKind::CompareViews { states, limit_ms } => compare_views(ctx, &states, limit_ms).await,
         TaskKind::TakeBack => create_objects::drop_active_objects(ctx).boxed().await,
         TaskKind::LargeObjects { last } => large_objects::run(ctx, last).boxed().await,
         TaskKind::Verify {

@@ -1,8 +1,7 @@
 //! PostgreSQL's view names, and its trigger for `ON UPDATE CURRENT_TIMESTAMP`.
 
-use crate::engine::object_syntax::{
-    ObjectSyntax, OnUpdateColumn, on_update_trigger_name, qualified_name,
-};
+use crate::engine::identifiers::on_update_trigger_name;
+use crate::engine::object_syntax::{ObjectSyntax, OnUpdateColumn, qualified_name};
 use crate::schema::ported_object::TargetObject;
 use crate::schema::{Engine, TableRef, TableSchema};
 use crate::sql::lexer::Syntax;

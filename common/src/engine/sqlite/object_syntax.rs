@@ -1,6 +1,7 @@
 //! SQLite's trigger for `ON UPDATE CURRENT_TIMESTAMP`.
 
-use crate::engine::object_syntax::{ObjectSyntax, OnUpdateColumn, on_update_trigger_name};
+use crate::engine::identifiers::on_update_trigger_name;
+use crate::engine::object_syntax::{ObjectSyntax, OnUpdateColumn};
 use crate::schema::ported_object::TargetObject;
 use crate::schema::{Engine, TableSchema};
 

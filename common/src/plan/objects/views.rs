@@ -227,9 +227,8 @@ pub(super) fn translate_views<'a>(
                     .unwrap_or_default();
                 ready.extend(released.into_iter().map(|(object, _)| object));
                 known.views.insert(name, porting.steps.len());
-                porting
-                    .steps
-                    .push(known.view_step(plan, object, (view, target), &porting.steps));
+                let step = known.view_step(plan, object, (view, target), &porting.steps);
+                porting.steps.push(step);
             }
             Err(reason) => porting
                 .omitted
