@@ -43,6 +43,7 @@ pub fn catalog(partitions: u32) -> Catalog {
         version: "bench".to_owned(),
         durable_prepare: true,
         writers_max: u32::MAX,
+        has_unknown_encoding: false,
         schema: None,
     };
     let bounds = (1..partitions * 4).map(|bound| KeyBound(vec![(bound * 77).to_string()]));

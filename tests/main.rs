@@ -6,6 +6,7 @@
 //! test oracle that shares no code with Sterna.
 
 mod apps;
+mod assessment;
 mod backup;
 mod cdc;
 mod cli;

@@ -28,6 +28,7 @@
 
 pub mod access;
 pub mod archive;
+pub mod assessment;
 pub mod base;
 pub mod cdc;
 pub mod compat;

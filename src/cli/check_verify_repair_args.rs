@@ -16,6 +16,7 @@ failed, and with 8 otherwise.
 
 Examples:
   sterna check mysql://me@db1/shop postgres://me@db2/shop
+  sterna check mysql://me@db1/shop postgres://me@db2/shop --data --write-job shop.toml
   sterna check -f job.toml --exclude-check 'clock*' --html check.html
   sterna check mysql://me@db1/shop postgres://me@db2/shop -o json | jq '.checks[] | .fixes[]'"
 )]
@@ -28,6 +29,16 @@ pub struct CheckArgs {
     /// Exclude checks whose name matches this pattern (may be repeated)
     #[arg(long = "exclude-check", value_name = "GLOB")]
     pub skip: Vec<String>,
+    /// Also scan all source rows, and list every value that the target cannot store and every
+    /// difference to existing target tables
+    #[arg(long)]
+    pub data: bool,
+    /// Write a commented job file that resolves the findings of --data
+    #[arg(long, value_name = "FILE", requires = "data")]
+    pub write_job: Option<PathBuf>,
+    /// Choose how the progress of --data is shown
+    #[arg(long, value_enum, default_value = "auto")]
+    pub progress: ProgressMode,
     /// Write a self-contained HTML report to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,

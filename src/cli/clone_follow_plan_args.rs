@@ -40,6 +40,10 @@ pub struct JobArgs {
     #[arg(long = "cast", value_name = "FROM=TO")]
     #[arg(help_heading = heading::MAPPING)]
     pub casts: Vec<TypeCast>,
+    /// Decode the text of a SQL_ASCII database, or of latin1 columns, from this encoding; with a
+    /// list such as utf-8,windows-1252, from the first that fits
+    #[arg(long, value_name = "NAME", help_heading = heading::MAPPING)]
+    pub source_encoding: Option<String>,
     /// Rename a source schema (in MySQL, a database) on the target (may be repeated)
     #[arg(long = "map-schema", value_name = "FROM=TO", value_parser = parse_schema_mapping)]
     #[arg(help_heading = heading::MAPPING)]

@@ -1,6 +1,7 @@
 //! Implementations of the CLI commands, grouped by task, and the dispatcher that runs them.
 
 mod backup;
+mod check;
 mod clone_and_follow;
 mod cluster;
 mod demo;
@@ -8,7 +9,6 @@ mod drill;
 mod help;
 mod job;
 mod plan;
-mod preflight_check;
 mod repair;
 mod replication_slots;
 mod restore;
@@ -44,7 +44,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
             Box::pin(clone_and_follow::run(args.clone, from, &global, signals)).await
         }
         Command::Plan(args) => Box::pin(plan::run(args, &global, signals)).await,
-        Command::Check(args) => Box::pin(preflight_check::run(args, &global, signals)).await,
+        Command::Check(args) => Box::pin(check::run(args, &global, signals)).await,
         Command::Verify(args) => Box::pin(verify::run(args, &global, signals)).await,
         Command::Repair(args) => Box::pin(repair::run(args, &global, signals)).await,
         Command::Backup(command) => Box::pin(backup::run(command, &global, signals)).await,

@@ -144,6 +144,9 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     if args.publication.is_some() {
         spec.publication.clone_from(&args.publication);
     }
+    if args.source_encoding.is_some() {
+        spec.source_encoding.clone_from(&args.source_encoding);
+    }
     spec.auto_resync |= args.auto_resync;
     spec.grants |= args.grants;
     spec.allow_changing_source |= args.allow_changing_source;

@@ -26,8 +26,7 @@ pub fn read_job(path: &Path) -> Result<JobSpec> {
     read_job_with_overrides(path, &[])
 }
 
-/// Reads and validates a job file, with the settings in `over` overriding those in the file.
-pub fn read_job_with_overrides(path: &Path, over: &[ConfigNode]) -> Result<JobSpec> {
+fn read_text(path: &Path) -> Result<String> {
     let shown = path.display();
     let unread = |error| crate::output::error::io_failure(Code::JobFile, &shown, &error);
     // A pipe or a device has no size to check beforehand.
@@ -39,10 +38,20 @@ pub fn read_job_with_overrides(path: &Path, over: &[ConfigNode]) -> Result<JobSp
         let what = format!("{shown}: the job file is larger than 1 MiB");
         return Err(Failure::new(Code::JobFile, what));
     }
-    let text = decode_text(bytes).ok_or_else(|| {
+    decode_text(bytes).ok_or_else(|| {
         let what = format!("{shown}: the job file is neither UTF-8 nor UTF-16 text");
         Failure::new(Code::JobFile, what)
-    })?;
+    })
+}
+
+/// Reads the keys of a job file without validating them.
+pub fn read_tree(path: &Path) -> Result<ConfigNode> {
+    parse_tree(path, &read_text(path)?).map_err(|problems| problems_to_failure(path, &problems))
+}
+
+/// Reads and validates a job file, with the settings in `over` overriding those in the file.
+pub fn read_job_with_overrides(path: &Path, over: &[ConfigNode]) -> Result<JobSpec> {
+    let text = read_text(path)?;
     let spec = parse_tree(path, &text).and_then(|mut root| {
         { over.iter().cloned() }.for_each(|over| job_file::merge_tree(&mut root, over));
         job_file::parse_job_file(&root)

@@ -5,6 +5,7 @@ mod client_config;
 pub(crate) mod cluster_security;
 pub(crate) mod endpoint_url;
 pub(crate) mod job_builder;
+pub(crate) mod job_export;
 pub(crate) mod job_file_reader;
 pub(crate) mod overrides;
 pub(crate) mod repair_plan_file;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::remedy::Remedy;
 use common::spec::job::{JobSpec, TargetMode, diff_specs};
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
@@ -91,6 +92,10 @@ fn choose_start_action(
         });
     // A verification or repair can always be restarted safely.
     let compares = !spec.purpose.is_migration();
+    // A newly accepted loss can require other definitions for the tables that the job has created.
+    let needs_new_tables = spec.target_mode == TargetMode::Recreate
+        && known.is_some_and(|known| known.accept != spec.accept)
+        && failure.is_some_and(|it| it.remedies().iter().any(Remedy::recreates_tables));
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
     match (before.phase, before.intent) {
         // A job that is being cancelled cannot be resumed.
@@ -105,7 +110,7 @@ fn choose_start_action(
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
         _ if !same && (untouched || compares) => StartAction::Replace,
         _ if spoiled && (spec.is_destructive() || compares) => StartAction::Replace,
-        _ if unfilled && spec.is_destructive() => StartAction::Replace,
+        _ if needs_new_tables || (unfilled && spec.is_destructive()) => StartAction::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => StartAction::Resume,
         _ if same => StartAction::Continue,
         // Newly specifying a destructive target mode is a request to start over.

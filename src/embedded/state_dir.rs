@@ -84,6 +84,7 @@ impl StateDir {
             JobPurpose::Migrate => path,
             JobPurpose::Verify(_) => path.join("verify"),
             JobPurpose::Repair(_) => path.join("repair"),
+            JobPurpose::Assess => path.join("assess"),
         };
         let unusable = |error| io_failure(Code::StateDirDamaged, path.display(), &error);
         private_files::create_dir(&path).map_err(unusable)?;

@@ -3,6 +3,7 @@
 //! Other crates check their private formats in unit tests. [`golden`] has the rules.
 
 use common::archive::{AbandonedMarker, DataObject, Manifest, StoredObject};
+use common::assessment::scan_result::ColumnProblems;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::Limits;
 use common::cdc::{ChangeOp, Checkpoint, FollowProgress};
@@ -15,8 +16,9 @@ use common::plan::split_and_loss_summary::SplitSummary;
 use common::protocol::lease::TxnId;
 use common::protocol::messages::{Directives, JobContext, WorkerReport};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::row::conversion::Conversion;
 use common::row::digest::Digest;
-use common::schema::{CanonicalType, TableSchema};
+use common::schema::{CanonicalType, StoredForm, TableSchema};
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
 use common::state::{Applied, CutoverStep, Entry, EventKind, Phase, Rejected, State};
 use common::status::{
@@ -32,6 +34,9 @@ fn serialized_formats_match_golden_files() {
     GoldenFiles::default()
         .json::<Code>("values/error_code")
         .json::<Loss>("values/loss_code")
+        .json::<Conversion>("values/conversion")
+        .json::<StoredForm>("values/stored_form")
+        .json::<ColumnProblems>("values/column_problems")
         .json::<DroppedTablePolicy>("values/dropped_mode")
         .json::<JobPurpose>("values/job_purpose")
         .json::<Side>("values/cutover_side")

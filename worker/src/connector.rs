@@ -1,6 +1,7 @@
 //! Selects the connector for an endpoint. This is the only module of the worker that lists the
 //! database engines.
 
+use common::assessment::scanner::DecoderFactory;
 use common::base::error_code::Code;
 use common::plan::Plan;
 use common::schema::Engine;
@@ -38,6 +39,12 @@ pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>
         return Err(Error::permanent(Code::Usage, what));
     };
     (entry_points(engine).open)(endpoint, secrets)
+}
+
+/// Returns the factory of cell decoders if the engine is dynamically typed.
+pub(crate) fn cell_decoders(engine: Engine) -> Option<DecoderFactory> {
+    let typing = entry_points(engine).archive_support.dynamic_typing.as_ref();
+    typing.map(|typing| typing.cell_decoder)
 }
 
 /// Returns the secrets that opening `endpoint` reads: its password, and the key of an encrypted archive.

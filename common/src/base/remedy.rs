@@ -145,7 +145,7 @@ impl Remedy {
         self.kind
     }
 
-    pub(crate) fn recreates_tables(&self) -> bool {
+    pub fn recreates_tables(&self) -> bool {
         self.kind == StepKind::RecreateTables || self.action == Some(Action::Recreate)
     }
 

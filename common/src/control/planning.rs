@@ -5,13 +5,14 @@
 
 use std::sync::Arc;
 
+use crate::assessment::planning::plan_assessment;
 use crate::base::error_code::Failure;
 use crate::base::id::JobId;
 use crate::base::limits::LARGE_PLAN_TABLES;
 use crate::plan::pagination::CatalogPage;
 use crate::plan::{self, Plan};
 use crate::schema::Catalog;
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobPurpose, JobSpec};
 use crate::state::{Command, Job, PlanAttempt, State};
 use crate::verify::planner::plan_verification;
 
@@ -104,6 +105,9 @@ impl PlanningInput {
         let (mut catalog, seed) = (self.catalog, self.attempt.seed);
         for page in self.pages {
             catalog.append_page(Arc::unwrap_or_clone(page));
+        }
+        if self.spec.purpose == JobPurpose::Assess {
+            return plan_assessment(catalog, &self.spec, seed, self.slots);
         }
         if !self.spec.purpose.is_migration() {
             return plan_verification(catalog, &self.spec, seed, self.slots);

@@ -40,7 +40,8 @@ const RARE_LOSSES: [Loss; 7] = [
 /// casts.
 pub fn converts_rows(plan: &Plan) -> bool {
     let mut tables = plan.tables.iter();
-    !is_same_engine(plan) || tables.any(|table| table.form == CellForm::Canonical)
+    !is_same_engine(plan)
+        || tables.any(|table| table.form == CellForm::Canonical || table.shaped.is_some())
 }
 
 /// Returns whether reverse replication can also replicate schema changes: both sides must have the
@@ -109,6 +110,12 @@ fn irreversible_changes(table: &TablePlan) -> Vec<String> {
         let computed = rule.computed.iter();
         found.extend(computed.map(|added| format!("{name}.{} is a computed column", added.column)));
     }
+    found.extend(table.irreversible_columns().map(|column| {
+        format!(
+            "the conversion of {name}.{} does not keep the source's notation",
+            column.name
+        )
+    }));
     let lossy = { table.columns.iter() }.filter(|column| column.verdict == Fidelity::Lossy);
     found.extend(lossy.map(|column| {
         let (from, to) = (&column.from, &column.to);
@@ -193,10 +200,7 @@ pub fn replication_job_spec(
     }
     if converts_rows(plan) {
         // The target's columns were created for these values, so their types are safe.
-        stream.accept.push(LossAcceptance {
-            loss: Loss::TypeCast,
-            column: "*".to_owned(),
-        });
+        stream.accept.push(LossAcceptance::implied(Loss::TypeCast));
     }
     stream
 }
@@ -207,6 +211,7 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     // types.
     stream.accept.clear();
     stream.casts.clear();
+    stream.source_encoding = None;
     let names = tables
         .iter()
         .map(|table| stored_target_table(table, plan).full_name());
@@ -252,8 +257,20 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
         let verdict = table.columns.get(index);
         let drop = verdict.is_some_and(|verdict| verdict.generated);
         let rename = (name != target.name && !drop).then(|| name.to_owned());
-        if drop || rename.is_some() {
+        let is_converted = !drop && verdict.is_some_and(|it| it.conversion.is_some());
+        let source = table.source.column(name).filter(|_| is_converted);
+        let stored_as = source
+            .and_then(|it| it.stored_as)
+            .filter(|form| form.is_temporal());
+        // The declared types of a dynamically typed source do not select the inverse conversion.
+        let engine = plan.source.engine;
+        let cast = source
+            .filter(|_| engine.facts().takes_any_value)
+            .and_then(|it| Some(engine.dialect().column(&table.source, &[], it)?.1));
+        if drop || rename.is_some() || stored_as.is_some() || cast.is_some() {
             columns.push(ColumnRule {
+                stored_as,
+                cast,
                 column: target.name.clone(),
                 rename,
                 // The source server generates this column's values.
@@ -307,15 +324,7 @@ fn source_generated_columns(table: &TablePlan) -> Vec<(String, String)> {
 pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
     let excluded = stream.reverse.take().map(|reverse| reverse.unlike);
     for (table, column) in excluded.unwrap_or_default() {
-        let known = { stream.rules.iter() }.position(|rule| rule.table == table);
-        let index = known.unwrap_or_else(|| {
-            stream.rules.push(TableRule {
-                table,
-                ..TableRule::default()
-            });
-            stream.rules.len() - 1
-        });
-        let columns = &mut stream.rules[index].columns;
+        let columns = &mut stream.rule_mut(&table).columns;
         columns.retain(|rule| rule.column != column);
         columns.push(ColumnRule {
             column,
@@ -494,6 +503,7 @@ pub(super) mod tests {
             charset: None,
             collation: None,
             updates_itself: false,
+            stored_as: None,
             generated: None,
             comment: String::new(),
         }
@@ -508,6 +518,7 @@ pub(super) mod tests {
             version: engine.facts().flavours[0].version.to_owned(),
             durable_prepare: true,
             writers_max: 1,
+            has_unknown_encoding: false,
             folds_names: false,
             archive: None,
             schema: None,

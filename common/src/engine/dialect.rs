@@ -9,6 +9,7 @@ use super::mapping::documented_type_list::TypeEntries;
 use super::object_syntax::{ObjectSyntax, StandardObjectSyntax};
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
+use super::value_storage::{PlainStorage, ValueStorage};
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::schema::server_identity::ServerInstance;
@@ -216,6 +217,11 @@ pub trait Dialect: Sync {
     /// Returns the SQL of the views and triggers that come from another engine.
     fn object_syntax(&self) -> &dyn ObjectSyntax {
         &StandardObjectSyntax
+    }
+
+    /// Returns what the engine knows about values beyond their canonical types.
+    fn values(&self) -> &dyn ValueStorage {
+        &PlainStorage
     }
 
     /// Returns the SQL with which a comparison selects a part of a table.

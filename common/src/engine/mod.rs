@@ -19,6 +19,7 @@ pub(crate) mod sql_dialect;
 mod sqlite;
 pub mod type_name_parser;
 pub mod url_encoding;
+pub mod value_storage;
 
 use std::fmt;
 

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::did_you_mean::closest_match;
 use crate::base::glob_pattern::Pattern;
+use crate::row::conversion::Conversion;
+use crate::row::conversion::encoding::SourceEncoding;
 
 /// The degree to which the target type preserves a column's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -63,6 +65,7 @@ losses! {
     InvalidText = "invalid-text", "text that is not valid in its character set", "has its invalid bytes replaced by U+FFFD";
     TypeCast = "type-cast", "a cast that may change values", "is converted by the target server";
     RowIdentity = "row-identity", "distinct rows that a unique key on the target treats as duplicates", "is not changed: such a row still stops the job";
+    InvalidValue = "invalid-value", "values that a built-in conversion does not recognize", "becomes NULL";
 }
 
 impl Loss {
@@ -70,7 +73,11 @@ impl Loss {
     pub fn leaves_null(self) -> bool {
         matches!(
             self,
-            Loss::ZeroDate | Loss::DateRange | Loss::NotANumber | Loss::NotAMember
+            Loss::ZeroDate
+                | Loss::DateRange
+                | Loss::NotANumber
+                | Loss::NotAMember
+                | Loss::InvalidValue
         )
     }
 }
@@ -103,6 +110,35 @@ pub struct ColumnVerdict {
     /// excluded from verification.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unlike: bool,
+    /// The encoding from which the source's text is decoded, before the column's rule is applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<Box<SourceEncoding>>,
+    /// The conversion of the values, after the column's rule is applied.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conversion: Option<Box<Conversion>>,
+}
+
+impl ColumnVerdict {
+    /// Creates the verdict of a column whose values are unchanged.
+    pub fn exact(column: &str) -> ColumnVerdict {
+        ColumnVerdict {
+            column: column.to_owned(),
+            from: String::new(),
+            to: String::new(),
+            verdict: Fidelity::Exact,
+            losses: Vec::new(),
+            why: String::new(),
+            generated: false,
+            unlike: false,
+            encoding: None,
+            conversion: None,
+        }
+    }
+
+    /// Returns whether Sterna decodes or converts the column's values.
+    pub fn is_converted(&self) -> bool {
+        self.encoding.is_some() || self.conversion.is_some()
+    }
 }
 
 /// A loss that can occur in a column, and whether the user accepted it. The worker checks each

@@ -1,19 +1,277 @@
-//! Handles generated columns whose values are copied: to another engine, or to an archive, which
-//! stores them for engines that cannot compute them.
+//! Plans generated columns for another engine, which computes a column if its expression can be
+//! translated and otherwise receives its values, and for an archive, which stores the values.
 
-use super::mapping::MappedTables;
-use crate::schema::{Catalog, GeneratedExpression, InspectedTable};
-use crate::transform::table_schema::TransformedTables;
+use std::collections::BTreeMap;
 
-/// Returns each table's generated columns that become ordinary columns because the engines differ.
-pub fn materialized_columns(catalog: &Catalog) -> Vec<Vec<String>> {
-    let same_engine = catalog.source.engine == catalog.target.engine;
-    let names = |table: &InspectedTable| {
-        let columns = table.schema.columns.iter();
-        let generated = columns.filter(|column| !same_engine && column.generated.is_some());
-        generated.map(|column| column.name.clone()).collect()
+use super::mapping::{MappedTables, find_existing_table};
+use super::{Plan, TablePlan, naming};
+use crate::base::error_code::{Code, Failure};
+use crate::schema::table_index::TableIndex;
+use crate::schema::{Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema};
+use crate::spec::job::{JobPurpose, JobSpec};
+use crate::sql::translate::{Purpose, Server, Translator};
+use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
+
+/// The expressions of one table's generated columns, by source name.
+type Expressions = BTreeMap<String, GeneratedExpression>;
+
+/// The generated columns of each source table, if the engines differ. They are planned as ordinary
+/// columns first, because a translation needs the target's types.
+pub(super) struct GeneratedColumns(Vec<Expressions>);
+
+impl GeneratedColumns {
+    pub fn find(catalog: &Catalog) -> GeneratedColumns {
+        let from = catalog.source.engine;
+        let expressions = |table: &TableSchema| {
+            if from == catalog.target.engine
+                || table.columns.iter().all(|it| it.generated.is_none())
+            {
+                return Expressions::new();
+            }
+            let mut table = table.clone();
+            fill_generated_expressions(&mut table, from);
+            table
+                .columns
+                .into_iter()
+                .filter_map(|it| Some((it.name, it.generated?)))
+                .collect()
+        };
+        GeneratedColumns(
+            catalog
+                .tables
+                .iter()
+                .map(|it| expressions(&it.schema))
+                .collect(),
+        )
+    }
+
+    /// Decides for each column whether the target computes it. It stays an ordinary column if it is
+    /// one in an `existing` table or in an `earlier` plan.
+    pub fn assign(
+        self,
+        plan: &mut Plan,
+        existing: Option<&ExistingObjects>,
+        earlier: &[TablePlan],
+    ) -> Result<(), Failure> {
+        let existing = TableIndex::new(existing.map_or(&[][..], |it| &it.tables));
+        let translator = Translator::new(Server::from(&plan.source), Server::from(&plan.target));
+        let is_restricted = !plan.target.engine.facts().keys.check_changing_columns;
+        for (table, expressions) in plan.tables.iter_mut().zip(self.0) {
+            let name = table.source.full_name();
+            let found = find_existing_table(&table.target, &existing, &plan.target);
+            for (column, source) in &expressions {
+                let mut rows = table.rows().columns.iter();
+                let Some(position) = rows.position(|it| table.source_name(&it.name) == column)
+                else {
+                    continue;
+                };
+                let target_name = table.target.columns[position].name.clone();
+                let before = earlier
+                    .iter()
+                    .find(|it| it.source.full_name() == name)
+                    .map(|it| &it.target);
+                let computed = match (
+                    found.and_then(|it| it.column(&target_name)),
+                    before.and_then(|it| it.column(&target_name)),
+                ) {
+                    (Some(own), _) => own.generated.clone().ok_or_else(|| IS_ORDINARY.to_owned()),
+                    (None, Some(own)) if own.generated.is_none() => Err(IS_ORDINARY.to_owned()),
+                    _ => translate(
+                        &translator,
+                        table,
+                        (position, source),
+                        &expressions,
+                        is_restricted,
+                    ),
+                };
+                match computed {
+                    Ok(computed) => {
+                        table.compute_on_target(position, source, computed);
+                        plan.notes.push(format!("{name}.{column}: computed by the target; only `sterna verify` compares its values"));
+                    }
+                    Err(why) => {
+                        let verdicts = table
+                            .columns
+                            .iter_mut()
+                            .filter(|it| it.column == target_name);
+                        verdicts.for_each(|it| it.generated = true);
+                        let note = format!(
+                            "{name}.{column} becomes an ordinary column on the target: its values \
+                             are copied, but not its generation expression ({why})"
+                        );
+                        let clause = format!("GENERATED ALWAYS AS ({})", source.expression);
+                        plan.notes.push(note.clone());
+                        plan.omissions.push(Omission::column_clause(
+                            "generated column",
+                            &name,
+                            column,
+                            &clause,
+                            note,
+                        ));
+                    }
+                }
+            }
+            if found.is_some() {
+                reject_overwritten_values(table)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+const IS_ORDINARY: &str = "the target table already has it as an ordinary column";
+
+/// Translates the expression of the column at `position`, or returns the reason not to.
+/// `is_restricted` is whether the target limits expressions to columns that it never changes itself.
+fn translate(
+    translator: &Translator<'_>,
+    table: &TablePlan,
+    (position, source): (usize, &GeneratedExpression),
+    generated: &Expressions,
+    is_restricted: bool,
+) -> Result<GeneratedExpression, String> {
+    let (target, column) = (&table.target, &table.target.columns[position]);
+    let translated = translator
+        .expression(
+            &source.expression,
+            Purpose::Generated(position),
+            table.rows(),
+            target,
+        )
+        .map_err(|reason| reason.to_string())?;
+    let inputs = || translated.columns.iter();
+    let is_foreign_key = |name: &String| {
+        target
+            .foreign_keys
+            .iter()
+            .any(|key| key.columns.contains(name))
     };
-    catalog.tables.iter().map(names).collect()
+    let is_set_by_server = |name: &String| {
+        is_foreign_key(name) || target.column(name).is_some_and(|it| it.auto_increment)
+    };
+    let is_changed = |name: &String| {
+        table.rule.iter().any(|rule| rule.behind(name).is_some())
+            || table
+                .columns
+                .iter()
+                .any(|it| it.column == *name && it.is_converted())
+    };
+    let obstacles = [
+        (
+            target.change_key().contains(&column.name) || is_foreign_key(&column.name),
+            "it is part of a key",
+        ),
+        (
+            inputs().any(|name| generated.contains_key(name)),
+            "it reads another generated column",
+        ),
+        (
+            inputs().chain([&column.name]).any(is_changed),
+            "the job changes its values or inputs",
+        ),
+        (
+            is_restricted && (!column.nullable || inputs().any(is_set_by_server)),
+            "it is NOT NULL, or reads a foreign key or an auto-increment column",
+        ),
+    ];
+    match obstacles.into_iter().find(|(applies, _)| *applies) {
+        Some((_, why)) => Err(why.to_owned()),
+        None => Ok(GeneratedExpression {
+            expression: translated.sql,
+            stored: true,
+        }),
+    }
+}
+
+impl TablePlan {
+    /// Makes the column at `position` of the rows generated on both sides, so that it is not copied.
+    fn compute_on_target(
+        &mut self,
+        position: usize,
+        source: &GeneratedExpression,
+        target: GeneratedExpression,
+    ) {
+        let name = self
+            .source_name(&self.rows().columns[position].name)
+            .to_owned();
+        let shaped = self
+            .shaped
+            .iter_mut()
+            .map(|rows| &mut rows.columns[position]);
+        for column in self
+            .source
+            .columns
+            .iter_mut()
+            .filter(|it| it.name == name)
+            .chain(shaped)
+        {
+            column.generated = Some(source.clone());
+        }
+        let column = &mut self.target.columns[position];
+        column.generated = Some(target);
+        self.columns.retain(|verdict| verdict.column != column.name);
+    }
+}
+
+/// Refuses an existing table that would compute a column whose values the source stores.
+fn reject_overwritten_values(table: &TablePlan) -> Result<(), Failure> {
+    let mut pairs = table.rows().columns.iter().zip(&table.target.columns);
+    let Some((_, column)) =
+        pairs.find(|(row, target)| row.generated.is_none() && target.generated.is_some())
+    else {
+        return Ok(());
+    };
+    let what = format!(
+        "target table {}: column {} is generated and cannot be written",
+        table.target.full_name(),
+        column.name
+    );
+    Err(Failure::new(Code::TargetDiffers, what)
+        .fix("omit the column with a `drop` rule, or alter it on the target"))
+}
+
+/// Turns the source's generated columns into ordinary ones on both sides, so that a comparison between
+/// engines includes their values. A repair cannot write those that the target computes.
+pub(crate) fn compare_generated_values(
+    catalog: &mut Catalog,
+    existing: &mut ExistingObjects,
+    spec: &JobSpec,
+) {
+    let (from, to) = (catalog.source.engine, catalog.target.engine);
+    let has_generated = |table: &&mut TableSchema| {
+        from != to && table.columns.iter().any(|it| it.generated.is_some())
+    };
+    for table in catalog
+        .tables
+        .iter_mut()
+        .map(|it| &mut it.schema)
+        .filter(has_generated)
+    {
+        let (name, rule) = (
+            naming::target_table_ref(spec, table, from, to),
+            spec.rule_of(table),
+        );
+        let mut tables = existing.tables.iter_mut();
+        let Some(found) =
+            tables.find(|it| it.schema == name.schema && it.name.eq_ignore_ascii_case(&name.name))
+        else {
+            continue;
+        };
+        for column in table.columns.iter_mut().filter(|it| it.generated.is_some()) {
+            let name = rule
+                .and_then(|rule| rule.of(&column.name))
+                .map_or(&*column.name, |it| it.name());
+            let own = found
+                .columns
+                .iter_mut()
+                .find(|it| it.name.eq_ignore_ascii_case(name));
+            if let Some(own) = own.filter(|it| {
+                it.generated.is_none() || matches!(spec.purpose, JobPurpose::Verify(_))
+            }) {
+                (column.generated, column.default, own.generated) = (None, None, None);
+            }
+        }
+    }
 }
 
 /// The generation expression, if any, of each column of each table after rules are applied.

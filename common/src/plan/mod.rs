@@ -1,8 +1,9 @@
 //! Builds a job's plan from the inspected catalog: the tables to copy, their target definitions and
 //! their partitions. Planning is deterministic for a given seed.
 
+mod converted_columns;
 pub mod data_loss;
-mod generated_columns;
+pub(crate) mod generated_columns;
 pub mod hash_split;
 pub mod mapping;
 pub mod naming;
@@ -94,8 +95,8 @@ fn not_followed() -> FollowMode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TablePlan {
     pub source: TableSchema,
-    /// The schema of the rows after the job's rule, still in the source's canonical types; `None`
-    /// if there is no rule.
+    /// The schema of the rows after the job's rule and the built-in conversions; `None` if there are
+    /// neither.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shaped: Option<TableSchema>,
     /// The definition of the target table, in the target's native types.
@@ -205,14 +206,6 @@ impl TablePlan {
     /// Returns whether the table's rule has a row filter.
     pub fn has_filter(&self) -> bool {
         self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
-    }
-
-    fn mark_generated(&mut self, names: &[String]) {
-        for verdict in self.columns.iter_mut().filter(|_| !names.is_empty()) {
-            let behind = { self.rule.as_ref() }.and_then(|rule| rule.behind(&verdict.column));
-            let name = behind.map_or(&verdict.column, |rule| &rule.column);
-            verdict.generated = names.contains(name);
-        }
     }
 
     /// Returns the columns of [`TablePlan::rows`] that identify the row of a change.
@@ -376,21 +369,15 @@ pub fn build_plan_among(
     let archived = catalog.source.archive.is_some() || catalog.target.archive.is_some();
     let spec = &spec.reading(&catalog.source);
     let others = &*without_dropped_tables(others, spec, &catalog.tables);
-    let (from, to) = (catalog.source.engine, catalog.target.engine);
+    let to = catalog.target.engine;
     let mut notes = std::mem::take(&mut catalog.notes);
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let heaps = HeapLayouts::take_from(&mut catalog);
-    let generated = generated_columns::materialized_columns(&catalog);
+    let generated = generated_columns::GeneratedColumns::find(&catalog);
     prepare_canonical_reads(&mut catalog, spec, &mut notes);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
-    let sources: Vec<&TableSchema> = { catalog.tables.iter() }
-        .map(|table| &table.schema)
-        .collect();
-    let existing = catalog.there.as_ref();
-    let existing = existing.map_or(&[][..], |existing| &existing.tables);
-    let spec = &with_planned_rules(spec, others, &sources);
-    let spec = &naming::add_case_renames(spec, &sources, existing, (from, to));
+    let spec = &with_derived_rules(spec, &catalog, others);
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
@@ -419,8 +406,6 @@ pub fn build_plan_among(
         })
         .collect();
     partitioned_targets::mark(&mut tables, catalog.there.as_deref(), others, spec);
-    let copied = tables.iter_mut().zip(&generated);
-    copied.for_each(|(table, generated)| table.mark_generated(generated));
     let mut plan = adapt_to_target_version(Plan {
         source: catalog.source,
         target: catalog.target,
@@ -436,8 +421,23 @@ pub fn build_plan_among(
         snapshot,
         strategy,
     });
+    generated.assign(&mut plan, catalog.there.as_deref(), others)?;
+    plan.apply_conversions();
     objects::plan_objects(&mut plan, spec, &catalog.objects, catalog.there.as_deref());
     finish_partitioning(plan, heaps, spec, writers)
+}
+
+/// Returns the job with the rules of its planned tables and the renames that match existing ones.
+fn with_derived_rules(spec: &JobSpec, catalog: &Catalog, others: &[TablePlan]) -> JobSpec {
+    let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
+    let existing = catalog.there.as_ref().map_or(&[][..], |it| &it.tables);
+    let spec = with_planned_rules(spec, others, &sources);
+    naming::add_case_renames(
+        &spec,
+        &sources,
+        existing,
+        (catalog.source.engine, catalog.target.engine),
+    )
 }
 
 /// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.
@@ -554,7 +554,8 @@ fn map_among(
     others: &[TablePlan],
     spec: &JobSpec,
 ) -> Result<MappedTables, Failure> {
-    let (all, indexes) = merge_tables(schemas, others);
+    let others = Vec::from_iter(others.iter().map(TablePlan::unconverted_rows));
+    let (all, indexes) = merge_tables(schemas, &others);
     let nothing = ExistingObjects::default();
     let existing = catalog.there.as_deref().unwrap_or(&nothing);
     let sides = (&catalog.source, &catalog.target);
@@ -745,6 +746,7 @@ mod tests {
             version: version.to_owned(),
             durable_prepare: true,
             writers_max: 1,
+            has_unknown_encoding: false,
             schema: None,
         };
         let schema = serde_json::json!({

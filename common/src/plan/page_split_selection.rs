@@ -78,7 +78,7 @@ fn replay_corrects_moves(plan: &Plan, table: &TablePlan, spec: &JobSpec) -> bool
     plan.follow != FollowMode::Off
         && builds_key_later
         && table.form == CellForm::Native
-        && table.rule.is_none()
+        && table.shaped.is_none()
         && table.change_key() == table.source.primary_key
         && !plan
             .source

@@ -54,9 +54,9 @@ pub fn with_planned_rules(
 /// index of each of `tables`.
 pub fn merge_tables<'a>(
     tables: &[&'a TableSchema],
-    others: &'a [TablePlan],
+    others: &'a [Cow<'_, TableSchema>],
 ) -> (Vec<&'a TableSchema>, Vec<usize>) {
-    let mut all: Vec<&TableSchema> = others.iter().map(TablePlan::rows).collect();
+    let mut all: Vec<&TableSchema> = others.iter().map(AsRef::as_ref).collect();
     // Iterate in reverse, so that the first table of a name wins.
     let by_name: BTreeMap<String, usize> = { all.iter().enumerate().rev() }
         .map(|(index, other)| (other.full_name(), index))

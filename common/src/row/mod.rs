@@ -3,6 +3,7 @@
 pub mod batch;
 pub mod canonical_text;
 pub mod cell_encoding;
+pub mod conversion;
 pub mod digest;
 pub mod json_normalization;
 pub mod key_range;

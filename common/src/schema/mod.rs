@@ -8,6 +8,7 @@ pub mod partition_definitions;
 pub mod ported_object;
 mod schema_object;
 pub mod server_identity;
+mod stored_form;
 pub mod table_hierarchy;
 pub mod table_index;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::omission::Omission;
 pub use self::schema_object::{ObjectStage, SchemaObject};
+pub use self::stored_form::StoredForm;
 use crate::base::error_code::Failure;
 #[doc(hidden)]
 pub use crate::compat::schema::*;
@@ -159,6 +161,10 @@ pub struct Column {
     /// copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub generated: Option<GeneratedExpression>,
+    /// The form of a source column's values where its type does not imply it, as inferred from the
+    /// values or stated by the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<StoredForm>,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub comment: String,
 }
@@ -177,6 +183,7 @@ impl Column {
             charset: None,
             collation: None,
             updates_itself: false,
+            stored_as: None,
             generated: None,
             comment: String::new(),
         }
@@ -497,6 +504,9 @@ pub struct EndpointFacts {
     pub durable_prepare: bool,
     /// Maximum number of concurrent loading transactions; 1 for SQLite.
     pub writers_max: u32,
+    /// Whether the database stores text as bytes of no defined encoding, as with `SQL_ASCII`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unknown_encoding: bool,
     /// Whether table names are case-insensitive.
     #[serde(default)]
     pub folds_names: bool,

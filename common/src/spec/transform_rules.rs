@@ -7,7 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::base::glob_pattern::Pattern;
-use crate::schema::{CanonicalType, Column, TableSchema};
+use crate::schema::{CanonicalType, Column, StoredForm, TableSchema};
 
 pub use crate::base::secret_ref::SecretRef;
 
@@ -56,6 +56,19 @@ impl TableRule {
         found.or_else(|| self.columns.iter().find(unrenamed))
     }
 
+    /// Returns the rule for a source column, after adding an empty one if there is none.
+    pub fn column_mut(&mut self, column: &str) -> &mut ColumnRule {
+        let known = self.columns.iter().position(|rule| rule.column == column);
+        let index = known.unwrap_or_else(|| {
+            self.columns.push(ColumnRule {
+                column: column.to_owned(),
+                ..ColumnRule::default()
+            });
+            self.columns.len() - 1
+        });
+        &mut self.columns[index]
+    }
+
     /// Returns the computed column called `name`, if any.
     pub fn computed(&self, name: &str) -> Option<&ComputedColumn> {
         self.computed
@@ -82,7 +95,8 @@ impl ColumnRule {
     }
 }
 
-/// The transformation rule for one column. Its steps run in this order: trim, null_if, mask, cast.
+/// The transformation rule for one column. Its steps run in this order: encoding, trim, null_if,
+/// mask, cast.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnRule {
     /// The name of the source column.
@@ -101,6 +115,12 @@ pub struct ColumnRule {
     /// The native target type to convert the column to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cast: Option<String>,
+    /// The form of the source values, such as the unit of a duration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_as: Option<StoredForm>,
+    /// The real encoding of the source text. It overrides that of the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encoding: Option<String>,
 }
 
 /// The sides of a string from which white space is removed.

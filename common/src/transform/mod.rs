@@ -5,6 +5,7 @@
 //! column.
 
 pub mod expression;
+pub(crate) mod loss_detection;
 pub mod table_schema;
 mod target_value_checks;
 #[cfg(test)]
@@ -29,8 +30,9 @@ use crate::cdc::net_changes::OwnedRow;
 #[doc(hidden)]
 pub use crate::compat::transform::*;
 use crate::plan::TablePlan;
-use crate::plan::data_loss::Loss;
+
 use crate::row::batch::RowBatch;
+use crate::row::conversion::encoding::TextDecoder;
 use crate::schema::{CanonicalType, CellForm, Column};
 
 /// The compiled rules and value checks for the rows of one table.
@@ -56,7 +58,9 @@ struct OutputColumn {
     /// The name of the source or computed column, as used in `--accept`.
     name: String,
     from: OutputOrigin,
+    decoder: Option<TextDecoder>,
     uuid: Option<uuid_format::UuidFormat>,
+    /// The conversion, if any, and the checks of its input and output, in order.
     value_checks: Vec<ValueCheck>,
     /// Whether the target column is NOT NULL.
     required: bool,
@@ -73,7 +77,7 @@ enum OutputOrigin {
     Computed(Expression, CanonicalType),
 }
 
-/// A primary key column that identifies a row in messages.
+/// A key column that identifies a row in messages.
 #[derive(Debug)]
 struct KeyColumn {
     name: String,
@@ -87,10 +91,23 @@ impl Transform {
         table: &TablePlan,
         salts: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Option<Transform>, Failure> {
-        // Tables in native form have no rules and need no value checks.
-        if table.form == CellForm::Native {
+        // Tables in native form have no rules, and need no value checks unless their text is decoded.
+        if table.form == CellForm::Native && table.shaped.is_none() {
             return Ok(None);
         }
+        let transform = Transform::new(table, salts)?;
+        let has_checks = transform
+            .outputs
+            .iter()
+            .any(|it| !it.value_checks.is_empty());
+        Ok((has_checks || !transform.checks_only).then_some(transform))
+    }
+
+    /// Like [`Transform::compile`], even if rows pass through unchanged.
+    pub(crate) fn new(
+        table: &TablePlan,
+        salts: &BTreeMap<String, Vec<u8>>,
+    ) -> Result<Transform, Failure> {
         let filter = match table.rule.as_ref().and_then(|rule| rule.filter.as_ref()) {
             Some(text) => Some(Expression::compile(text, &table.source).map_err(|what| {
                 let what = format!("{}: filter: {what}", table.source.full_name());
@@ -110,15 +127,12 @@ impl Transform {
         }
         let is_unchanged = |(no, output): (usize, &OutputColumn)| {
             let as_read = matches!(output.from, OutputOrigin::Source(place, None) if place == no);
-            as_read && output.uuid.is_none()
+            as_read && output.uuid.is_none() && output.decoder.is_none()
         };
         let checks_only = filter.is_none()
             && outputs.len() == columns
             && outputs.iter().enumerate().all(is_unchanged);
-        if checks_only && outputs.iter().all(|output| output.value_checks.is_empty()) {
-            return Ok(None);
-        }
-        Ok(Some(Transform {
+        Ok(Transform {
             table: table.source.full_name(),
             columns,
             filter,
@@ -127,7 +141,7 @@ impl Transform {
             checks_only,
             null_remedy: NotNullRemedy::Anew,
             filtered_rows: 0,
-        }))
+        })
     }
 
     /// Sets the remedy that errors suggest for a NOT NULL column. The default is
@@ -235,7 +249,7 @@ impl Transform {
         })
     }
 
-    fn passes_filter(&self, row: &[Option<&[u8]>]) -> Result<bool, Failure> {
+    pub(crate) fn passes_filter(&self, row: &[Option<&[u8]>]) -> Result<bool, Failure> {
         let Some(filter) = &self.filter else {
             return Ok(true);
         };
@@ -251,19 +265,28 @@ impl Transform {
         Err(Failure::new(Code::RuleFailed, what))
     }
 
-    /// Computes one output cell and appends it to `out`.
-    fn write_cell(
+    /// Computes one output cell, before its conversion and checks. `None` is NULL.
+    fn unchecked_value<'a>(
         &self,
         output: &OutputColumn,
-        row: &[Option<&[u8]>],
-        out: &mut RowBatch,
-    ) -> Result<(), Failure> {
+        row: &[Option<&'a [u8]>],
+    ) -> Result<Option<Cow<'a, [u8]>>, Failure> {
         let cell = match &output.from {
             OutputOrigin::Source(index, change) => {
-                match (row.get(*index).copied().flatten(), change) {
-                    (None, _) => None,
-                    (Some(cell), None) => Some(Cow::Borrowed(cell)),
-                    (Some(cell), Some(change)) => change.of(cell),
+                let cell = row
+                    .get(*index)
+                    .copied()
+                    .flatten()
+                    .map(|cell| match &output.decoder {
+                        Some(decoder) => decoder.decode(cell),
+                        None => Cow::Borrowed(cell),
+                    });
+                match (cell, change) {
+                    (Some(Cow::Borrowed(cell)), Some(change)) => change.of(cell),
+                    (Some(Cow::Owned(cell)), Some(change)) => {
+                        change.of(&cell).map(|it| it.into_owned().into())
+                    }
+                    (cell, _) => cell,
                 }
             }
             OutputOrigin::Computed(expression, ty) => {
@@ -282,17 +305,27 @@ impl Transform {
                 }
             }
         };
-        let Some(cell) = cell else {
+        Ok(match output.uuid {
+            Some(format) => cell.map(|cell| format.of(cell)),
+            None => cell,
+        })
+    }
+
+    /// Computes one output cell and appends it to `out`.
+    fn write_cell(
+        &self,
+        output: &OutputColumn,
+        row: &[Option<&[u8]>],
+        out: &mut RowBatch,
+    ) -> Result<(), Failure> {
+        let Some(cell) = self.unchecked_value(output, row)? else {
             if output.required && !matches!(output.from, OutputOrigin::Source(_, None)) {
                 return Err(self.not_null_error(output, row, "the rule produces NULL"));
             }
             out.push_null();
             return Ok(());
         };
-        let cell = match output.uuid {
-            Some(spelling) => spelling.of(cell),
-            None => cell,
-        };
+
         if output.value_checks.is_empty() {
             return self.push(output, &cell, out);
         }
@@ -359,12 +392,13 @@ fn compile_column(
         let what = format!("{}.{name}: {what}", table.source.full_name());
         Failure::new(Code::RuleInvalid, what)
     };
-    let losses = table.columns.get(no).map(|verdict| &verdict.losses);
-    let checks = losses.into_iter().flatten();
-    let checks = checks.filter_map(|loss| ValueCheck::new(loss.loss, loss.accepted, row, target));
-    let mut checks: Vec<ValueCheck> = checks.collect();
-    // Repair invalid text first, since that can change its length.
-    checks.sort_by_key(|check| check.loss != Loss::InvalidText);
+    let verdict = table.columns.get(no);
+    let checks = verdict.map_or_else(Vec::new, |verdict| {
+        ValueCheck::for_column(verdict, row, target)
+    });
+    let decoder = verdict
+        .and_then(|it| it.encoding.as_deref())
+        .map(TextDecoder::new);
     let required = !target.nullable;
     let in_key = table.target.primary_key.contains(&target.name);
     if let Some(computed) = rule.and_then(|rule| rule.computed(&row.name)) {
@@ -380,6 +414,7 @@ fn compile_column(
             hidden,
             name: row.name.clone(),
             from: OutputOrigin::Computed(expression, row.canonical.clone()),
+            decoder: None,
             uuid: uuid_format::UuidFormat::new(row, target),
             value_checks: checks,
             required,
@@ -403,6 +438,7 @@ fn compile_column(
         name: name.clone(),
         hidden: change.as_ref().is_some_and(ValueRule::hides),
         from: OutputOrigin::Source(index, change),
+        decoder: decoder.transpose().map_err(|what| invalid(name, what))?,
         uuid: uuid_format::UuidFormat::new(row, target),
         value_checks: checks,
         required,
@@ -410,13 +446,14 @@ fn compile_column(
     })
 }
 
-/// Returns the primary key columns that may appear in messages: those that are neither masked nor
+/// Returns the key columns that may appear in messages: those that are neither masked nor
 /// dropped.
 fn key_columns(table: &TablePlan, outputs: &[OutputColumn]) -> Vec<KeyColumn> {
+    let key = table.source.change_key();
     let shown = |name: &str| outputs.iter().any(|o| !o.hidden && o.name == name);
     let columns = table.source.copied_columns().enumerate();
     columns
-        .filter(|(_, column)| table.source.primary_key.contains(&column.name))
+        .filter(|(_, column)| key.contains(&column.name))
         .filter(|(_, column)| shown(&column.name))
         .map(|(index, column)| KeyColumn {
             name: column.name.clone(),

@@ -4,11 +4,12 @@
 
 use std::borrow::Cow;
 
-use crate::plan::data_loss::Loss;
+use crate::plan::data_loss::{ColumnVerdict, Loss};
 use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
     split_decimal,
 };
+use crate::row::conversion::{Conversion, is_all_zero_date};
 use crate::schema::{CanonicalType, Column};
 
 /// The nonzero values of MySQL's YEAR type.
@@ -35,9 +36,29 @@ pub struct ValueCheck {
     pub accepted: bool,
     source_type: CanonicalType,
     target_type: CanonicalType,
+    /// The column's conversion. The check for [`Loss::InvalidValue`] applies it.
+    conversion: Option<Conversion>,
 }
 
 impl ValueCheck {
+    /// Returns the checks of a column in the order in which they run.
+    pub fn for_column(verdict: &ColumnVerdict, row: &Column, target: &Column) -> Vec<ValueCheck> {
+        let mut losses = Vec::from_iter(verdict.losses.iter().map(|it| (it.loss, it.accepted)));
+        let conversion = verdict.conversion.as_deref();
+        if conversion.is_some_and(|it| !it.can_fail()) {
+            losses.push((Loss::InvalidValue, false));
+        }
+        // Repair invalid text first, since that can change its length. The others check converted values.
+        losses.sort_by_key(|(loss, _)| (*loss != Loss::InvalidText, *loss != Loss::InvalidValue));
+        let check = |(loss, accepted)| {
+            Some(ValueCheck {
+                conversion: conversion.cloned(),
+                ..ValueCheck::new(loss, accepted, row, target)?
+            })
+        };
+        losses.into_iter().filter_map(check).collect()
+    }
+
     /// Creates the check for a loss, or returns `None` if that loss is detected elsewhere.
     pub fn new(loss: Loss, accepted: bool, row: &Column, target: &Column) -> Option<ValueCheck> {
         let (loss, accepted) = match loss {
@@ -49,6 +70,7 @@ impl ValueCheck {
             | Loss::NegativeZero
             | Loss::TextLength
             | Loss::NotAMember
+            | Loss::InvalidValue
             | Loss::InvalidText => (loss, accepted),
             // A lossy cast passes planning only if it was accepted.
             Loss::TypeCast if row.canonical.rounds_to(&target.canonical) => {
@@ -63,13 +85,33 @@ impl ValueCheck {
             accepted,
             source_type: row.canonical.clone(),
             target_type: target.canonical.clone(),
+            conversion: None,
         })
     }
 
     pub fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
         match self.loss {
             Loss::ZeroDate => null_if(is_zero_date(cell)),
-            Loss::DateRange => null_if(is_date_out_of_range(cell)),
+            Loss::DateRange => null_if(
+                is_date_out_of_range(cell)
+                    && !(self.conversion.is_some() && is_all_zero_date(cell)),
+            ),
+            Loss::InvalidValue => match self.conversion.as_ref().and_then(|it| it.apply(cell)) {
+                Some(converted) if converted == cell => ValueFit::Fits,
+                Some(converted) => ValueFit::Is(converted),
+                None => ValueFit::Becomes(None),
+            },
+            Loss::NulInText if self.target_type == CanonicalType::Json => check_json_escapes(cell),
+            // A duration is not limited to a day.
+            Loss::NumberRange
+                if self.conversion.is_some()
+                    && matches!(self.source_type, CanonicalType::Time { .. }) =>
+            {
+                match self.target_type {
+                    CanonicalType::Time { fraction } => check_time_precision(cell, fraction),
+                    _ => check_time_precision(cell, 6),
+                }
+            }
             Loss::NotANumber => null_if(is_not_a_number(cell)),
             Loss::NulInText if cell.contains(&0) => {
                 let stripped = cell.iter().copied().filter(|byte| *byte != 0).collect();
@@ -97,6 +139,33 @@ fn null_if<'a>(unfit: bool) -> ValueFit<'a> {
         ValueFit::Becomes(None)
     } else {
         ValueFit::Fits
+    }
+}
+
+/// Checks that a JSON document has no escaped NUL character.
+fn check_json_escapes(cell: &[u8]) -> ValueFit<'_> {
+    const NUL: &[u8] = br"\u0000";
+    if !cell.contains(&b'\\') {
+        return ValueFit::Fits;
+    }
+    let (mut kept, mut rest) = (Vec::new(), cell);
+    while let Some(first) = rest.first() {
+        if let Some(after) = rest.strip_prefix(NUL) {
+            rest = after;
+            continue;
+        }
+        let length = if *first == b'\\' {
+            rest.len().min(2)
+        } else {
+            1
+        };
+        kept.extend_from_slice(&rest[..length]);
+        rest = &rest[length..];
+    }
+    if kept.len() == cell.len() {
+        ValueFit::Fits
+    } else {
+        ValueFit::Becomes(Some(kept.into()))
     }
 }
 

@@ -6,6 +6,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern;
 use crate::base::remedy::{Action, Remedy, StepKind};
 use crate::plan::naming;
+use crate::row::conversion::to_hex;
 
 /// Maximum number of characters of a value shown in a message.
 const VALUE_CHARS_SHOWN: usize = 60;
@@ -118,6 +119,14 @@ impl Transform {
     /// Returns a suffix that identifies the row, such as ` (row id = "5")`, or an empty string if
     /// it has no visible key.
     pub(super) fn describe_row(&self, row: &[Option<&[u8]>]) -> String {
+        match self.describe_key(row).as_str() {
+            "" => String::new(),
+            key => format!(" (row {key})"),
+        }
+    }
+
+    /// Returns the visible key of a row, such as `id = "5"`.
+    pub(crate) fn describe_key(&self, row: &[Option<&[u8]>]) -> String {
         let parts = self.key.iter().map(|key| {
             let value = match row.get(key.index).copied().flatten() {
                 Some(cell) => quote_truncated(cell),
@@ -125,17 +134,16 @@ impl Transform {
             };
             format!("{} = {value}", key.name)
         });
-        let parts: Vec<String> = parts.collect();
-        if parts.is_empty() {
-            String::new()
-        } else {
-            format!(" (row {})", parts.join(", "))
-        }
+        Vec::from_iter(parts).join(", ")
     }
 }
 
 /// Quotes and truncates a value for a message.
-fn quote_truncated(cell: &[u8]) -> String {
+pub(super) fn quote_truncated(cell: &[u8]) -> String {
+    // Short binary values are keys and hashes, which the user needs in full.
+    if cell.len() <= 32 && std::str::from_utf8(cell).is_err() {
+        return format!("x'{}'", String::from_utf8_lossy(&to_hex(cell)));
+    }
     let head = &cell[..cell.len().min(VALUE_CHARS_SHOWN * 4)];
     let text = String::from_utf8_lossy(head);
     let short: String = text.chars().take(VALUE_CHARS_SHOWN).collect();

@@ -16,6 +16,7 @@ pub mod view_digest;
 
 use serde::{Deserialize, Serialize};
 
+use crate::assessment::scan_result::ColumnProblems;
 use crate::base::id::{JobUid, TableNo};
 #[doc(hidden)]
 pub use crate::compat::verify::*;
@@ -193,6 +194,9 @@ pub struct RangeResult {
     /// Up to `DIFFERENCES_PER_RANGE` differing rows, ordered by key hash.
     #[serde(default)]
     pub listed: Vec<RowDifference>,
+    /// In an assessment, the columns with values that do not fit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ColumnProblems>,
 }
 
 /// The result of repairing one range.
@@ -217,6 +221,9 @@ pub struct TableVerdict {
     pub inserted: u64,
     pub updated: u64,
     pub deleted: u64,
+    /// In an assessment, the columns with values that do not fit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub problems: Vec<ColumnProblems>,
 }
 
 /// A key range with differences. A repair plan consists of these.

@@ -26,7 +26,8 @@ pub fn plan_verification(
     seed: u64,
     slots: u32,
 ) -> Result<Plan, Failure> {
-    let existing = catalog.there.take().unwrap_or_default();
+    let mut existing = catalog.there.take().unwrap_or_default();
+    plan::generated_columns::compare_generated_values(&mut catalog, &mut existing, spec);
     let archive = catalog.target.archive.take();
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)
@@ -413,10 +414,11 @@ fn without_unpaired(table: &mut TablePlan, pairs: &[Option<Column>]) -> Result<(
             unpaired.join(", ")
         ));
     }
-    table
-        .source
-        .columns
-        .retain(|column| !unpaired.contains(&column.name));
+    for schema in std::iter::once(&mut table.source).chain(&mut table.shaped) {
+        schema
+            .columns
+            .retain(|column| !unpaired.contains(&column.name));
+    }
     let mut paired = pairs.iter().map(Option::is_some);
     table.columns.retain(|_| paired.next().unwrap_or(true));
     Ok(())
@@ -456,8 +458,8 @@ fn is_aligned(table: &TablePlan, existing: &[Column], sides: ComparedEndpoints) 
     })
 }
 
-/// Returns the position of a source column among the copied columns, unless a rule drops it or
-/// changes its values.
+/// Returns the position of a source column among the copied columns, unless it is dropped or its
+/// values are changed.
 pub(super) fn unchanged_column_index(table: &TablePlan, name: &str) -> Option<usize> {
     let name = match table.rule.as_ref().and_then(|rule| rule.of(name)) {
         Some(change) if change.drop || changes_values(change) => return None,
@@ -468,6 +470,12 @@ pub(super) fn unchanged_column_index(table: &TablePlan, name: &str) -> Option<us
         .rows()
         .copied_columns()
         .position(|column| column.name == name)
+        .filter(|index| {
+            table
+                .columns
+                .get(*index)
+                .is_none_or(|it| !it.is_converted())
+        })
 }
 
 /// Returns whether two columns sort alike on any servers of the plan's engines.

@@ -14,7 +14,7 @@ use crate::cdc::refresh_planned_objects;
 use crate::plan::naming::{is_shadow_table, shell_word};
 use crate::plan::{self, Plan, TablePlan};
 use crate::protocol::task::CompareResult;
-use crate::schema::{Catalog, ExistingObjects};
+use crate::schema::{CanonicalType, Catalog, Column, ExistingObjects, Index, TableSchema};
 use crate::spec::job::JobSpec;
 
 /// Maximum number of objects or rows listed in an error.
@@ -43,12 +43,30 @@ pub fn source_schema_changes(
         &now.objects,
         (&targets[..], objects),
     );
-    let present: BTreeSet<String> = { now.tables.iter() }
-        .map(|table| table.source.full_name())
-        .collect();
+    let present = BTreeMap::from_iter(
+        now.tables
+            .iter()
+            .map(|it| (it.source.full_name(), &it.source)),
+    );
+    // Between engines, another version of Sterna or other sampled values can translate a table
+    // differently.
+    let is_unchanged = |source: &&TableSchema| {
+        now.source.engine != now.target.engine
+            && present
+                .get(&source.full_name())
+                .is_some_and(|it| has_same_definition(source, it))
+    };
+    let unchanged = BTreeSet::from_iter(
+        tables
+            .iter()
+            .map(|it| &it.source)
+            .filter(is_unchanged)
+            .map(TableSchema::full_name),
+    );
+    found.retain(|difference| !unchanged.contains(&difference.object));
     for table in tables {
         let name = table.source.full_name();
-        if !present.contains(&name) {
+        if !present.contains_key(&name) {
             found.push(dropped_on_source("table", &name, &table.target.name));
         }
     }
@@ -59,6 +77,44 @@ pub fn source_schema_changes(
         }
     }
     found
+}
+
+/// Returns whether two inspections show the same declaration, whatever was inferred from it.
+fn has_same_definition(before: &TableSchema, now: &TableSchema) -> bool {
+    let declared = |table: &TableSchema| {
+        let columns = table.columns.iter().map(|it| {
+            let labels =
+                matches!(it.canonical, CanonicalType::Enum { .. }).then(|| it.canonical.clone());
+            let declared = Column::new(
+                &it.name,
+                &it.native_type,
+                labels.unwrap_or(CanonicalType::Any),
+            );
+            (
+                declared,
+                it.nullable,
+                it.auto_increment,
+                it.default.clone(),
+                it.comment.clone(),
+            )
+        });
+        let indexes = table.indexes.iter().map(|it| Index {
+            partial: None,
+            ..it.clone()
+        });
+        (Vec::from_iter(columns), Vec::from_iter(indexes))
+    };
+    (
+        &before.primary_key,
+        &before.foreign_keys,
+        &before.checks,
+        &before.comment,
+    ) == (
+        &now.primary_key,
+        &now.foreign_keys,
+        &now.checks,
+        &now.comment,
+    ) && declared(before) == declared(now)
 }
 
 /// Builds the difference for an object that was dropped on the source but still exists on the

@@ -42,6 +42,7 @@ pub fn endpoint_facts(durable_prepare: bool, writers_max: u32) -> EndpointFacts 
         version: "3".to_owned(),
         durable_prepare,
         writers_max,
+        has_unknown_encoding: false,
         schema: None,
     }
 }

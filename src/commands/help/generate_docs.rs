@@ -4,7 +4,7 @@ use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use common::plan::mapping::types_doc_page::render_types_page;
-use common::spec::job_file::render_job_file_page;
+use common::spec::job_file::{render_job_file_page, render_json_schema};
 
 use super::command_pages::{render_command_pages, render_single_page};
 use super::error_pages::{render_error_index, render_error_page};
@@ -26,6 +26,7 @@ fn render_pages(kind: &str) -> Result<Vec<(String, String)>> {
             .map(|(name, text)| (format!("cli/{name}"), text))
             .chain([
                 ("job-file.md".to_owned(), render_job_file_page()),
+                ("job-file.schema.json".to_owned(), render_json_schema()),
                 ("types.md".to_owned(), render_types_page()),
             ])
             .collect(),

@@ -59,7 +59,7 @@ async fn submit_and_wait(
     let spec = match &spec.purpose {
         // The named job is itself a verification, so show its report again.
         JobPurpose::Verify(_) => spec,
-        JobPurpose::Migrate | JobPurpose::Repair(_) => {
+        JobPurpose::Migrate | JobPurpose::Repair(_) | JobPurpose::Assess => {
             let is_cut_over = job.phase == Phase::CutOver;
             let (stream, spec) = if is_cut_over {
                 Box::pin(reverse_replication_job(client, &job)).await?

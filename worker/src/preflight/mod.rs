@@ -4,6 +4,7 @@
 //! `sterna check`, `sterna plan` and the inspect task run them. No check modifies a database.
 
 pub(crate) mod access_control;
+pub mod assessment_input;
 mod catalog_visibility;
 mod clock_and_disk;
 pub mod ddl_dry_run;
@@ -13,6 +14,7 @@ mod overwritten_tables;
 pub mod plan_preview;
 pub mod same_database;
 pub(crate) mod table_limit;
+mod text_encoding;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
@@ -77,6 +79,8 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         checks
             .extend(catalog_visibility::check(&**source, CheckScope::Source, spec, &tables).await);
         checks.extend(source.check_rows(tables.clone(), to).await);
+        checks
+            .extend(text_encoding::check(&**source, spec, &tables, (from.facts.engine, to)).await);
     }
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {

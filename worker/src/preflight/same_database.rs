@@ -47,7 +47,7 @@ pub async fn ensure_distinct(
     }
     let only_reads = match &spec.purpose {
         JobPurpose::Migrate => false,
-        JobPurpose::Verify(_) => true,
+        JobPurpose::Verify(_) | JobPurpose::Assess => true,
         JobPurpose::Repair(options) => options.dry_run,
     };
     if relation != ServerRelation::Same && only_reads {

@@ -96,6 +96,7 @@ mod tests {
                 version: "15.20 (Debian 15.20-1/#)".to_owned(),
                 durable_prepare: true,
                 writers_max: 1,
+                has_unknown_encoding: false,
                 folds_names: false,
                 archive: Some("2026-12-18T170000Z-7f3a9c01".to_owned()),
                 schema: Some("My:/shop".to_owned()),

@@ -9,6 +9,7 @@ pub mod sql_dialect;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;
+mod value_storage;
 
 use self::flavor::{is_mariadb, show_create_table_properties};
 use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
@@ -163,6 +164,10 @@ impl Dialect for MysqlDialect {
         mapping: &mut MappingDiagnostics,
     ) {
         target_table_mapping::finish_tables(sources, tables, context, mapping);
+    }
+
+    fn values(&self) -> &dyn super::value_storage::ValueStorage {
+        self
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {

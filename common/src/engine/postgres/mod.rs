@@ -11,6 +11,7 @@ mod table_hierarchy;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;
+mod value_storage;
 
 use std::collections::BTreeMap;
 
@@ -188,10 +189,13 @@ impl Dialect for PostgresDialect {
 
     fn column(
         &self,
-        _: &TableSchema,
+        table: &TableSchema,
         _: &[&TableSchema],
         column: &Column,
     ) -> Option<(CanonicalType, String)> {
+        if value_storage::is_indexed_json(table, column) {
+            return Some((CanonicalType::Json, "jsonb".to_owned()));
+        }
         target_table_mapping::map_column_type(column)
     }
 
@@ -203,6 +207,10 @@ impl Dialect for PostgresDialect {
         mapping: &mut MappingDiagnostics,
     ) {
         target_table_mapping::finish_tables(sources, tables, context, mapping);
+    }
+
+    fn values(&self) -> &dyn super::value_storage::ValueStorage {
+        self
     }
 
     fn holds(&self, loss: Loss, column: &Column) -> bool {

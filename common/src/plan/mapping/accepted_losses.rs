@@ -45,6 +45,23 @@ impl<'a> AcceptanceMatcher<'a> {
         accepted
     }
 
+    /// Returns whether the user leaves the column's conversion to the target server.
+    pub fn accepts_cast(&self, names: &[String]) -> bool {
+        self.0.iter().any(|entry| {
+            entry.acceptance.loss == Loss::TypeCast
+                && !entry.acceptance.is_implied()
+                && entry.matches(names)
+        })
+    }
+
+    /// Records that the column's rule chooses its type. The rule may avoid an accepted loss, which
+    /// is then no mistake.
+    pub fn excuse(&mut self, names: &[String]) {
+        for entry in &mut self.0 {
+            entry.matched_loss |= entry.matches(names);
+        }
+    }
+
     /// Returns an error for each acceptance that matched nothing, except those with the pattern
     /// `*`.
     pub fn unused(&self) -> Vec<String> {

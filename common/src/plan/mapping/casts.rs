@@ -3,7 +3,7 @@
 use crate::engine::{MappingDiagnostics, type_name_parser};
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::spec::job::JobSpec;
-use crate::spec::transform_rules::TableRule;
+use crate::spec::transform_rules::{ColumnRule, TableRule};
 
 /// The source table and rule behind a transformed table, whose table and column names may have
 /// changed.
@@ -19,6 +19,11 @@ impl<'a> TableOrigin<'a> {
     pub fn column<'b>(&'b self, shaped: &'b str) -> &'b str {
         let behind = self.rule.and_then(|rule| rule.behind(shaped));
         behind.map_or(shaped, |rule| &rule.column)
+    }
+
+    /// Returns the rule of a transformed column, if any.
+    pub fn column_rule(&self, shaped: &str) -> Option<&'a ColumnRule> {
+        self.rule?.behind(shaped)
     }
 
     /// Returns the column's expression if it is a computed column.
@@ -84,7 +89,7 @@ pub(super) fn apply_cast(
         return;
     }
     let (type_name, collation) = to.dialect().split_collation(cast);
-    column.native_type = type_name;
+    column.native_type = to.dialect().values().qualified_type(type_name);
     column.collation = collation;
     column.charset = None;
     match type_name_parser::parse_canonical_type(to, &column.native_type) {

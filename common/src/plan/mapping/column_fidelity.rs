@@ -3,65 +3,88 @@
 
 use super::accepted_losses::AcceptanceMatcher;
 use super::casts::{TableOrigin, find_cast, find_origin};
-use super::existing_tables;
 use super::type_compatibility::{TypeConversion, classify_conversion, loses_time_precision};
+use super::{conversions, existing_tables};
 use crate::base::glob_pattern;
 use crate::engine::mapping::indexes_and_keys;
+use crate::engine::value_storage::SpecialType;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::naming;
-use crate::schema::{CanonicalType, Column, TableSchema};
+use crate::row::conversion::Conversion;
+use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
 use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::ColumnRule;
 use crate::transform::uuid_format::UuidFormat;
 
-/// Returns the verdicts of a table's copied columns, in column order.
-pub fn table_verdicts(
-    context: &MappingContext<'_>,
-    spec: &JobSpec,
-    from: &TableSchema,
-    to: &TableSchema,
-    accepted: &mut AcceptanceMatcher<'_>,
-    mapping: &mut MappingDiagnostics,
-) -> Vec<ColumnVerdict> {
-    let origin = find_origin(spec, from);
-    let default = naming::default_schema(&spec.source);
-    // In a table with a rule or cast, values are read according to their declared types.
-    let is_typed = origin.rule.is_some() || { from.copied_columns() }
-        .any(|column| find_cast(spec, &origin, column).is_some());
-    let pairs = from.columns.iter().zip(&to.columns);
-    let copied = pairs.filter(|(_, target)| target.generated.is_none());
-    copied
-        .map(|(source, target)| {
-            let names = acceptance_names(&origin, &source.name, from, default.as_deref());
-            let shown = &names[0];
-            let is_cast = is_implicit_cast(context, source, target)
-                || find_cast(spec, &origin, source).is_some();
-            let mut assessed = assess_column(context, from, source, to, target, is_cast);
-            if assessed.impossible {
-                mapping.types.push(format!(
-                    "{shown} ({}) cannot be converted to {}",
-                    source.native_type, target.native_type
-                ));
+/// A source table with its target definition.
+pub struct TablePair<'a> {
+    pub context: MappingContext<'a>,
+    pub spec: &'a JobSpec,
+    pub source: &'a EndpointFacts,
+    pub from: &'a TableSchema,
+    pub to: &'a TableSchema,
+    pub origin: TableOrigin<'a>,
+}
+
+impl TablePair<'_> {
+    /// Returns the verdicts of the table's copied columns, in column order.
+    pub fn verdicts(
+        &self,
+        accepted: &mut AcceptanceMatcher<'_>,
+        mapping: &mut MappingDiagnostics,
+    ) -> Vec<ColumnVerdict> {
+        let TablePair {
+            context,
+            spec,
+            from,
+            origin,
+            ..
+        } = self;
+        let default = naming::default_schema(&spec.source);
+        // In a table with a rule or cast, values are read according to their declared types.
+        let is_typed = origin.rule.is_some() || { from.copied_columns() }
+            .any(|column| find_cast(spec, origin, column).is_some());
+        let pairs = from.columns.iter().zip(&self.to.columns);
+        let mut verdicts = Vec::new();
+        for (source, target) in pairs.filter(|(_, target)| target.generated.is_none()) {
+            let names = acceptance_names(origin, &source.name, from, default.as_deref());
+            let mut assessed = self.assess(source, target, accepted.accepts_cast(&names));
+            if context.from == context.to && source.canonical != CanonicalType::Any && is_typed {
+                assessed
+                    .losses
+                    .extend(context.from.dialect().strays(from, source, target));
             }
-            let dynamic = source.canonical == CanonicalType::Any;
-            if context.from == context.to && !dynamic && is_typed {
-                let strays = context.from.dialect().strays(from, source, target);
-                assessed.losses.extend(strays);
-            }
+            let encoding = conversions::choose_encoding(spec, self.source, origin, source);
+            assessed
+                .losses
+                .extend(self.text_losses(source, target, encoding.is_some()));
             assessed.losses.sort();
             assessed.losses.dedup();
+            if assessed.impossible {
+                mapping.types.push(format!(
+                    "{} ({}) cannot be converted to {}",
+                    names[0], source.native_type, target.native_type
+                ));
+            }
+            if let Some(rule) = origin.column_rule(&source.name) {
+                let problem = self.unusable_option(rule, &assessed, encoding.is_some());
+                mapping
+                    .spec
+                    .extend(problem.map(|why| format!("{}: {why}", names[0])));
+                if rule.cast.is_some() || rule.stored_as.is_some() {
+                    accepted.excuse(&names);
+                }
+            }
             let mut allowed = accepted.meet(&names, &assessed.losses);
-            let lossy = assessed
-                .losses
-                .iter()
-                .position(|loss| *loss == Loss::TypeCast);
+            let lossy = assessed.losses.iter().position(|it| *it == Loss::TypeCast);
             if let Some(at) = lossy {
                 allowed[at] |=
                     spec.reverse.is_some() && restores_original_type(context, source, target);
-                report_lossy_cast(shown, (source, target), allowed[at], spec, mapping);
+                report_lossy_cast(&names[0], (source, target), allowed[at], spec, mapping);
             }
             let expression = origin.expression(&source.name);
-            ColumnVerdict {
+            verdicts.push(ColumnVerdict {
                 column: target.name.clone(),
                 from: expression.unwrap_or(&source.native_type).to_owned(),
                 to: target.native_type.clone(),
@@ -72,10 +95,101 @@ pub fn table_verdicts(
                     .collect(),
                 why: assessed.remark,
                 generated: false,
-                unlike: is_known_to_differ(spec, &origin, &source.name),
-            }
-        })
-        .collect()
+                unlike: is_known_to_differ(spec, origin, &source.name),
+                encoding: encoding.map(Box::new),
+                conversion: assessed.conversion.map(Box::new),
+            });
+        }
+        verdicts
+    }
+
+    /// Assesses a column with its built-in conversion, if it has one. `accepts_cast` is whether the
+    /// user leaves its conversion to the target server.
+    fn assess(&self, source: &Column, target: &Column, accepts_cast: bool) -> ColumnAssessment {
+        let TablePair {
+            context,
+            spec,
+            from,
+            to,
+            origin,
+            ..
+        } = self;
+        let is_cast =
+            is_implicit_cast(context, source, target) || find_cast(spec, origin, source).is_some();
+        let declared = if is_cast {
+            known_target_type(context, target)
+        } else {
+            Some(target.canonical.clone())
+        };
+        let conversion =
+            conversions::choose_conversion(context, spec, (source, target), declared.as_ref())
+                .filter(|it| !(accepts_cast && is_cast && conversions::yields_to_server(it)));
+        let Some(conversion) = conversion else {
+            let guards_numbers = context.onto && !accepts_cast;
+            return assess_column(
+                context,
+                (from, source),
+                (to, target),
+                is_cast,
+                guards_numbers,
+            );
+        };
+        let converted = conversion.output_type(&source.canonical);
+        let mut losses =
+            match classify_conversion(&converted, declared.as_ref().unwrap_or(&converted)) {
+                TypeConversion::Kept(losses) => losses,
+                _ => vec![Loss::NumberRange],
+            };
+        losses.extend(conversions::conversion_losses(context, &conversion, target));
+        losses.extend(context.from.dialect().strays(from, source, target));
+        ColumnAssessment {
+            losses,
+            remark: conversion.description().to_owned(),
+            conversion: Some(conversion),
+            ..ColumnAssessment::default()
+        }
+    }
+
+    /// Returns the losses of text that depend on more than the two types.
+    fn text_losses(
+        &self,
+        source: &Column,
+        target: &Column,
+        is_decoded: bool,
+    ) -> impl Iterator<Item = Loss> + use<> {
+        let MappingContext { from, to, .. } = self.context;
+        let is_binary = matches!(target.canonical, CanonicalType::Bytes { .. });
+        let is_unchecked =
+            from != to && !is_binary && conversions::has_unknown_encoding(self.source, source);
+        let decodes_json = from != to
+            && to.dialect().values().special_type(target) == Some(SpecialType::DecodedJson);
+        let invalid = (is_decoded || is_unchecked).then_some(Loss::InvalidText);
+        invalid
+            .into_iter()
+            .chain(decodes_json.then_some(Loss::NulInText))
+    }
+
+    /// Explains why a column rule's `encoding` or `stored_as` would have no effect.
+    fn unusable_option(
+        &self,
+        rule: &ColumnRule,
+        assessed: &ColumnAssessment,
+        is_decoded: bool,
+    ) -> Option<&'static str> {
+        if rule.encoding.is_some() && !is_decoded {
+            return Some(
+                "`encoding` applies only to latin1 columns and to text in a SQL_ASCII database",
+            );
+        }
+        if rule.stored_as?.is_temporal() {
+            let why = "this `stored_as` needs text or numbers on one side, and a date, timestamp \
+                       or interval on the other";
+            assessed.conversion.is_none().then_some(why)
+        } else {
+            let why = "this `stored_as` applies only to a dynamically typed source; use `cast`";
+            (!self.context.from.facts().takes_any_value).then_some(why)
+        }
+    }
 }
 
 /// Records the error or note for a cast that may change values. `shown` is the column's qualified
@@ -185,7 +299,9 @@ fn acceptance_names(
     names
 }
 
+#[derive(Default)]
 struct ColumnAssessment {
+    conversion: Option<Conversion>,
     losses: Vec<Loss>,
     /// Whether the target type is wider or less specific than the source type.
     widened: bool,
@@ -204,20 +320,16 @@ impl ColumnAssessment {
     }
 }
 
+/// Assesses a column without a built-in conversion. With `guards_numbers`, another numeric type is no
+/// lossy cast: each value is checked instead.
 fn assess_column(
     context: &MappingContext<'_>,
-    from: &TableSchema,
-    source: &Column,
-    to: &TableSchema,
-    target: &Column,
+    (from, source): (&TableSchema, &Column),
+    (to, target): (&TableSchema, &Column),
     is_cast: bool,
+    guards_numbers: bool,
 ) -> ColumnAssessment {
-    let mut assessed = ColumnAssessment {
-        losses: Vec::new(),
-        widened: false,
-        impossible: false,
-        remark: String::new(),
-    };
+    let mut assessed = ColumnAssessment::default();
     if context.from == context.to && !is_cast {
         // MariaDB and MySQL count as one engine but differ in some types and collations.
         assessed.widened = source.native_type != target.native_type;
@@ -242,6 +354,11 @@ fn assess_column(
             return assessed;
         }
         TypeConversion::Kept(losses) => assessed.losses = losses,
+        TypeConversion::Changed
+            if guards_numbers && source.canonical.rounds_to(&target.canonical) =>
+        {
+            assessed.losses.push(Loss::NumberRange)
+        }
         TypeConversion::Changed => {
             assessed.losses.push(Loss::TypeCast);
             assessed.remark = "the target type cannot represent every source value exactly".into();

@@ -7,7 +7,7 @@ use crate::schema::{Column, EndpointFacts, Engine, TableSchema};
 use crate::transform::uuid_format::UuidFormat;
 
 /// Finds the existing target table that corresponds to `table`.
-fn find_existing_table<'a>(
+pub fn find_existing_table<'a>(
     table: &TableSchema,
     existing: &TableIndex<'a>,
     target: &EndpointFacts,
@@ -87,22 +87,20 @@ pub fn adopt_existing_table(
     for column in &mut table.columns {
         let same = |own: &&Column| names.alike(&own.name, &column.name);
         match found.columns.iter().find(same) {
-            Some(own) if own.generated.is_some() == column.generated.is_some() => {
+            // The plan later requires that a generated column is also generated on the source.
+            Some(own) if own.generated.is_some() || column.generated.is_none() => {
                 if column.nullable && !own.nullable && !found.primary_key.contains(&own.name) {
                     strict.push(own.name.clone());
                 }
                 column.clone_from(own);
             }
-            Some(own) if own.generated.is_none() => {
+            Some(own) => {
                 problems.push(format!(
                     "column {} is not generated, unlike on the source",
                     own.name
                 ));
             }
-            Some(own) => problems.push(format!(
-                "column {} is generated and cannot be written",
-                own.name
-            )),
+
             None => problems.push(format!("column {} is missing", column.name)),
         }
     }

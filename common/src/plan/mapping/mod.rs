@@ -9,6 +9,7 @@ mod casts;
 mod checks_and_partial_indexes;
 mod column_fidelity;
 mod comments;
+mod conversions;
 mod existing_tables;
 mod name_validation;
 #[cfg(test)]
@@ -20,6 +21,8 @@ use std::collections::BTreeSet;
 
 pub use self::casts::{TableOrigin, find_cast, find_origin};
 pub use self::column_fidelity::refresh_accepted_losses;
+pub use self::conversions::has_unknown_encoding;
+pub(crate) use self::existing_tables::find_existing_table;
 use super::data_loss::{ColumnVerdict, LossAcceptance};
 use super::naming;
 use crate::base::error_code::{Code, Failure};
@@ -76,20 +79,7 @@ pub fn map_tables_onto_existing(
     let mut mapping = MappingDiagnostics::default();
     check_patterns(spec, &mut mapping);
     let mut tables: Vec<TableSchema> = if context.from == context.to {
-        let mut mapped: Vec<TableSchema> = sources
-            .iter()
-            .map(|table| map_within_engine(table, context.to, spec, &mut mapping))
-            .collect();
-        name_validation::map_schemas(sources, &mut mapped, &context, spec, &mut mapping);
-        let dialect = context.to.dialect();
-        dialect.translate(&mut mapped, source, target, &mut mapping);
-        checks_and_partial_indexes::map_check_constraints(
-            sources,
-            &mut mapped,
-            &context,
-            &mut mapping,
-        );
-        mapped
+        map_tables_within_engine(sources, (source, target), &context, spec, &mut mapping)
     } else {
         map_across_engines(sources, &context, spec, &mut mapping)
     };
@@ -97,6 +87,7 @@ pub fn map_tables_onto_existing(
     name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
     let existing = &TableIndex::new(&existing.tables);
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
+    let mut converted_defaults = BTreeSet::new();
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses = spec.accept.iter().any(LossAcceptance::is_implied);
     for (from, to) in sources.iter().zip(&mut tables) {
@@ -110,8 +101,20 @@ pub fn map_tables_onto_existing(
             !fits && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
-        let mut columns =
-            column_fidelity::table_verdicts(&context, spec, from, to, &mut matcher, &mut mapping);
+        let origin = find_origin(spec, from);
+        let pair = column_fidelity::TablePair {
+            context,
+            spec,
+            source,
+            from,
+            to,
+            origin,
+        };
+        let mut columns = pair.verdicts(&mut matcher, &mut mapping);
+        if !onto {
+            let names = conversions::convert_defaults(from, to, &columns).into_iter();
+            converted_defaults.extend(names.map(|name| format!("{}.{name}", from.full_name())));
+        }
         // An implied loss may affect no value, so it cannot conflict with an existing column.
         if !(onto && has_implied_losses) {
             allow_nulls_for_losses(to, &columns, &context, &mut mapping);
@@ -119,6 +122,7 @@ pub fn map_tables_onto_existing(
         columns.shrink_to_fit();
         verdicts.push(columns);
     }
+    withdraw_omitted_defaults(&converted_defaults, &mut mapping);
     if context.from == context.to && !spec.schema_map.is_empty() {
         let renames = naming::schema_renames(spec);
         { tables.iter_mut() }
@@ -137,8 +141,8 @@ pub fn map_tables_onto_existing(
 }
 
 /// Adjusts a source table, before rules are applied, for reading in canonical form, and returns
-/// notes. Across engines, generated columns become ordinary copied columns. An untyped column takes
-/// the type of its cast.
+/// notes. Across engines, generated columns become ordinary ones until the plan decides which of
+/// them the target computes. An untyped column takes the type of its cast.
 pub fn prepare_canonical_read(
     table: &mut TableSchema,
     spec: &JobSpec,
@@ -151,11 +155,6 @@ pub fn prepare_canonical_read(
     for column in &mut table.columns {
         if from != to && column.generated.take().is_some() {
             column.default = None;
-            notes.push(format!(
-                "{name}.{} becomes an ordinary column on the target: its values are copied, \
-                 but not its generation expression",
-                column.name
-            ));
         }
         let is_stored = column
             .generated
@@ -168,6 +167,14 @@ pub fn prepare_canonical_read(
                 column.name
             ));
         }
+        if let Some(form) =
+            rule.and_then(|rule| conversions::stated_form(rule, &column.name, (from, to)))
+        {
+            column.stored_as = Some(form);
+            if from.facts().takes_any_value {
+                column.canonical = conversions::dynamic_read_type(form, &column.canonical);
+            }
+        }
         let cast = casts::find_source_cast(spec, rule, &column.name, column);
         if let (CanonicalType::Any, Some(cast)) = (&column.canonical, cast)
             && let Some(canonical) = type_name_parser::parse_canonical_type(to, cast)
@@ -178,20 +185,55 @@ pub fn prepare_canonical_read(
     notes
 }
 
+/// Withdraws the reports of defaults that were not valid for the target before their conversion.
+fn withdraw_omitted_defaults(columns: &BTreeSet<String>, mapping: &mut MappingDiagnostics) {
+    let is_converted = |it: &mut Omission| it.kind == "default" && columns.contains(&it.name);
+    let withdrawn = mapping.omissions.extract_if(.., is_converted);
+    let notes = BTreeSet::from_iter(withdrawn.map(|omission| omission.reason));
+    mapping.notes.retain(|note| !notes.contains(note));
+}
+
+/// Maps tables to a server of the same engine, which may have another flavor.
+fn map_tables_within_engine(
+    sources: &[&TableSchema],
+    (source, target): (&EndpointFacts, &EndpointFacts),
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) -> Vec<TableSchema> {
+    let mut mapped: Vec<TableSchema> = sources
+        .iter()
+        .map(|table| map_within_engine(table, source, spec, mapping))
+        .collect();
+    name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
+    let dialect = context.to.dialect();
+    dialect.translate(&mut mapped, source, target, mapping);
+    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
+    mapped
+}
+
 /// Maps a table within one engine by applying only its casts. A table with a rule or cast is
 /// created from its column metadata instead of native DDL.
 fn map_within_engine(
     source: &TableSchema,
-    engine: Engine,
+    facts: &EndpointFacts,
     spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) -> TableSchema {
+    let engine = facts.engine;
     let mut table = source.clone();
     let origin = find_origin(spec, source);
     let mut changed = origin.rule.is_some();
     for column in &mut table.columns {
+        let encoding = conversions::choose_encoding(spec, facts, &origin, column);
         if let Some(cast) = find_cast(spec, &origin, column) {
             casts::apply_cast(column, cast, engine, mapping, source);
+            changed = true;
+        }
+        if encoding.is_some_and(|it| it.is_read_as_latin1)
+            && matches!(column.canonical, CanonicalType::Text { .. })
+        {
+            (column.charset, column.collation) = engine.dialect().text_column(0, false).1.unzip();
             changed = true;
         }
     }
@@ -266,7 +308,9 @@ fn map_columns(
             casts::apply_cast(column, cast, context.to, mapping, source);
             continue;
         }
-        if let CanonicalType::Int { .. } = column.canonical {
+        if let Some(denoted) = conversions::denoted_type(column) {
+            column.canonical = denoted;
+        } else if let CanonicalType::Int { .. } = column.canonical {
             // Use the range that the source can actually store, which may exceed the declared type.
             column.canonical = context.from.dialect().held(&column.canonical);
         }

@@ -25,7 +25,8 @@ The plan gives every column one of these verdicts:
 
 Within one engine, every type is Exact and values are transferred in their native format. Between
 MariaDB and MySQL, a type that only one of them supports is Widened. A column with a `cast` gets the
-verdict of its new type; a cast to a type that Sterna does not know is Lossy.
+verdict of its new type; a cast to a type that Sterna does not know is Lossy. See also the
+[built-in conversions](../guides/conversions.md).
 
 ";
 
@@ -76,15 +77,11 @@ in advance and reports what it omits.
   is `utf8mb4_0900_bin` in MySQL, `utf8mb4_nopad_bin` in MariaDB, the database's deterministic
   default in PostgreSQL, and BINARY in SQLite. A note reports each unique key that becomes less
   strict. A cast to a collation that treats distinct values as equal is Guarded with `row-identity`.
-- A generated column becomes an ordinary column that holds its current values.
-- SQLite computes in double precision, so a CHECK that adds or multiplies decimals is omitted, with
-  a note.
-- The following are also omitted, each with a note:
-  - default expressions without an equivalent, and defaults that are invalid for the column's type
-    (SQLite accepts `INT DEFAULT 7.89`);
-  - ON UPDATE CURRENT_TIMESTAMP and prefix indexes on long values, outside MySQL;
-  - expression, full-text and spatial indexes, and partial indexes that cannot be translated;
-  - foreign key actions that the target does not support.
+- Defaults, CHECK constraints, generated columns and indexes are [translated](sql-translation.md) or
+  reported. A generated column that is not translated becomes an ordinary column with its values.
+- Defaults that are invalid for the column's type (SQLite accepts `INT DEFAULT 7.89`) and foreign key
+  actions that the target does not support are omitted, each with a note.
+- An indexed JSON column gets PostgreSQL's binary JSON type, because `json` has no order.
 - A SQLite column can hold values of any storage class, so Sterna infers its type from its values. A
   value of another class that is found later is a `storage-class` loss.
 ";
@@ -152,6 +149,7 @@ fn render_cell(
         version: version.to_owned(),
         durable_prepare: false,
         writers_max: 1,
+        has_unknown_encoding: false,
         schema: None,
     };
     let table = example_table(entry);

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{PortStep, Porting, dependencies};
 use crate::engine::object_syntax::qualified_name;
+use crate::plan::data_loss::ColumnVerdict;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{Plan, TablePlan, naming};
 use crate::schema::ported_object::{ObjectStatus, PortedObject, TargetObject};
-use crate::schema::{CanonicalType, CellForm, Column, SchemaObject, TableRef, TableSchema};
+use crate::schema::{CanonicalType, CellForm, Column, Engine, SchemaObject, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::sql::translate::{
     ColumnComparison, Relations, Server, TranslatedView, Translator, Untranslatable,
@@ -58,6 +59,7 @@ impl ViewComparison {
                 source,
                 target,
             )
+            .with_conversions(plan.source.engine, false)
         };
         self.tables.iter().map(input).collect()
     }
@@ -92,9 +94,27 @@ impl ComparedRelation {
         };
         ComparedRelation { plan, columns }
     }
+
+    /// Converts the source's values as the copy does. Without `decodes`, text in a source encoding
+    /// differs, which explains why a view that computes with it does too.
+    fn with_conversions(mut self, from: Engine, decodes: bool) -> ComparedRelation {
+        let verdict = |column: &Column| {
+            let known = serde_json::from_str::<ColumnVerdict>(&column.comment).ok();
+            known
+                .filter(|it| decodes || it.encoding.is_none())
+                .unwrap_or_else(|| ColumnVerdict::exact(&column.name))
+        };
+        let verdicts = Vec::from_iter(self.plan.source.columns.iter().map(verdict));
+        if verdicts.iter().any(ColumnVerdict::is_converted) {
+            self.plan.columns = verdicts;
+            self.plan.apply_conversions(from);
+        }
+        self
+    }
 }
 
-/// Returns a table on both sides with only the source columns whose target column is wanted.
+/// Returns a table on both sides with only the source columns whose target column is wanted. The
+/// comment of a converted source column is its serialized verdict.
 fn corresponding_columns(
     table: &TablePlan,
     is_wanted: impl Fn(&Column) -> bool,
@@ -103,7 +123,21 @@ fn corresponding_columns(
         let target = table
             .target_column(&source.name)
             .filter(|target| is_wanted(target))?;
-        Some((source.clone(), target.clone()))
+        // The translator keeps the comment of a column that a view selects unchanged.
+        let verdict = table
+            .columns
+            .iter()
+            .find(|it| it.column == target.name && it.is_converted());
+        let comment = verdict
+            .and_then(|it| serde_json::to_string(it).ok())
+            .unwrap_or_default();
+        Some((
+            Column {
+                comment,
+                ..source.clone()
+            },
+            target.clone(),
+        ))
     });
     let (mut source, mut target) = (table.source.clone(), table.target.clone());
     (source.columns, target.columns) = pairs.unzip();
@@ -315,7 +349,8 @@ impl KnownRelations {
             target: target_view(plan, target, Some(&view.select)),
             needs,
             comparison: Some(ViewComparison {
-                view: ComparedRelation::new(view.comparisons, at_source, at_target),
+                view: ComparedRelation::new(view.comparisons, at_source, at_target)
+                    .with_conversions(plan.source.engine, true),
                 is_volatile: view.volatile,
                 caveats: view.caveats,
                 tables,

@@ -8,6 +8,8 @@ use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
 use crate::base::shell_quoting::shell_quoted;
 
 const NEW_BACKUP: &str = "running the same command again begins a new backup; in a cluster, cancel the job and apply it again";
+const ASSESS: &str = "to find and resolve all values that do not fit at once, run \
+    `sterna check --data --write-job FILE.toml` with this job's arguments";
 const RESTART_APPEND: &str = "cancel the job, delete the rows that it added, and start it again";
 
 impl JobSpec {
@@ -103,6 +105,11 @@ impl JobSpec {
             failure = failure.remedy(Remedy::step(step).then(Action::Resync));
         }
         let mut remedies = self.remedies_or_default(&failure);
+        let assess = Remedy::step(ASSESS);
+        if self.assessment_explains(&failure) && !remedies.contains(&assess) {
+            remedies.push(assess);
+            failure.set_remedies(remedies.clone(), RunMode::Cluster);
+        }
         if remedies.iter().any(Remedy::resyncs) && !self.is_lost_backup(&failure) {
             for remedy in remedies.iter_mut().filter(|remedy| remedy.resyncs()) {
                 if can_resync {
@@ -147,6 +154,24 @@ impl JobSpec {
         }
         failure.set_remedies(remedies, RunMode::Cluster);
         failure
+    }
+
+    /// Returns whether an assessment would list this problem together with all others.
+    fn assessment_explains(&self, failure: &Failure) -> bool {
+        let is_about_values = match failure.code {
+            Code::NotRepresentable
+            | Code::ValueChanged
+            | Code::LossNotAccepted
+            | Code::UnsupportedType => true,
+            Code::TargetDiffers | Code::TargetRejected => {
+                self.source.engine() != self.target.engine() && !self.makes_tables()
+            }
+            _ => false,
+        };
+        is_about_values
+            && self.purpose.is_migration()
+            && self.reverse.is_none()
+            && !self.target.is_archive()
     }
 
     fn remedies_or_default(&self, failure: &Failure) -> Vec<Remedy> {

@@ -188,7 +188,7 @@ impl ConnectionLimits {
     }
 }
 
-/// The kind of a job: migration, verification or repair.
+/// The kind of a job: migration, verification, repair or assessment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobPurpose {
@@ -200,6 +200,8 @@ pub enum JobPurpose {
     /// Make the target's rows in selected key ranges equal to the source's. Only the target is
     /// changed.
     Repair(RepairOptions),
+    /// Find the source values that a migration could not store, without changing either database.
+    Assess,
 }
 
 impl JobPurpose {
@@ -287,6 +289,13 @@ pub struct JobSpec {
     pub casts: Vec<TypeCast>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<TableRule>,
+    /// The real encoding of text in a `SQL_ASCII` database or in `latin1` columns, as
+    /// comma-separated names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source_encoding: Option<String>,
+    /// Whether the date `0000-00-00` on one side is `-infinity` on the other.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub infinite_zero_dates: bool,
     /// Pairs of source and target schema names (in MySQL, database names).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_map: Vec<(String, String)>,
@@ -415,6 +424,8 @@ impl JobSpec {
             accept: Vec::new(),
             casts: Vec::new(),
             rules: Vec::new(),
+            source_encoding: None,
+            infinite_zero_dates: false,
             schema_map: Vec::new(),
             large_objects: false,
             grants: false,
@@ -502,6 +513,19 @@ impl JobSpec {
         self.rules.iter().find(|rule| rule.table == name)
     }
 
+    /// Returns the rule for the table with this full name, after adding an empty one if there is none.
+    pub fn rule_mut(&mut self, table: &str) -> &mut TableRule {
+        let known = self.rules.iter().position(|rule| rule.table == table);
+        let index = known.unwrap_or_else(|| {
+            self.rules.push(TableRule {
+                table: table.to_owned(),
+                ..TableRule::default()
+            });
+            self.rules.len() - 1
+        });
+        &mut self.rules[index]
+    }
+
     /// Returns the rules indexed by source table name, for repeated lookups.
     pub fn rules_by_table(&self) -> BTreeMap<&str, &TableRule> {
         // Iterate in reverse, so that the first rule for a table wins.
@@ -552,7 +576,11 @@ impl JobSpec {
         for (path, message) in conflicts.chain(self.resync_problems()) {
             add(path, message.to_owned());
         }
-        for (path, message) in self.monitoring_problems() {
+        for (path, message) in self
+            .monitoring_problems()
+            .into_iter()
+            .chain(self.conversion_problems())
+        {
             add(path, message);
         }
         if self.bucket_bytes == 0 || self.partition_bytes < self.bucket_bytes {

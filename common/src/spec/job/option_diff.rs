@@ -70,7 +70,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 22] {
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -108,6 +108,16 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
         ("chain", "--since, --keep-log", left.chain != right.chain),
         ("chunk", "--partition-size", sizes(left) != sizes(right)),
         ("casts", "--cast", left.casts != right.casts),
+        (
+            "source_encoding",
+            "--source-encoding",
+            left.source_encoding != right.source_encoding,
+        ),
+        (
+            "zero_dates",
+            "",
+            left.infinite_zero_dates != right.infinite_zero_dates,
+        ),
         (
             "schema_map",
             "--map-schema",

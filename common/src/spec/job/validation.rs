@@ -3,6 +3,7 @@
 
 use super::{DroppedTablePolicy, FollowMode, JobPurpose, JobSpec, SpecProblem, TargetMode};
 use crate::base::glob_pattern::{PATTERN_BYTES_MAX, Pattern, is_literal};
+use crate::row::conversion::encoding::parse_encodings;
 
 /// Maximum number of patterns in a job, including plain names.
 const PATTERNS_MAX: usize = 100_000;
@@ -14,6 +15,31 @@ const WILDCARD_PATTERNS_MAX: usize = 1_000;
 const WINDOWS_MAX: usize = 256;
 
 impl JobSpec {
+    /// Returns the conversion options that are invalid, each with its key.
+    pub(super) fn conversion_problems(&self) -> Vec<(&'static str, String)> {
+        let mut columns = self.rules.iter().flat_map(|rule| &rule.columns);
+        let stated = columns
+            .clone()
+            .filter_map(|rule| Some(("table", rule.encoding.as_ref()?)));
+        let stated = stated.chain(
+            self.source_encoding
+                .iter()
+                .map(|names| ("source_encoding", names)),
+        );
+        let mut problems = Vec::from_iter(
+            stated.filter_map(|(key, names)| Some((key, parse_encodings(names).err()?))),
+        );
+        let converts = self.source_encoding.is_some()
+            || self.infinite_zero_dates
+            || columns.any(|rule| rule.encoding.is_some() || rule.stored_as.is_some());
+        if converts && self.target.is_archive() {
+            let why = "is an archive, which stores unconverted values: set `source_encoding`, \
+                       `zero_dates`, `encoding` and `stored_as` in the job that restores it";
+            problems.push(("target.url", why.to_owned()));
+        }
+        problems
+    }
+
     /// Every pattern of the job, with the path of its key in a job file.
     pub(crate) fn patterns(&self) -> Vec<(&'static str, &String)> {
         let mut all = Vec::new();

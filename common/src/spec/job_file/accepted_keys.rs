@@ -1,5 +1,18 @@
 //! The sections and keys of a job file. The parser accepts only the keys listed here, and
-//! docs/reference/job-file.md is generated from the same table.
+//! docs/reference/job-file.md and the JSON Schema are generated from the same table.
+
+use crate::schema::StoredForm;
+use crate::spec::job::{DriftMode, DroppedTablePolicy, FollowMode, TargetMode, VerifyMode};
+use crate::spec::transform_rules::Trim;
+
+pub(super) const VERIFY_MODES: [(&str, VerifyMode); 2] =
+    [("full", VerifyMode::Full), ("none", VerifyMode::None)];
+pub(super) const ZERO_DATES: [(&str, bool); 2] = [("stop", false), ("-infinity", true)];
+pub(super) const TRIMS: [(&str, Trim); 3] = [
+    ("both", Trim::Both),
+    ("left", Trim::Left),
+    ("right", Trim::Right),
+];
 
 /// A group of keys that appear together.
 pub(super) struct Section {
@@ -11,11 +24,36 @@ pub(super) struct Section {
 
 pub(super) struct Key {
     pub name: &'static str,
-    pub value_type: &'static str,
+    pub value_type: ValueType,
     pub when_absent: WhenAbsent,
     /// The equivalent command-line options.
     pub flags: &'static [&'static str],
     pub meaning: &'static str,
+}
+
+/// The values that a key accepts. A label names the type in the manual.
+#[derive(Clone, Copy)]
+pub(super) enum ValueType {
+    Boolean,
+    Integer,
+    /// A string with this label.
+    Text(&'static str),
+    /// A list of strings with this label.
+    Texts(&'static str),
+    /// One of the strings that the function returns.
+    Choice(fn() -> Vec<&'static str>),
+
+    StringMap,
+    Thresholds,
+    /// A section with this label.
+    Table(&'static str, &'static Section),
+    Tables(&'static Section),
+    TextOrTable(&'static str, &'static Section),
+    TextsOrTables(&'static Section),
+}
+
+fn names<T>(choices: &[(&'static str, T)]) -> Vec<&'static str> {
+    choices.iter().map(|(name, _)| *name).collect()
 }
 
 /// The effect of omitting a key.
@@ -38,7 +76,7 @@ impl Section {
 /// Each key is written as `NAME: TYPE = DEFAULT, [FLAGS], MEANING;`.
 macro_rules! sections {
     ($( $section:ident = $title:literal, $introduction:literal {
-        $( $name:literal: $value_type:literal = $absent:ident $(($value:expr))?,
+        $( $name:literal: $value_type:ident $(($($detail:expr),*))? = $absent:ident $(($value:expr))?,
            [$($flag:literal),*], $meaning:literal; )*
     } )*) => {
         $( pub(super) const $section: Section = Section {
@@ -46,7 +84,7 @@ macro_rules! sections {
             introduction: $introduction,
             keys: &[$( Key {
                 name: $name,
-                value_type: $value_type,
+                value_type: ValueType::$value_type $(($($detail),*))?,
                 when_absent: WhenAbsent::$absent $(($value))?,
                 flags: &[$($flag),*],
                 meaning: $meaning,
@@ -60,64 +98,70 @@ macro_rules! sections {
 
 sections! {
     JOB = "Top-level keys", "In TOML, put plain keys before the first section header." {
-        "version": "integer" = Int(super::JOB_FILE_VERSION), [], "Version of the file format.";
-        "name": "string" = Required, [], "Job name: 1 to 64 letters, digits, `-`, `_` or `.`.";
-        "source": "[section](#source)" = Required, [], "The database or archive to read.";
-        "target": "[section](#target)" = Required, [], "The database or archive to write.";
-        "tables": "[section](#tables)" = Unset, [], "Table selection.";
-        "verify": "string" = Text("full"), ["--verify"],
+        "version": Integer = Int(super::JOB_FILE_VERSION), [], "Version of the file format.";
+        "name": Text("string") = Required, [], "Job name: 1 to 64 letters, digits, `-`, `_` or `.`.";
+        "source": Table("section", &SOURCE) = Required, [], "The database or archive to read.";
+        "target": Table("section", &TARGET) = Required, [], "The database or archive to write.";
+        "tables": Table("section", &TABLES) = Unset, [], "Table selection.";
+        "verify": Choice(|| names(&VERIFY_MODES)) = Text("full"), ["--verify"],
             "`full` reads back and compares every target row; `none` skips verification.";
-        "allow_changing_source": "boolean" = Bool(false), ["--allow-changing-source"],
+        "allow_changing_source": Boolean = Bool(false), ["--allow-changing-source"],
             "Allow writes to the source even if they make the copy inconsistent.";
-        "snapshot": "[section](#snapshot)" = Unset, [], "Snapshot mode.";
-        "follow": "[section](#follow)" = Unset, [], "Change data capture (CDC).";
-        "cutover": "[section](#cutover)" = Unset, [], "Cutover and failback.";
-        "chunk": "[section](#chunk)" = Unset, [], "Partition sizes.";
-        "parallel": "[section](#parallel)" = Unset, [], "Connection limits.";
-        "throttle": "[section](#throttle)" = Unset, [], "Rate and load limits.";
-        "windows": "[list of sections](#windows)" = Unset, [], "Throttling by time of day.";
-        "stall_after": "duration" = Text("2m"), [],
+        "snapshot": Table("section", &SNAPSHOT) = Unset, [], "Snapshot mode.";
+        "follow": Table("section", &FOLLOW) = Unset, [], "Change data capture (CDC).";
+        "cutover": Table("section", &CUTOVER) = Unset, [], "Cutover and failback.";
+        "chunk": Table("section", &CHUNK) = Unset, [], "Partition sizes.";
+        "parallel": Table("section", &PARALLEL) = Unset, [], "Connection limits.";
+        "throttle": Table("section", &THROTTLE) = Unset, [], "Rate and load limits.";
+        "windows": Tables(&WINDOW) = Unset, [], "Throttling by time of day.";
+        "stall_after": Text("duration") = Text("2m"), [],
             "Time without progress after which the job is \
              [stalled](../operations/monitoring.md#stalled-jobs).";
-        "max_outage": "duration" = Text("2h"), [],
+        "max_outage": Text("duration") = Text("2h"), [],
             "Time for which the job [waits](../operations/troubleshooting.md#a-database-is-down) \
              for an unreachable database before it fails.";
-        "notify": "[section](#notify)" = Unset, [], "Webhook notifications.";
-        "accept": "list of strings" = Unset, ["--accept"],
+        "notify": Table("section", &NOTIFY) = Unset, [], "Webhook notifications.";
+        "accept": Texts("strings") = Unset, ["--accept"],
             "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`.";
-        "casts": "[list of sections](#casts)" = Unset, ["--cast"], "Type mapping overrides.";
-        "schema_map": "map of strings" = Unset, ["--map-schema"],
+        "casts": Tables(&CAST) = Unset, ["--cast"], "Type mapping overrides.";
+        "source_encoding": Text("string") = Unset, ["--source-encoding"],
+            "The [real encoding](../guides/conversions.md#source-encoding) of text in a \
+             `SQL_ASCII` database or in `latin1` columns.";
+        "zero_dates": Choice(|| names(&ZERO_DATES)) = Text("stop"), [],
+            "`-infinity` stores [`0000-00-00`](../guides/conversions.md#zero-dates) as that value \
+             in PostgreSQL; with `stop`, it is a `zero-date` loss.";
+        "schema_map": StringMap = Unset, ["--map-schema"],
             "Target name of each source schema, such as `{ sales = \"shop\" }`.";
-        "large_objects": "boolean" = Bool(false), ["--large-objects"],
+        "large_objects": Boolean = Bool(false), ["--large-objects"],
             "Also copy PostgreSQL large objects.";
-        "grants": "boolean" = Bool(false), ["--grants"],
+        "grants": Boolean = Bool(false), ["--grants"],
             "Also copy accounts and their privileges (same engine only).";
-        "table": "[list of sections](#table)" = Unset, [], "Transformation rules.";
+        "table": Tables(&TABLE) = Unset, [], "Transformation rules.";
     }
     SOURCE = "`[source]`", "See [connections](../setup/connections.md) for URLs and TLS options." {
-        "url": "string" = Required, [], "URL of the database or archive, without a password.";
-        "user": "string" = Unset, [], "User name, if the URL has none.";
-        "password": "[secret](#secrets)" = Unset, [], "Location of the password.";
+        "url": Text("string") = Required, [], "URL of the database or archive, without a password.";
+        "user": Text("string") = Unset, [], "User name, if the URL has none.";
+        "password": Table("secret", &SECRET) = Unset, [], "Location of the password.";
     }
     TARGET = "`[target]`", "The target must differ from the source." {
-        "url": "string" = Required, [], "URL of the database or archive, without a password.";
-        "user": "string" = Unset, [], "User name, if the URL has none.";
-        "password": "[secret](#secrets)" = Unset, [], "Location of the password.";
-        "mode": "string" = Text("require-empty"), ["--target-mode"],
+        "url": Text("string") = Required, [], "URL of the database or archive, without a password.";
+        "user": Text("string") = Unset, [], "User name, if the URL has none.";
+        "password": Table("secret", &SECRET) = Unset, [], "Location of the password.";
+        "mode": Choice(|| names(&TargetMode::ALL)) = Text("require-empty"), ["--target-mode"],
             "If a table exists: `require-empty` fails, `append` adds rows, `truncate` deletes its \
              rows first, and `recreate` drops it.";
-        "overwrite_active": "boolean" = Bool(false), ["--overwrite-active-target"],
+        "overwrite_active": Boolean = Bool(false), ["--overwrite-active-target"],
             "Allow `truncate` and `recreate` after a cutover. Rows written since then are lost.";
     }
     TABLES = "`[tables]`", "By default, a job migrates all tables." {
-        "include": "list of patterns" = Unset, ["--table"], "Migrate only the matching tables.";
-        "exclude": "list of patterns" = Unset, ["--exclude"],
+        "include": Texts("patterns") = Unset, ["--table"], "Migrate only the matching tables.";
+        "exclude": Texts("patterns") = Unset, ["--exclude"],
             "Skip the matching tables, or other objects by kind and name, such as `view old_*`.";
     }
     SNAPSHOT = "`[snapshot]`", "See [snapshot mode](../guides/copy.md#snapshot-mode)." {
-        "always": "boolean" = Bool(false), ["--snapshot"],
+        "always": Boolean = Bool(false), ["--snapshot"],
             "Read one consistent snapshot even if the binlog or WAL could be replayed.";
-        "lock": "boolean" = Bool(false), ["--snapshot-lock"],
+        "lock": Boolean = Bool(false), ["--snapshot-lock"],
             "Allow blocking writes on MySQL or MariaDB for up to two seconds, so that several \
              sessions can read the snapshot.";
     }
@@ -128,158 +172,162 @@ sections! {
          - `point-in-time`: copy, replay the changes made during the copy, and stop.\n\
          - `auto`: `point-in-time` if the binlog or WAL is usable, otherwise snapshot mode.\n\
          - `off` (`--no-replay`): copy only, and fail if the source is written to." {
-        "mode": "string" = Text("auto"), ["--follow", "--no-replay"],
+        "mode": Choice(|| names(&FollowMode::ALL)) = Text("auto"), ["--follow", "--no-replay"],
             "Handling of writes to the source.";
-        "drift": "string" = Text("stop"), ["--drift"],
+        "drift": Choice(|| names(&DriftMode::ALL)) = Text("stop"), ["--drift"],
             "After a schema change, `stop` stops the job; `apply` alters or reloads the table.";
-        "dropped": "string" = Text("keep"), ["--dropped"],
+        "dropped": Choice(|| names(&DroppedTablePolicy::ALL)) = Text("keep"), ["--dropped"],
             "If a source table is dropped, `keep` the target table or `drop` it at completion.";
-        "set_replica_identity": "boolean" = Bool(false), ["--set-replica-identity"],
+        "set_replica_identity": Boolean = Bool(false), ["--set-replica-identity"],
             "Temporarily make PostgreSQL log complete rows for tables without a primary key.";
-        "publication": "string" = Unset, ["--publication"],
+        "publication": Text("string") = Unset, ["--publication"],
             "Read this [existing publication](../setup/postgresql.md#use-an-existing-publication) \
              of a PostgreSQL source instead of creating one.";
-        "spool": "boolean" = Bool(true), [],
+        "spool": Boolean = Bool(true), [],
             "[Store changes on the target](../guides/cdc.md#log-retention-during-the-copy) during \
              the copy, so that the source need not retain them.";
-        "from": "string" = Unset, ["--from"],
+        "from": Text("string") = Unset, ["--from"],
             "Skip the copy and replicate from this [position](cli/follow.md). `target.mode` then \
              defaults to `append`.";
-        "adopt": "boolean" = Bool(false), ["--resync"],
+        "adopt": Boolean = Bool(false), ["--resync"],
             "Skip the copy and start with a [resync](../guides/cdc.md#resync) of a target that was \
              loaded from a dump. `target.mode` then defaults to `append`.";
-        "auto_resync": "boolean" = Bool(false), ["--auto-resync"],
+        "auto_resync": Boolean = Bool(false), ["--auto-resync"],
             "Start a resync instead of failing when CDC cannot continue from its position.";
     }
     CUTOVER = "`[cutover]`", "See [cutover and failback](../guides/cutover-failback.md)." {
-        "max_lag": "duration" = Text("2s"), [],
+        "max_lag": Text("duration") = Text("2s"), [],
             "Maximum replication lag at which the cutover may block writes.";
-        "max_write_stop": "duration" = Text("30s"), [],
+        "max_write_stop": Text("duration") = Text("30s"), [],
             "Maximum write downtime before the commit point; a slower cutover is rolled back.";
-        "max_proof_age": "duration" = Text("1d"), [],
+        "max_proof_age": Text("duration") = Text("1d"), [],
             "Maximum age of the last verification; `none` requires no verification.";
-        "reverse": "boolean" = Bool(true), [], "Start reverse replication, which allows failback.";
-        "stop": "string or [hook](#hooks)" = Text("triggers"), [],
+        "reverse": Boolean = Bool(true), [], "Start reverse replication, which allows failback.";
+        "stop": TextOrTable("hook", &HOOK) = Text("triggers"), [],
             "Method of blocking writes on the source: `triggers`, `read-only`, `by-hand` or a hook.";
-        "hold": "[hook](#hooks)" = Unset, [], "Pauses client traffic. Requires `release`.";
-        "switch": "[hook](#hooks)" = Unset, [], "Switches client traffic to the new active side.";
-        "release": "[hook](#hooks)" = Unset, [], "Resumes client traffic, also after a rollback.";
-        "probe": "[table](#cutoverprobe)" = Unset, [], "Logs in to the new side as the application.";
+        "hold": Table("hook", &HOOK) = Unset, [], "Pauses client traffic. Requires `release`.";
+        "switch": Table("hook", &HOOK) = Unset, [], "Switches client traffic to the new active side.";
+        "release": Table("hook", &HOOK) = Unset, [], "Resumes client traffic, also after a rollback.";
+        "probe": Table("table", &PROBE) = Unset, [], "Logs in to the new side as the application.";
     }
     PROBE = "`[cutover.probe]`",
         "The dry run and the cutover log in with this account. A failure refuses the cutover before\n\
          writes are blocked." {
-        "user": "string" = Required, [], "The application's account.";
-        "password": "[secret](#secrets)" = Unset, [], "Its password.";
+        "user": Text("string") = Required, [], "The application's account.";
+        "password": Table("secret", &SECRET) = Unset, [], "Its password.";
     }
     CHUNK = "`[chunk]`",
         "Sizes are based on the source's estimates. The defaults of `bucket_bytes` and\n\
          `split_bytes_min` are capped at `partition_bytes`." {
-        "partition_bytes": "size" = Text("64MiB"), ["--partition-size"],
+        "partition_bytes": Text("size") = Text("64MiB"), ["--partition-size"],
             "Size of a partition, the unit in which rows are committed and retried.";
-        "bucket_bytes": "size" = Text("16MiB"), [],
+        "bucket_bytes": Text("size") = Text("16MiB"), [],
             "Size of the key ranges from which partitions are built; at most `partition_bytes`.";
-        "split_bytes_min": "size" = Text("8MiB"), [], "Tables up to this size are one partition.";
+        "split_bytes_min": Text("size") = Text("8MiB"), [], "Tables up to this size are one partition.";
     }
     PARALLEL = "`[parallel]`", "By default, only the number of worker slots limits concurrency." {
-        "max_source_connections": "integer" = Unset, ["--max-source-connections"],
+        "max_source_connections": Integer = Unset, ["--max-source-connections"],
             "Limit on concurrent work on the source; at least 2.";
-        "max_target_connections": "integer" = Unset, ["--max-target-connections"],
+        "max_target_connections": Integer = Unset, ["--max-target-connections"],
             "Limit on concurrent work on the target; at least 2.";
     }
     THROTTLE = "`[throttle]`",
         "See [throttling](../guides/throttling.md). `sterna set` changes these keys while a job \
          runs." {
-        "max_rate": "[rate limit](#rate-limits)" = Unset, [], "Limit for all workers together.";
-        "max_load": "[section](#throttlemax_load)" = Unset, [], "Slow down above this load.";
-        "critical_load": "[section](#throttlecritical_load)" = Unset, [], "Pause at this load.";
-        "max_replica_lag": "duration" = Unset, [], "Slow down if one of `replicas` lags more.";
-        "replicas": "list" = Unset, [],
+        "max_rate": Table("rate limit", &RATE) = Unset, [], "Limit for all workers together.";
+        "max_load": Table("section", &MAX_LOAD) = Unset, [], "Slow down above this load.";
+        "critical_load": Table("section", &CRITICAL_LOAD) = Unset, [], "Pause at this load.";
+        "max_replica_lag": Text("duration") = Unset, [], "Slow down if one of `replicas` lags more.";
+        "replicas": TextsOrTables(&SOURCE) = Unset, [],
             "Each is a URL, a section like `[source]`, or on PostgreSQL `source:NAME` or \
              `target:NAME` with the name that its primary reports.";
-        "http": "string" = Unset, [], "Pause unless this URL returns a 2xx status.";
-        "command": "string" = Unset, [],
+        "http": Text("string") = Unset, [], "Pause unless this URL returns a 2xx status.";
+        "command": Text("string") = Unset, [],
             "Pause unless this command exits with 0. Cluster workers need `--allow-commands`.";
-        "governor": "boolean" = Bool(true), ["--no-governor"],
+        "governor": Boolean = Bool(true), ["--no-governor"],
             "Throttle automatically when the job slows other queries on the source.";
-        "min_speed": "string" = Text("1%"), [],
+        "min_speed": Text("string") = Text("1%"), [],
             "Automatic throttling never slows the job below this share of its full speed.";
     }
     MAX_LOAD = "`[throttle.max_load]`", "The job slows down while a threshold is exceeded." {
-        "source": "thresholds" = Unset, [], "Thresholds for the source.";
-        "target": "thresholds" = Unset, [], "Thresholds for the target.";
+        "source": Thresholds = Unset, [], "Thresholds for the source.";
+        "target": Thresholds = Unset, [], "Thresholds for the target.";
     }
     CRITICAL_LOAD = "`[throttle.critical_load]`",
         "The job pauses if a threshold is reached and a second measurement confirms it." {
-        "source": "thresholds" = Unset, [], "Thresholds for the source.";
-        "target": "thresholds" = Unset, [], "Thresholds for the target.";
-        "recheck": "duration" = Text("2.5s"), [], "Delay before the second measurement.";
+        "source": Thresholds = Unset, [], "Thresholds for the source.";
+        "target": Thresholds = Unset, [], "Thresholds for the target.";
+        "recheck": Text("duration") = Text("2.5s"), [], "Delay before the second measurement.";
     }
     WINDOW = "`[[windows]]`", "A weekly period. It needs `max_rate` or `pause = true`." {
-        "days": "string" = Text("mon-sun"), [],
+        "days": Text("string") = Text("mon-sun"), [],
             "Days on which the window starts, such as `mon-fri` or `sat,sun`.";
-        "from": "string" = Text("00:00"), [], "Start time.";
-        "to": "string" = Text("24:00"), [], "End time; on the next day unless later than `from`.";
-        "tz": "string" = Required, [], "IANA time zone, such as `Europe/Paris` or `UTC`.";
-        "max_rate": "[rate limit](#rate-limits)" = Unset, [], "Limit during the window.";
-        "pause": "boolean" = Bool(false), [], "Pause the job during the window, including CDC.";
+        "from": Text("string") = Text("00:00"), [], "Start time.";
+        "to": Text("string") = Text("24:00"), [], "End time; on the next day unless later than `from`.";
+        "tz": Text("string") = Required, [], "IANA time zone, such as `Europe/Paris` or `UTC`.";
+        "max_rate": Table("rate limit", &RATE) = Unset, [], "Limit during the window.";
+        "pause": Boolean = Bool(false), [], "Pause the job during the window, including CDC.";
     }
     NOTIFY = "`[notify]`", "See [webhooks](../operations/monitoring.md#webhooks)." {
-        "url": "string" = Required, [], "URL that receives a JSON POST request for each event.";
-        "events": "list of strings" = Unset, [],
+        "url": Text("string") = Required, [], "URL that receives a JSON POST request for each event.";
+        "events": Texts("strings") = Unset, [],
             "Any of `failed`, `stalled`, `caught-up`, `low-headroom` and `differences`; all if not set.";
     }
     CAST = "`[[casts]]`", "Overrides the [default mapping](types.md) of a type in all tables." {
-        "from": "pattern" = Required, [], "Source type, such as `tinyint(1)*`.";
-        "to": "string" = Required, [], "Target type, in the target's SQL dialect.";
+        "from": Text("pattern") = Required, [], "Source type, such as `tinyint(1)*`.";
+        "to": Text("string") = Required, [], "Target type, in the target's SQL dialect.";
     }
     TABLE = "`[[table]]`", "Rules for one table. See [transformations](../guides/transform.md)." {
-        "name": "string" = Required, [], "Name on the source, with its schema if it has one.";
-        "rename": "string" = Unset, [], "Name on the target.";
-        "filter": "expression" = Unset, [], "Migrate only the rows for which this is true.";
-        "column": "[list of sections](#tablecolumn)" = Unset, [], "Column rules.";
-        "computed": "[list of sections](#tablecomputed)" = Unset, [], "Additional columns.";
+        "name": Text("string") = Required, [], "Name on the source, with its schema if it has one.";
+        "rename": Text("string") = Unset, [], "Name on the target.";
+        "filter": Text("expression") = Unset, [], "Migrate only the rows for which this is true.";
+        "column": Tables(&COLUMN) = Unset, [], "Column rules.";
+        "computed": Tables(&COMPUTED) = Unset, [], "Additional columns.";
     }
     COLUMN = "`[[table.column]]`", "`trim`, `null_if` and `mask` are applied in that order." {
-        "name": "string" = Required, [], "Name on the source.";
-        "rename": "string" = Unset, [], "Name on the target.";
-        "drop": "boolean" = Bool(false), [], "Omit the column. Excludes all other rules.";
-        "trim": "string" = Unset, [], "Remove white space from text: `both`, `left` or `right`.";
-        "null_if": "list of strings" = Unset, [], "Values that become NULL.";
-        "mask": "[mask](#masks)" = Unset, [], "Hash or redact the values.";
-        "cast": "string" = Unset, [], "Target type. Cannot be combined with `mask`.";
+        "name": Text("string") = Required, [], "Name on the source.";
+        "rename": Text("string") = Unset, [], "Name on the target.";
+        "drop": Boolean = Bool(false), [], "Omit the column. Excludes all other rules.";
+        "trim": Choice(|| names(&TRIMS)) = Unset, [], "Remove white space from text: `both`, `left` or `right`.";
+        "null_if": Texts("strings") = Unset, [], "Values that become NULL.";
+        "mask": Table("mask", &MASK) = Unset, [], "Hash or redact the values.";
+        "cast": Text("string") = Unset, [], "Target type. Cannot be combined with `mask`.";
+        "stored_as": Choice(|| names(&StoredForm::ALL)) = Unset, [],
+            "The [form of the source values](../guides/conversions.md#stored-forms), such as \
+             `milliseconds`.";
+        "encoding": Text("string") = Unset, [], "Like `source_encoding`, for this column.";
     }
     COMPUTED = "`[[table.computed]]`", "Adds a nullable column to the target table." {
-        "name": "string" = Required, [], "Name on the target.";
-        "type": "string" = Required, [], "Target type.";
-        "expression": "expression" = Required, [], "Value, computed from the original source row.";
+        "name": Text("string") = Required, [], "Name on the target.";
+        "type": Text("string") = Required, [], "Target type.";
+        "expression": Text("expression") = Required, [], "Value, computed from the original source row.";
     }
     MASK = "Masks", "Set exactly one key, as in `mask = { redact = \"hidden\" }`." {
-        "hash": "[section](#hash-masks)" = Unset, [],
+        "hash": Table("section", &HASH_MASK) = Unset, [],
             "Replace each value with its HMAC-SHA-256, as 64 hexadecimal digits.";
-        "redact": "string" = Unset, [], "Replace each value with this text.";
+        "redact": Text("string") = Unset, [], "Replace each value with this text.";
     }
     HASH_MASK = "Hash masks", "Example: `mask = { hash = { salt = { env = \"SALT\" } } }`." {
-        "salt": "[secret](#secrets)" = Required, [], "HMAC key; must be the same on all workers.";
+        "salt": Table("secret", &SECRET) = Required, [], "HMAC key; must be the same on all workers.";
     }
     RATE = "Rate limits", "Example: `max_rate = { rows = \"50k/s\" }`." {
-        "rows": "string" = Unset, [], "Rows per second, such as `800/s`, `50k/s` or `1.5M/s`.";
-        "bytes": "string" = Unset, [], "A size per second, such as `200MB/s`.";
+        "rows": Text("string") = Unset, [], "Rows per second, such as `800/s`, `50k/s` or `1.5M/s`.";
+        "bytes": Text("string") = Unset, [], "A size per second, such as `200MB/s`.";
     }
     HOOK = "Hooks",
         "Set either `exec` or `http`. See the [hook interface](../../deploy/switch/README.md)." {
-        "exec": "list of strings" = Unset, [],
+        "exec": Texts("strings") = Unset, [],
             "Program and arguments, run without a shell. Cluster workers need `--allow-commands`.";
-        "http": "string" = Unset, [], "URL that receives a POST request and must return 2xx.";
-        "timeout": "duration" = Text("10s"), [], "Time limit for one call.";
+        "http": Text("string") = Unset, [], "URL that receives a POST request and must return 2xx.";
+        "timeout": Text("duration") = Text("10s"), [], "Time limit for one call.";
     }
     SECRET = "Secrets",
         "Set one of `file`, `env` and `command`. The job stores only the reference, which each worker\n\
          resolves." {
-        "file": "string" = Unset, [], "Path of a file that contains the secret.";
-        "env": "string" = Unset, [], "Name of an environment variable that contains the secret.";
-        "command": "list of strings" = Unset, [], "A program that prints the secret, and its arguments.";
-        "ttl": "duration" = Unset, [], "Time after which `command` runs again; 5 minutes if not set.";
+        "file": Text("string") = Unset, [], "Path of a file that contains the secret.";
+        "env": Text("string") = Unset, [], "Name of an environment variable that contains the secret.";
+        "command": Texts("strings") = Unset, [], "A program that prints the secret, and its arguments.";
+        "ttl": Text("duration") = Unset, [], "Time after which `command` runs again; 5 minutes if not set.";
     }
 }
 

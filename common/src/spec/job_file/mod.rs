@@ -4,6 +4,7 @@
 
 mod accepted_keys;
 mod cutover_section;
+mod json_schema;
 mod notify_section;
 mod reference_page;
 mod throttle_export_and_edit;
@@ -13,6 +14,7 @@ mod transform_rule_sections;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::accepted_keys::Section;
+pub use self::json_schema::render_json_schema;
 pub use self::reference_page::render_job_file_page;
 pub use self::throttle_export_and_edit::{
     diff_throttle, flatten_tree, merge_tree, remove_key, throttle_to_tree,
@@ -20,7 +22,6 @@ pub use self::throttle_export_and_edit::{
 pub use self::throttle_section::{read_throttle, unknown_throttle_keys};
 use super::job::{
     ConnectionLimits, DriftMode, DroppedTablePolicy, Endpoint, FollowMode, JobSpec, TargetMode,
-    VerifyMode,
 };
 use super::transform_rules::SecretRef;
 use crate::base::byte_size::parse_bytes;
@@ -271,8 +272,8 @@ impl JobFileParser {
             spec.target_mode = mode;
         }
         spec.overwrite_active_target = self.read_bool(&more, "target.overwrite_active");
-        let modes = [("full", VerifyMode::Full), ("none", VerifyMode::None)];
-        if let Some(verify) = self.read_choice(&fields, "verify", &modes) {
+
+        if let Some(verify) = self.read_choice(&fields, "verify", &accepted_keys::VERIFY_MODES) {
             spec.verify = verify;
         }
         spec.allow_changing_source = self.read_bool(&fields, "allow_changing_source");

@@ -5,14 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ConfigNode, ConfigValue, Fields, JobFileParser, accepted_keys, join_path};
 use crate::base::glob_pattern::Pattern;
+use crate::schema::StoredForm;
 use crate::spec::job::JobSpec;
-use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, Trim, TypeCast};
-
-const TRIMS: [(&str, Trim); 3] = [
-    ("both", Trim::Both),
-    ("left", Trim::Left),
-    ("right", Trim::Right),
-];
+use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, TypeCast};
 
 impl JobFileParser {
     /// Reads the accepted losses, casts, schema map and table rules into `spec`.
@@ -34,6 +29,9 @@ impl JobFileParser {
                 spec.casts.push(TypeCast { from, to });
             }
         }
+        spec.source_encoding = self.read_optional_name(fields, "source_encoding");
+        spec.infinite_zero_dates =
+            self.read_choice(fields, "zero_dates", &accepted_keys::ZERO_DATES) == Some(true);
         if let Some(node) = fields.get("schema_map") {
             spec.schema_map = self.read_schema_map(node);
         }
@@ -46,7 +44,18 @@ impl JobFileParser {
                 let message = format!("{:?} already has a rule on line {first}", rule.table);
                 self.report_at(&join_path(&path, "name"), message);
             }
-            spec.rules.push(rule);
+            // A written job file lists a table even if all its column rules are commented out.
+            let is_placeholder = ["column", "computed"]
+                .iter()
+                .any(|key| self.lines.contains_key(&join_path(&path, key)))
+                && rule
+                    == TableRule {
+                        table: rule.table.clone(),
+                        ..TableRule::default()
+                    };
+            if !is_placeholder {
+                spec.rules.push(rule);
+            }
         }
     }
 
@@ -111,12 +120,14 @@ impl JobFileParser {
             column: self.read_name(&fields, &join_path(path, "name"), true),
             rename: self.read_optional_name(&fields, &join_path(path, "rename")),
             drop: self.read_bool(&fields, &join_path(path, "drop")),
-            trim: self.read_choice(&fields, &join_path(path, "trim"), &TRIMS),
+            trim: self.read_choice(&fields, &join_path(path, "trim"), &accepted_keys::TRIMS),
             null_if: null_if.into_iter().map(|(_, text)| text).collect(),
             mask: fields
                 .get("mask")
                 .and_then(|node| self.read_mask(node, &join_path(path, "mask"))),
             cast: self.read_optional_name(&fields, &join_path(path, "cast")),
+            stored_as: self.read_choice(&fields, &join_path(path, "stored_as"), &StoredForm::ALL),
+            encoding: self.read_optional_name(&fields, &join_path(path, "encoding")),
         };
         if rule.drop && (rule.rename.is_some() || rule.cast.is_some() || rule.changes_values()) {
             let message = "cannot be combined with rename, cast, trim, null_if or mask";

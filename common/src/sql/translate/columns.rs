@@ -298,6 +298,7 @@ impl Context<'_> {
             let like = |column: &Column| Column {
                 charset: column.charset.clone(),
                 comment: column.comment.clone(),
+                stored_as: column.stored_as,
                 collation: column.collation.clone(),
                 ..Column::new(name, &column.native_type, column.canonical.clone())
             };

@@ -34,7 +34,7 @@ impl Job {
             JobPurpose::Verify(options) => {
                 self.counts_after_verify(options.sample_permille.is_some())
             }
-            JobPurpose::Repair(_) => Vec::new(),
+            JobPurpose::Repair(_) | JobPurpose::Assess => Vec::new(),
         };
         // Every row has a hash, and each slice has counted its rows in a scan of the whole table.
         let sliced: BTreeSet<TableNo> = self.sliced_tables().collect();

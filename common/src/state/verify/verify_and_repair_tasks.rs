@@ -1,8 +1,9 @@
-//! The state of verification and repair jobs: one task per key range, and the differences that the
-//! tasks find.
+//! The state of verification, repair and assessment jobs: one task per key range, and what the tasks
+//! find.
 
 use std::collections::BTreeSet;
 
+use crate::assessment::scan_result::merge_problems;
 use crate::base::id::{JobId, PartitionNo, TableNo};
 use crate::base::limits::DIFFERENCES_PER_JOB;
 use crate::protocol::task::TaskKind;
@@ -47,7 +48,7 @@ impl Job {
     pub fn only_reads(&self) -> bool {
         match &self.spec.purpose {
             JobPurpose::Migrate => false,
-            JobPurpose::Verify(_) => true,
+            JobPurpose::Verify(_) | JobPurpose::Assess => true,
             JobPurpose::Repair(options) => options.dry_run,
         }
     }
@@ -56,7 +57,7 @@ impl Job {
     pub fn ranges(&self) -> Vec<u32> {
         match &self.spec.purpose {
             JobPurpose::Migrate => Vec::new(),
-            JobPurpose::Verify(_) => {
+            JobPurpose::Verify(_) | JobPurpose::Assess => {
                 let planned = self.index.layout.len() as u32;
                 [0..planned, planned..self.range_count()]
                     .map(|ranges| self.sampled_ranges(ranges))
@@ -168,6 +169,7 @@ impl Job {
         verdict.at_source += found.at_source;
         verdict.at_target += found.at_target;
         verdict.counts.merge(&found.counts);
+        merge_problems(&mut verdict.problems, found.problems);
         if found.counts == Default::default() {
             return;
         }

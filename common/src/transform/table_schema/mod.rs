@@ -134,7 +134,7 @@ fn with_ddl_properties(
 }
 
 /// Fills in the generation expressions that the catalog lacks from the table's native DDL.
-fn fill_generated_expressions(table: &mut TableSchema, engine: Engine) {
+pub(crate) fn fill_generated_expressions(table: &mut TableSchema, engine: Engine) {
     let create = table.native_ddl.as_deref().unwrap_or_default();
     let generated = table
         .columns
@@ -494,6 +494,7 @@ mod tests {
             version: "3".to_owned(),
             durable_prepare: false,
             writers_max: 1,
+            has_unknown_encoding: false,
             schema: None,
         };
         let tables = tables.into_iter().map(|schema| InspectedTable {

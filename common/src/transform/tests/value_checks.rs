@@ -26,6 +26,8 @@ fn plan_with_loss(
         why: String::new(),
         generated: false,
         unlike: false,
+        encoding: None,
+        conversion: None,
     }];
     plan
 }

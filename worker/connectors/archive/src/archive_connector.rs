@@ -175,6 +175,7 @@ impl ArchiveConnector {
             version: self.version.clone(),
             durable_prepare: true,
             writers_max: crate::WRITERS_MAX,
+            has_unknown_encoding: false,
             folds_names: false,
             archive: Some(self.backup.clone()),
             schema: None,

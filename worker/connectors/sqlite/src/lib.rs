@@ -245,6 +245,7 @@ async fn read_endpoint_facts(session: &mut SqliteSession) -> Result<EndpointFact
         version: version.unwrap_or_default(),
         durable_prepare: false,
         writers_max: 1,
+        has_unknown_encoding: false,
         schema: None,
     })
 }
@@ -262,6 +263,7 @@ pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
         value_format: value_format::column_value_format,
         dynamic_typing: Some(DynamicTyping {
             infer_types: backup_row_conversion::infer_backup_types,
+            cell_decoder: read::row_decoder::cell_decoder,
             batch_converter: backup_row_conversion::canonical_converter,
         }),
         parse_position: cdc::parse_log_order,

@@ -236,6 +236,18 @@ impl ReplicatedTable {
             .collect()
     }
 
+    /// Returns the source value of a key value at `index`, for reading its row again.
+    pub fn source_value(&self, index: usize, cell: &[u8]) -> Result<Box<[u8]>> {
+        self.plan.source_value(index, cell).map(Box::from).ok_or_else(|| {
+let table = self.plan.source.full_name();
+let what = format!("a row of {table} must be read again, but its converted key does not identify it \
+                 on the source");
+let mut failure = Failure::new(Code::SchemaDrift, what);
+failure.table = Some(table);
+Error::refused(failure)
+})
+    }
+
     /// Applies the job's transformation rules to rows read directly from the source.
     pub fn transform_rows(&mut self, batch: RowBatch) -> Result<RowBatch> {
         match &mut self.transform {

@@ -160,6 +160,12 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
             continue;
         };
         mapping::prepare_canonical_read(&mut now, spec, plan.source.engine, plan.target.engine);
+        if plan.source.engine != plan.target.engine {
+            // Planning decides which generated columns the target computes.
+            for (column, planned) in now.columns.iter_mut().zip(&planned.source.columns) {
+                column.generated.clone_from(&planned.generated);
+            }
+        }
         if !matches_plan(&planned.source, &now) {
             outdated.insert(no);
         }

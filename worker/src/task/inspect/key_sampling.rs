@@ -57,7 +57,10 @@ pub async fn sample_tables(
 ) -> Result<Vec<InspectedTable>> {
     // The planner makes partitions for this many writers. With buckets for any other number, some
     // partitions would be twice as large as the rest.
-    let writers = slots.min(target.writers_max);
+    let writers = match spec.purpose {
+        JobPurpose::Assess => slots,
+        _ => slots.min(target.writers_max),
+    };
     if !skips_sampling(spec) {
         source
             .correct_size_estimates(&mut tables, spec.split_bytes_min)

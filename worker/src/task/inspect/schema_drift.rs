@@ -40,7 +40,7 @@ pub async fn explain_table_error(
     let has_moved = is_duplicate
         && follows
         && ctx.job.spec.makes_tables()
-        && plan.rule.is_none()
+        && plan.shaped.is_none()
         && have_same_columns(&plan.source, &plan.target);
     let what = match tables.find(|table| table.full_name() == name) {
         Some(now) if !have_same_columns(now, &plan.source) => "was altered",
@@ -130,8 +130,8 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
 /// enum value does not change the declared type.
 fn have_same_columns(a: &TableSchema, b: &TableSchema) -> bool {
     let same = |(a, b): (&Column, &Column)| {
-        (&a.name, &a.native_type, &a.canonical, &a.charset)
-            == (&b.name, &b.native_type, &b.canonical, &b.charset)
+        (&a.name, &a.native_type, &a.charset) == (&b.name, &b.native_type, &b.charset)
+            && (a.canonical == b.canonical || a.stored_as.or(b.stored_as).is_some())
     };
     a.columns.len() == b.columns.len() && a.columns.iter().zip(&b.columns).all(same)
 }

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use common::assessment::planning::one_time_copy;
 use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::remedy::{Remedy, StepKind};
@@ -38,6 +39,16 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     for rule in &spec.rules {
         // Detect a missing salt before any table is created.
         transforming_reader::resolve_salts(rule, &ctx.shared)?;
+    }
+    if spec.purpose == JobPurpose::Assess {
+        // The rows are assessed even if a preflight check would refuse the migration.
+        let migration = one_time_copy(spec);
+        let seen = Box::pin(inspect_both(&*source, &*target, &migration)).await?;
+        return upload(
+            ctx,
+            Box::pin(seen.build_catalog(&*source, spec, slots)).await?,
+        )
+        .await;
     }
     let mut seen = inspect_both(&*source, &*target, spec).await?;
     if let Some(failure) = seen.target_conflict.take() {
@@ -87,6 +98,10 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     {
         *backup = connector_archive::new_backup_name(&ctx.job.uid, spec).await;
     }
+    upload(ctx, catalog).await
+}
+
+async fn upload(ctx: &TaskContext, mut catalog: Catalog) -> Result<TaskResult> {
     ctx.pins.record(&mut catalog);
     let transfer = &ctx.shared.contexts.transfer;
     Box::pin(transfer.upload_catalog(ctx.lease, &ctx.job.uid, &mut catalog)).await?;
@@ -278,7 +293,7 @@ async fn existing_target_tables(
 fn is_read_only(spec: &JobSpec) -> bool {
     match &spec.purpose {
         JobPurpose::Migrate => false,
-        JobPurpose::Verify(_) => true,
+        JobPurpose::Verify(_) | JobPurpose::Assess => true,
         JobPurpose::Repair(options) => options.dry_run,
     }
 }

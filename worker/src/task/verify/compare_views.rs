@@ -16,11 +16,12 @@ use common::schema::ported_object::{ObjectStatus, PortState, PortedObject};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::view_digest::{RowMatch, ViewDigest};
-use connector_base::{ReadRequest, Result};
+use connector_base::{Error, ReadRequest, Result};
 use tokio::time::{Instant, timeout_at};
 
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::transforming_reader::compile_transform;
 use crate::task::schema::port_objects::{self, KEPT, describe_error};
 
 enum Verdict {
@@ -236,7 +237,12 @@ impl ViewReader<'_> {
         let mut scan =
             RangeScan::open(ctx, side, rate, connector.read_view(request, limit)).await?;
         let mut digest = ViewDigest::new(&table.rows().columns, &relation.columns);
-        while let Some(batch) = scan.next_batch().await? {
+        let mut transform =
+            compile_transform(ctx, table)?.filter(|_| side == MonitoredSide::Source);
+        while let Some(mut batch) = scan.next_batch().await? {
+            if let Some(transform) = &mut transform {
+                batch = transform.apply(batch).map_err(Error::refused)?;
+            }
             digest.add(&batch);
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
             ctx.meter.add_rows(rows, bytes);

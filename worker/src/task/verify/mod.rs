@@ -1,5 +1,5 @@
 //! Tasks that verify the target against the source (digests, row comparison, row counts, schema and
-//! ledger) and repair differences.
+//! ledger) and repair differences, and the scan of an assessment.
 
 pub(super) mod compare_after_cdc;
 pub(super) mod compare_views;
@@ -17,3 +17,4 @@ pub(super) mod schema_check;
 pub(super) mod table_digest;
 mod table_split;
 mod throttled_range_reader;
+mod value_scan;

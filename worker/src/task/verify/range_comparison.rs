@@ -13,6 +13,7 @@ use common::base::limits::DIFFERENCES_PER_RANGE;
 use common::plan::PartitionSpec;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
+use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::RangeResult;
 use common::verify::checksum::{BUCKETS_MAX, RangeChecksums, RowHashes};
@@ -22,7 +23,7 @@ use super::hash_spool::HashSpool;
 use super::mismatch_list::MismatchList;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
-use super::{recheck, table_split};
+use super::{recheck, table_split, value_scan};
 use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(
@@ -35,6 +36,9 @@ pub async fn run(
         return Err(Error::permanent(Code::Internal, what));
     };
     let table = ctx.table(spec.table)?;
+    if ctx.job.spec.purpose == JobPurpose::Assess {
+        return Box::pin(value_scan::run(ctx, &table, spec)).await;
+    }
     if spec.columns.is_empty()
         && let Some(split) = table_split::split_large_table(ctx, &table).await?
     {
@@ -59,6 +63,7 @@ pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResul
         at_target: first.at_target,
         counts: mismatches.counts,
         listed: samples.describe(range, &listed).await?,
+        problems: Vec::new(),
     };
     Ok((result, mismatches))
 }

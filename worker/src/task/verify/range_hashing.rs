@@ -224,9 +224,9 @@ impl<'a> RangeReader<'a> {
                 let engine = self.ctx.job.spec.source.engine();
                 engine.is_some_and(|engine| engine.facts().folds_cheaply)
             }
-            JobPurpose::Repair(_) => false,
+            JobPurpose::Repair(_) | JobPurpose::Assess => false,
         };
-        if !fast || self.table.form != CellForm::Native || self.table.rule.is_some() {
+        if !fast || self.table.form != CellForm::Native || self.table.shaped.is_some() {
             return Ok(None);
         }
         let (request, target_request) = (

@@ -90,6 +90,7 @@ pub fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
         charset: None,
         collation: None,
         updates_itself: false,
+        stored_as: None,
         generated: None,
         comment: String::new(),
     }

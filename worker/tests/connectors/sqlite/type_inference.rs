@@ -42,6 +42,8 @@ async fn read_rows(
             why: String::new(),
             generated: false,
             unlike: false,
+            encoding: None,
+            conversion: None,
         });
     }
     let request = ReadRequest::source(&plan, Vec::new(), Vec::new());
@@ -279,6 +281,7 @@ async fn edge_case_database_can_be_read_for_other_engines() {
                 version: "10.11.19-MariaDB".into(),
                 durable_prepare: true,
                 writers_max: 4,
+                has_unknown_encoding: false,
                 schema: None,
             },
             tables: { tables.iter() }

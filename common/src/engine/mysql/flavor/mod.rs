@@ -367,6 +367,7 @@ mod tests {
             version: version.to_owned(),
             durable_prepare: true,
             writers_max: 1,
+            has_unknown_encoding: false,
             schema: None,
         }
     }

@@ -20,6 +20,7 @@ fn facts(engine: Engine, version: &str) -> EndpointFacts {
         version: version.into(),
         durable_prepare: engine == Engine::Mysql,
         writers_max: 1,
+        has_unknown_encoding: false,
         schema: None,
     }
 }

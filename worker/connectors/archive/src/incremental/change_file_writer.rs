@@ -356,6 +356,7 @@ mod tests {
             charset: None,
             collation: None,
             updates_itself: false,
+            stored_as: None,
             generated: None,
             comment: String::new(),
         }

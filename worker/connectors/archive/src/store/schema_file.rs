@@ -136,6 +136,7 @@ impl BackupSchema {
             version: self.version.clone(),
             durable_prepare: true,
             writers_max: crate::WRITERS_MAX,
+            has_unknown_encoding: false,
             folds_names: false,
             archive: Some(backup.to_owned()),
             schema: self.default_schema.clone(),

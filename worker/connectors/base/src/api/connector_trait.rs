@@ -316,7 +316,7 @@ impl CheckRequest {
     pub fn writes(&self) -> bool {
         match &self.spec.purpose {
             JobPurpose::Migrate => true,
-            JobPurpose::Verify(_) => false,
+            JobPurpose::Verify(_) | JobPurpose::Assess => false,
             JobPurpose::Repair(options) => !options.dry_run,
         }
     }
@@ -330,7 +330,7 @@ impl CheckRequest {
                     TargetMode::Append | TargetMode::Truncate
                 )
             }
-            JobPurpose::Verify(_) => false,
+            JobPurpose::Verify(_) | JobPurpose::Assess => false,
             JobPurpose::Repair(options) => !options.dry_run,
         }
     }

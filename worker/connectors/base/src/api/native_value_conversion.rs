@@ -3,6 +3,7 @@
 //!
 //! The canonical output must be byte for byte what the engine's own reader produces.
 
+use common::assessment::scanner::DecoderFactory;
 use common::cdc::LogOrder;
 use common::row::batch::RowBatch;
 use common::schema::{Column, SchemaObject, TableSchema};
@@ -68,6 +69,8 @@ pub struct DynamicTyping {
     pub infer_types: fn(&mut TableSchema, &[RowBatch], &JobSpec) -> Vec<String>,
     /// Creates the function that converts a request's native batches to canonical batches.
     pub batch_converter: fn(&ReadRequest) -> Read<BatchConverter>,
+    /// Creates the decoder with which an assessment reads the native cells of a column.
+    pub cell_decoder: DecoderFactory,
 }
 
 pub type BatchConverter = Box<dyn FnMut(RowBatch) -> Read<RowBatch> + Send>;

@@ -101,30 +101,12 @@ impl ReadRequest {
             && (self.form == CellForm::Canonical || self.canonical.member.is_none())
     }
 
-    /// Creates a request for the untransformed source rows in the given key ranges.
-    pub fn source(table: &TablePlan, key: Vec<String>, ranges: Vec<KeyRange>) -> ReadRequest {
+    /// Creates a request for all rows of a table in canonical form.
+    pub fn all_rows(table: &TableSchema) -> ReadRequest {
         ReadRequest {
-            table: table.source.clone(),
-            canonical: table.source.clone(),
-            form: table.form,
-            key,
-            ranges,
-            losses: losses_by_column(table),
-            pinned: false,
-            binary: false,
-            portion: BatchSize::default(),
-            room: MemoryReservation::default(),
-            counted: false,
-        }
-    }
-
-    /// Creates a request for all rows of the target table, in the format in which they were
-    /// written.
-    pub fn target(table: &TablePlan) -> ReadRequest {
-        ReadRequest {
-            table: table.target.clone(),
-            canonical: table.rows().clone(),
-            form: table.form,
+            table: table.clone(),
+            canonical: table.clone(),
+            form: CellForm::Canonical,
             key: Vec::new(),
             ranges: Vec::new(),
             losses: Vec::new(),
@@ -133,6 +115,27 @@ impl ReadRequest {
             portion: BatchSize::default(),
             room: MemoryReservation::default(),
             counted: false,
+        }
+    }
+
+    /// Creates a request for the untransformed source rows in the given key ranges.
+    pub fn source(table: &TablePlan, key: Vec<String>, ranges: Vec<KeyRange>) -> ReadRequest {
+        ReadRequest {
+            form: table.form,
+            key,
+            ranges,
+            losses: losses_by_column(table),
+            ..ReadRequest::all_rows(&table.source)
+        }
+    }
+
+    /// Creates a request for all rows of the target table, in the format in which they were
+    /// written.
+    pub fn target(table: &TablePlan) -> ReadRequest {
+        ReadRequest {
+            canonical: table.rows().clone(),
+            form: table.form,
+            ..ReadRequest::all_rows(&table.target)
         }
     }
 }

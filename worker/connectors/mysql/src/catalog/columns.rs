@@ -106,6 +106,7 @@ fn parse_column(row: &TextRow, mariadb: bool) -> Column {
         charset: cell(7),
         collation: cell(8),
         updates_itself: false,
+        stored_as: None,
         generated,
         comment: cell(10).unwrap_or_default(),
     }

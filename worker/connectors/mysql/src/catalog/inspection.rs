@@ -42,6 +42,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
         version: session.info.version.clone(),
         durable_prepare: !session.info.galera,
         writers_max: connection_limit::usable_connections(number_column(&row, 1)),
+        has_unknown_encoding: false,
         schema: None,
     };
     let mut notes = Vec::new();

@@ -250,6 +250,7 @@ mod tests {
             charset: charset.map(str::to_owned),
             collation: None,
             updates_itself: false,
+            stored_as: None,
             generated: None,
             comment: String::new(),
         }

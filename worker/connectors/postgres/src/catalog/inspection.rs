@@ -66,6 +66,7 @@ fn endpoint_facts(session: &PgSession, writers_max: u32) -> EndpointFacts {
         version: session.server.version.clone(),
         durable_prepare: session.server.max_prepared_transactions > 0,
         writers_max,
+        has_unknown_encoding: session.server.server_encoding == "SQL_ASCII",
         schema: None,
     }
 }

@@ -87,9 +87,8 @@ impl PostgresChecker<'_> {
 
     pub fn wal_requirement(&self) -> WalRequirement {
         match (&self.request.spec.purpose, self.request.spec.follow) {
-            (JobPurpose::Verify(_) | JobPurpose::Repair(_), _) | (_, FollowMode::Off) => {
-                WalRequirement::Unused
-            }
+            (JobPurpose::Verify(_) | JobPurpose::Repair(_) | JobPurpose::Assess, _)
+            | (_, FollowMode::Off) => WalRequirement::Unused,
             (_, FollowMode::Auto) => WalRequirement::Optional,
             (_, FollowMode::PointInTime | FollowMode::Live) => WalRequirement::Required,
         }

@@ -153,7 +153,7 @@ fn check_encoding(checker: &PostgresChecker<'_>) -> Check {
                 "SQL_ASCII does not define an encoding, so text is copied byte for byte; a \
                  value that is not valid UTF-8 stops the job if the target requires UTF-8",
             )
-            .fix("dump the database and restore it into one with ENCODING 'UTF8'"),
+            .fix("-- if `sterna check --data` finds such values, pass --source-encoding NAME"),
         (_, CheckScope::Source) => checker.passed(
             "encoding",
             format!("{found}; the server converts text to UTF8 when it is read"),

@@ -249,7 +249,7 @@ fn required_access(
         &checker.request.spec.purpose,
         checker.request.spec.target_mode,
     ) {
-        (JobPurpose::Verify(_), _) => Some((read, "read", "SELECT")),
+        (JobPurpose::Verify(_) | JobPurpose::Assess, _) => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) if !checker.request.writes() => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) => Some((
             "has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'INSERT') AND \

@@ -152,6 +152,7 @@ fn rowid_column(name: String) -> Column {
         charset: None,
         collation: None,
         updates_itself: false,
+        stored_as: None,
         generated: None,
         comment: HIDDEN_ROWID.to_owned(),
     }
@@ -177,6 +178,7 @@ pub fn restore_dynamic_types(table: &mut TableSchema, spec: &JobSpec) {
             let touches = rule.trim.is_some()
                 || !rule.null_if.is_empty()
                 || rule.mask.is_some()
+                || rule.stored_as.is_some()
                 || rule.cast.is_some();
             rule.column == column.name && touches
         });

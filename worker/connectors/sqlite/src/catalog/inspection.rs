@@ -151,6 +151,7 @@ async fn read_columns(
             charset: None,
             collation: None,
             updates_itself: false,
+            stored_as: None,
             generated,
             comment: String::new(),
             name,

@@ -6,7 +6,8 @@
 //! where possible. If the sample misses a mismatched value, the reader reports an error instead of
 //! guessing.
 
-use common::schema::{CanonicalType, TableSchema};
+use common::row::conversion::temporal::parse_iso8601;
+use common::schema::{CanonicalType, StoredForm, TableSchema};
 use connector_base::Result;
 
 use super::canonical_text_validation::check_limits;
@@ -63,9 +64,10 @@ fn assign_types(table: &mut TableSchema, found: Vec<ColumnValueStats>) -> Vec<St
     let mut notes = Vec::new();
     for (column, found) in table.columns.iter_mut().zip(found) {
         column.always_has_fraction = found.values > 0 && found.fractions == found.values;
+        column.stored_as = found.stored_form();
         let (canonical, note) = found.infer_type();
         column.canonical = canonical;
-        if let Some(note) = note {
+        if let Some(note) = note.filter(|_| column.stored_as.is_none()) {
             notes.push(format!("{}.{} {note}", table.name, column.name));
         }
     }
@@ -169,6 +171,9 @@ struct ColumnValueStats {
     exceeds_f64: bool,
     /// Whether any integer is outside the signed 8-bit range.
     exceeds_i8: bool,
+    /// In a date column, the number of ISO 8601 values with at most six fractional digits.
+    iso_timestamps: u64,
+    has_offset: bool,
 }
 
 impl ColumnValueStats {
@@ -186,6 +191,8 @@ impl ColumnValueStats {
             within_limits: 0,
             exceeds_f64: false,
             exceeds_i8: false,
+            iso_timestamps: 0,
+            has_offset: false,
         }
     }
 
@@ -206,6 +213,12 @@ impl ColumnValueStats {
             SqliteValueRef::Text(text) => {
                 self.texts += 1;
                 self.fractions += u64::from(self.declared.is_dated() && text.contains(&b'.'));
+                if self.declared.is_dated()
+                    && let Some(parsed) = std::str::from_utf8(text).ok().and_then(parse_iso8601)
+                {
+                    self.iso_timestamps += u64::from(parsed.epoch_ns % 1_000 == 0);
+                    self.has_offset |= parsed.has_offset;
+                }
                 text.len()
             }
             SqliteValueRef::Blob(blob) => {
@@ -220,6 +233,18 @@ impl ColumnValueStats {
         self.matching_type += u64::from(fits);
         self.within_limits += u64::from(fits && check_limits(&self.declared, scratch).is_ok());
         size
+    }
+
+    /// Returns the form of a date column whose values are ISO 8601 text, but not all canonical.
+    fn stored_form(&self) -> Option<StoredForm> {
+        let is_instant =
+            self.has_offset || matches!(self.declared, CanonicalType::Timestamp { .. });
+        let form = if is_instant {
+            StoredForm::Iso8601
+        } else {
+            StoredForm::Iso8601Local
+        };
+        (self.matching_type < self.values && self.iso_timestamps == self.values).then_some(form)
     }
 
     /// Returns the inferred type, with a note if the values do not match the declared type.
@@ -249,8 +274,8 @@ impl ColumnValueStats {
             let mismatches = self.values - self.matching_type;
             let note = format!(
                 "has values that do not match its declared type (found {}; {mismatches} of {} \
-                 sampled values mismatch): the job stops at these values unless you pass \
-                 --accept storage-class",
+                 sampled values mismatch): the job stops at these values unless you set \
+                 `stored_as` or pass --accept storage-class",
                 self.describe_classes(),
                 self.values
             );
@@ -260,6 +285,7 @@ impl ColumnValueStats {
         let stored_as = match canonical {
             CanonicalType::Text { .. } => "text",
             CanonicalType::Bytes { .. } => "binary data",
+            _ if self.declared.is_dated() => "numbers, unless `stored_as` states their unit",
             _ => "numbers",
         };
         let note = match self.declared {

@@ -2,6 +2,8 @@
 //! without an exact representation is rejected with a reason; nothing is rounded, padded or
 //! guessed.
 
+use std::borrow::Cow;
+
 use common::schema::CanonicalType;
 
 use super::canonical_text_validation;
@@ -107,6 +109,16 @@ pub fn write_canonical(
         _ => return wrong(),
     }
     Ok(())
+}
+
+/// Returns the bytes of a value, or the exact text of a number.
+pub fn value_bytes(stored: SqliteValueRef<'_>) -> Cow<'_, [u8]> {
+    match stored {
+        SqliteValueRef::Null => Cow::default(),
+        SqliteValueRef::Int(int) => int.to_string().into_bytes().into(),
+        SqliteValueRef::Real(real) => float_text(real).into_bytes().into(),
+        SqliteValueRef::Text(bytes) | SqliteValueRef::Blob(bytes) => bytes.into(),
+    }
 }
 
 /// Returns whether `digits` is a number too large or precise for SQLite, which [`read_canonical`]

@@ -4,18 +4,21 @@
 //! A value that does not match its type fails the read with an error that identifies the row,
 //! unless the user has accepted conversion by SQLite's `CAST`.
 
+use common::assessment::scanner::CellDecoder;
 use common::base::error_code::Code;
 use common::base::glob_pattern;
 use common::base::shell_quoting::shell_quoted;
 use common::plan::data_loss::{Loss, PossibleLoss};
 use common::row::batch::RowBatch;
-use common::schema::{CanonicalType, CellForm};
+use common::schema::{CanonicalType, CellForm, Column};
 use connector_base::{Error, ReadRequest, Result};
 
 use crate::catalog::canonical_text_validation::check_limits;
 use crate::catalog::rowid::rowid_name;
 use crate::catalog::type_mapping::Affinity;
-use crate::catalog::value_conversion::{cast_expression, excerpt, write_canonical, write_tagged};
+use crate::catalog::value_conversion::{
+    cast_expression, excerpt, read_tagged, value_bytes, write_canonical, write_tagged,
+};
 use crate::connection::session::quote;
 use crate::connection::value_types::{SqliteRowAccess, SqliteValueRef};
 
@@ -44,6 +47,8 @@ struct ReadColumn {
     cast_index: Option<usize>,
     /// Whether invalid UTF-8 is replaced with U+FFFD.
     replace_invalid_utf8: bool,
+    /// Whether values of every storage class are read as text or binary data.
+    reads_any_class: bool,
 }
 
 /// Returns the alias of a table column in a subquery. The original name is unsafe: SQLite renames
@@ -99,15 +104,8 @@ impl SqliteRowDecoder {
                 base + list.len() - 1
             });
             columns.push(ReadColumn {
-                name: column.name.clone(),
-                native_type: column.native_type.clone(),
-                affinity: Affinity::from_declared(&column.native_type),
-                enforce_limits: losses
-                    .is_some_and(|losses| must_enforce_limits(&ty.canonical, losses)),
-                replace_invalid_utf8: losses
-                    .is_some_and(|losses| is_accepted(losses, Loss::InvalidText)),
-                canonical: ty.canonical.clone(),
                 cast_index: converted,
+                ..ReadColumn::new(column, &ty.canonical, losses.map(Vec::as_slice))
             });
         }
         let mut key = Vec::new();
@@ -301,7 +299,58 @@ enum ValueMismatch {
 
 type CellResult<T> = std::result::Result<T, ValueMismatch>;
 
+/// Returns the decoder of a source column's tagged cells for an assessment.
+pub fn cell_decoder(column: &Column, losses: &[PossibleLoss]) -> CellDecoder {
+    let column = ReadColumn {
+        replace_invalid_utf8: false,
+        ..ReadColumn::new(column, &column.canonical, Some(losses))
+    };
+    Box::new(move |tagged| {
+        let stored = read_tagged(tagged).unwrap_or(SqliteValueRef::Blob(tagged));
+        let mut decoded = RowBatch::new(1);
+        let loss = match column.push(stored, &mut decoded) {
+            Ok(()) => {
+                return (
+                    decoded
+                        .cells()
+                        .flatten()
+                        .next()
+                        .unwrap_or_default()
+                        .to_vec(),
+                    None,
+                );
+            }
+            Err(ValueMismatch::InvalidText(_)) => Loss::InvalidText,
+            Err(_) => Loss::StorageClass,
+        };
+        (value_bytes(stored).into_owned(), Some(loss))
+    })
+}
+
 impl ReadColumn {
+    /// `losses` is `None` for a column of the target.
+    fn new(
+        column: &Column,
+        canonical: &CanonicalType,
+        losses: Option<&[PossibleLoss]>,
+    ) -> ReadColumn {
+        ReadColumn {
+            name: column.name.clone(),
+            native_type: column.native_type.clone(),
+            affinity: Affinity::from_declared(&column.native_type),
+            enforce_limits: losses.is_some_and(|losses| must_enforce_limits(canonical, losses)),
+            replace_invalid_utf8: losses
+                .is_some_and(|losses| is_accepted(losses, Loss::InvalidText)),
+            reads_any_class: column.stored_as.is_some()
+                && matches!(
+                    canonical,
+                    CanonicalType::Text { .. } | CanonicalType::Bytes { .. }
+                ),
+            canonical: canonical.clone(),
+            cast_index: None,
+        }
+    }
+
     /// Checks that a value can be converted to a canonical cell.
     fn check(&self, stored: SqliteValueRef<'_>) -> CellResult<()> {
         let mut scratch = RowBatch::new(1);
@@ -310,12 +359,23 @@ impl ReadColumn {
 
     /// Appends a canonical cell. The batch must be discarded after an error.
     fn push(&self, stored: SqliteValueRef<'_>, batch: &mut RowBatch) -> CellResult<()> {
-        let repaired;
+        let (bytes, repaired);
         let stored = match stored {
             SqliteValueRef::Null => {
                 batch.push_null();
                 return Ok(());
             }
+            stored if self.reads_any_class => {
+                bytes = value_bytes(stored);
+                if self.is_text() {
+                    SqliteValueRef::Text(&bytes)
+                } else {
+                    SqliteValueRef::Blob(&bytes)
+                }
+            }
+            stored => stored,
+        };
+        let stored = match stored {
             SqliteValueRef::Text(text) if self.is_text() && std::str::from_utf8(text).is_err() => {
                 if !self.replace_invalid_utf8 {
                     let why = format!("contains text that is not valid UTF-8{}", excerpt(stored));

@@ -53,7 +53,13 @@ async fn copy_matching_rows(
         return Ok(());
     };
     let request = ReadRequest::source(&table.plan, Vec::new(), Vec::new());
-    let values = to_batch(values.len(), [values]);
+    let mut values = values.clone();
+    for (value, index) in values.iter_mut().zip(&key.columns) {
+        if let Some(cell) = value {
+            *cell = table.source_value(*index, cell)?;
+        }
+    }
+    let values = to_batch(values.len(), [&values]);
     let mut reader = source.having(request, &key.key.columns, &values).await?;
     while let Some(read) = reader.next().await? {
         let read: Vec<OwnedRow> = to_rows(&table.transform_rows(read)?).collect();

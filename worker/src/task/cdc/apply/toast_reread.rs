@@ -195,8 +195,8 @@ impl Rereader {
                 no,
                 keys: RowBatch::new(table.key.len()),
             };
-            for cell in chunk.iter().flatten() {
-                request.keys.push(cell);
+            for (cell, index) in chunk.iter().flatten().zip(table.key.iter().cycle()) {
+                request.keys.push(&table.source_value(*index, cell)?);
             }
             let fetched = snapshot.fetch(request).await;
             if matches!(&fetched, Err(error) if error.class == ErrorClass::Permanent) {

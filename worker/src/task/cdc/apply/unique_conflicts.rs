@@ -39,7 +39,8 @@ struct UniqueColumns {
 }
 
 impl UniqueColumns {
-    /// Returns `None` if the table has no key, or if a rule could make distinct values equal.
+    /// Returns `None` if the table has no key, or if a rule or conversion could make distinct values
+    /// equal.
     fn new(plan: &TablePlan) -> Option<UniqueColumns> {
         let position = |name: &String| plan.source.copied_columns().position(|it| it.name == *name);
         let key: Vec<usize> = plan
@@ -52,7 +53,8 @@ impl UniqueColumns {
             columns.collect::<Option<Vec<usize>>>()
         });
         let indexes = indexes.filter(|columns| *columns != key).collect();
-        (plan.rule.is_none() && !key.is_empty()).then_some(UniqueColumns { key, indexes })
+        let keeps_values = plan.rule.is_none() && plan.irreversible_columns().next().is_none();
+        (keeps_values && !key.is_empty()).then_some(UniqueColumns { key, indexes })
     }
 }
 

@@ -237,7 +237,7 @@ async fn try_adopt_definition(
     }
     // Values written to new columns before the table's snapshot would be neither copied nor
     // replayed.
-    if buffer.copy_may_be_ahead(no) {
+    if buffer.copy_may_be_ahead(no) || !has_same_conversions(&before, &table) {
         return Ok(None);
     }
     if applies_drift {
@@ -260,6 +260,15 @@ async fn try_adopt_definition(
     } else {
         Ok(None)
     }
+}
+
+/// Returns whether the remaining columns are converted as before. Planning a table again ignores
+/// the types of an existing target table, which may have selected the conversions.
+fn has_same_conversions(before: &TablePlan, now: &TablePlan) -> bool {
+    before.columns.iter().all(|old| {
+        let new = now.columns.iter().find(|new| new.column == old.column);
+        new.is_none_or(|new| new.conversion == old.conversion)
+    })
 }
 
 /// Returns whether the added column is the only change, and its current default equals the value

@@ -27,6 +27,7 @@ fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
         charset: None,
         collation: None,
         updates_itself: false,
+        stored_as: None,
         generated: None,
         comment: String::new(),
     }
@@ -40,6 +41,7 @@ fn facts(engine: Engine) -> EndpointFacts {
         version: "10.11.19-MariaDB".into(),
         durable_prepare: false,
         writers_max: 1,
+        has_unknown_encoding: false,
         schema: None,
     }
 }

@@ -449,6 +449,7 @@ fn build_column(row: &ColumnRow, labels: &EnumValuesByType) -> Column {
     Column {
         always_has_fraction: false,
         updates_itself: false,
+        stored_as: None,
         name: row.name.clone(),
         native_type: row.r#type.clone(),
         default: default.map(|expression| parse_default(expression, &canonical)),

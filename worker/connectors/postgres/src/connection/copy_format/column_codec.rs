@@ -132,6 +132,12 @@ pub fn select_expression(column: &Column, canonical: &CanonicalType, form: CellF
         // Another engine parses the short form of a real as a double, which can then exceed its
         // largest float.
         (CanonicalType::Float32, TypeCategory::Plain) => format!("{name}::float8"),
+        // A converted duration is written in hours, but an application may write days.
+        (CanonicalType::Time { .. }, TypeCategory::Plain)
+            if column.native_type.starts_with("interval") =>
+        {
+            format!("({name} + date_part('day', {name}) * interval '-1 day +24 hours')")
+        }
         (CanonicalType::Year, TypeCategory::Integer) => format!("lpad({name}::text, 4, '0')"),
         _ => name,
     }

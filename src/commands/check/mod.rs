@@ -1,5 +1,9 @@
 //! `sterna check`: runs the preflight checks on source and target in this process and prints the
-//! results. Changes nothing and stores no state.
+//! results. With `--data`, also assesses all rows. Changes nothing and keeps no state.
+
+mod assessment;
+mod findings_output;
+mod resolved_job_file;
 
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
@@ -7,24 +11,33 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 use common::status::API_VERSION;
 use worker::preflight;
 
+use self::assessment::Assessment;
 use crate::cli::{CheckArgs, GlobalArgs, OutputFormat};
 use crate::config::job_builder;
 use crate::logging;
 use crate::output;
 use crate::output::error::{self, Result};
 use crate::output::html::{self, HtmlCell};
-use crate::signals::Signals;
+use crate::signals::{Signals, StopSignal};
+use common::spec::job::JobSpec;
+use connector_base::shared::connection::secrets::Secrets;
 
-pub async fn run(args: CheckArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
+pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
     let (include, skip) = (parse_patterns(&args.include)?, parse_patterns(&args.skip)?);
     if let Some(path) = &args.html {
         html::check_writable(path)?;
     }
     let (spec, secrets) = job_builder::build_spec(&args.job)?;
-    let checking = Box::pin(preflight::run(&spec, &secrets));
-    let mut checks = tokio::select! {
-        checks = checking => checks,
-        stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
+    let outcome = if args.data {
+        Box::pin(assessment::run(&args, (&spec, &secrets), global, signals)).await?
+    } else {
+        run_checks(&spec, &secrets, signals)
+            .await
+            .map(|checks| (checks, None))
+    };
+    let (mut checks, assessment) = match outcome {
+        Ok(results) => results,
+        Err(stop) => return Ok(stop.exit_code()),
     };
     let is_selected = |name: &str| {
         let included = include.is_empty() || include.iter().any(|glob| glob.is_match(name));
@@ -38,21 +51,35 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, mut signals: Signals) -> 
     if let Some(path) = &args.html {
         html::write_atomically(
             path,
-            &render_html(&checks, &spec.source.url, &spec.target.url),
+            &render_html(
+                &checks,
+                &spec.source.url,
+                &spec.target.url,
+                assessment.as_ref(),
+            ),
         )?;
     }
     match global.output {
-        OutputFormat::Json => output::print_json(&serde_json::json!({
-            "api_version": API_VERSION,
-            "source": spec.source.url,
-            "target": spec.target.url,
-            "checks": checks,
-            "passed": count_grade(&checks, CheckOutcome::Passed),
-            "warnings": count_grade(&checks, CheckOutcome::Warning),
-            "failed": count_grade(&checks, CheckOutcome::Failed),
-            "exit_code": exit,
-        }))?,
-        OutputFormat::Table => output::print_line(&render_text(&checks))?,
+        OutputFormat::Json => {
+            let mut report = serde_json::json!({
+                        "api_version": API_VERSION,
+                        "source": spec.source.url,
+                        "target": spec.target.url,
+                        "checks": checks,
+                        "passed": count_grade(&checks, CheckOutcome::Passed),
+                        "warnings": count_grade(&checks, CheckOutcome::Warning),
+                        "failed": count_grade(&checks, CheckOutcome::Failed),
+                        "exit_code": exit,
+            });
+            if let Some(assessment) = &assessment {
+                report["data"] = serde_json::json!(assessment);
+            }
+            output::print_json(&report)?;
+        }
+        OutputFormat::Table => {
+            let findings = assessment.as_ref().map(findings_output::render_text);
+            output::print_line(&(render_text(&checks) + &findings.unwrap_or_default()))?;
+        }
     }
     if exit != 0 {
         let named = checks
@@ -63,6 +90,20 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, mut signals: Signals) -> 
         error::print_to_stderr(&failure, logging::use_color(global));
     }
     Ok(exit)
+}
+
+/// The results of the checks, or the signal that interrupted them.
+type Interruptible<T> = std::result::Result<T, StopSignal>;
+
+async fn run_checks(
+    spec: &JobSpec,
+    secrets: &Secrets,
+    mut signals: Signals,
+) -> Interruptible<Vec<Check>> {
+    tokio::select! {
+        checks = Box::pin(preflight::run(spec, secrets)) => Ok(checks),
+        stop = signals.wait_for_stop() => Err(stop),
+    }
 }
 
 fn parse_patterns(patterns: &[String]) -> Result<Vec<Pattern<'_>>> {
@@ -117,7 +158,12 @@ fn summary_line(checks: &[Check]) -> String {
     )
 }
 
-fn render_html(checks: &[Check], source: &str, target: &str) -> String {
+fn render_html(
+    checks: &[Check],
+    source: &str,
+    target: &str,
+    assessment: Option<&Assessment>,
+) -> String {
     let counts = html::render_counts(&[
         (
             "passed",
@@ -153,7 +199,10 @@ fn render_html(checks: &[Check], source: &str, target: &str) -> String {
         html::escape(source),
         html::escape(target)
     );
-    html::render_page("sterna check", &format!("{urls}{counts}{table}"))
+    let findings = assessment
+        .map(findings_output::render_html)
+        .unwrap_or_default();
+    html::render_page("sterna check", &format!("{urls}{counts}{table}{findings}"))
 }
 
 #[cfg(test)]

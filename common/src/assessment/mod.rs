@@ -1,0 +1,12 @@
+//! The assessment of `sterna check --data`: everything that would stop a migration, with the job
+//! settings that resolve it.
+//!
+//! [`planning`] sets aside what cannot be planned, so that one problem hides no other. A job then
+//! runs the [`scanner`] over all rows, and [`report`] combines both results.
+
+pub mod finding;
+pub mod planning;
+pub mod report;
+pub mod scan_result;
+pub mod scanner;
+mod schema_differences;

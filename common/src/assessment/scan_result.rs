@@ -1,0 +1,189 @@
+//! The result of scanning rows, which workers report and the coordinator adds up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::data_loss::Loss;
+use crate::schema::StoredForm;
+
+/// Number of examples kept for each problem of a column.
+const EXAMPLES_MAX: usize = 3;
+
+/// What is wrong with a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ValueProblem {
+    Loss(Loss),
+    OutOfRange,
+    Null,
+    StorageLimit,
+    RuleFailed,
+    LongKey,
+    Utf8InLatin1,
+}
+
+impl ValueProblem {
+    /// Returns the code in reports, and a description of the affected values.
+    pub fn code_and_title(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Loss(loss) => (loss.code(), loss.title()),
+            Self::OutOfRange => (
+                "out-of-range",
+                "values outside the range of the target type",
+            ),
+            Self::Null => (
+                "not-null",
+                "NULL in a column that is NOT NULL on the target",
+            ),
+            Self::StorageLimit => (
+                "storage-limit",
+                "values that exceed the target column's size in bytes or its character set",
+            ),
+            Self::RuleFailed => ("rule-failed", "rows on which the job's expression fails"),
+            Self::LongKey => (
+                "long-key",
+                "values that fit an index entry only if they compress well",
+            ),
+            Self::Utf8InLatin1 => (
+                "utf8-in-latin1",
+                "text that looks like UTF-8 stored in a latin1 column, and would arrive garbled",
+            ),
+        }
+    }
+
+    /// Returns whether a job may succeed despite such a value.
+    pub fn is_warning(self) -> bool {
+        matches!(self, Self::LongKey | Self::Utf8InLatin1)
+    }
+}
+
+/// A job setting that resolves a problem of a column, a table or the whole job.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Resolution {
+    Cast(String),
+    StoredAs(StoredForm),
+    Encoding(String),
+    Drop,
+    Computed {
+        type_name: String,
+        expression: String,
+    },
+    Accept(Loss),
+    ExcludeTable,
+    InfiniteZeroDates,
+    SourceEncoding(String),
+    TruncateTarget,
+}
+
+/// A row with a problem.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Example {
+    /// The row's key, such as `id = "5"`; empty if it has none or it is masked.
+    pub key: String,
+    /// The quoted start of the value; `None` if it is NULL or masked.
+    pub value: Option<String>,
+}
+
+/// The values of a column that have the same problem.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProblemCount {
+    pub problem: ValueProblem,
+    pub count: u64,
+    pub examples: Vec<Example>,
+}
+
+/// The problems of one column in the rows scanned so far.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ColumnProblems {
+    /// The source name; empty for the table's filter.
+    pub column: String,
+    pub problems: Vec<ProblemCount>,
+    /// The settings with which all of these values fit unchanged, best first.
+    pub resolutions: Vec<Resolution>,
+}
+
+impl ColumnProblems {
+    /// Counts values with a problem. `examples` is consumed only as far as needed.
+    pub(super) fn add(
+        &mut self,
+        problem: ValueProblem,
+        count: u64,
+        examples: impl IntoIterator<Item = Example>,
+    ) {
+        let known = self
+            .problems
+            .binary_search_by_key(&problem, |it| it.problem);
+        let index = known.unwrap_or_else(|index| {
+            self.problems.insert(
+                index,
+                ProblemCount {
+                    problem,
+                    count: 0,
+                    examples: Vec::new(),
+                },
+            );
+            index
+        });
+        let entry = &mut self.problems[index];
+        entry.count += count;
+        let missing = EXAMPLES_MAX.saturating_sub(entry.examples.len());
+        entry.examples.extend(examples.into_iter().take(missing));
+    }
+}
+
+/// Adds the problems of another range of the same table.
+pub fn merge_problems(total: &mut Vec<ColumnProblems>, range: Vec<ColumnProblems>) {
+    for found in range {
+        let Some(known) = total.iter_mut().find(|it| it.column == found.column) else {
+            total.push(found);
+            continue;
+        };
+        known
+            .resolutions
+            .retain(|it| found.resolutions.contains(it));
+        for entry in found.problems {
+            known.add(entry.problem, entry.count, entry.examples);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolution_must_fit_every_range() {
+        let range = |resolutions: &[Resolution]| {
+            let mut found = ColumnProblems {
+                resolutions: resolutions.to_vec(),
+                ..ColumnProblems::default()
+            };
+            found.add(
+                ValueProblem::Null,
+                2,
+                vec![
+                    Example {
+                        key: String::new(),
+                        value: None
+                    };
+                    2
+                ],
+            );
+            vec![found]
+        };
+        let both = [
+            Resolution::InfiniteZeroDates,
+            Resolution::Cast("text".to_owned()),
+        ];
+        let mut total = range(&both);
+        merge_problems(&mut total, range(&both[1..]));
+        assert_eq!(total[0].resolutions, both[1..]);
+        assert_eq!(
+            (
+                total[0].problems[0].count,
+                total[0].problems[0].examples.len()
+            ),
+            (4, EXAMPLES_MAX)
+        );
+    }
+}

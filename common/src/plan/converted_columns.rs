@@ -1,0 +1,111 @@
+//! The columns of a planned table that Sterna decodes or converts.
+
+use std::borrow::Cow;
+
+use super::data_loss::ColumnVerdict;
+use super::{Plan, TablePlan};
+use crate::schema::{CanonicalType, CellForm, Column, Engine, StoredForm, TableSchema};
+
+impl Plan {
+    pub(super) fn apply_conversions(&mut self) {
+        for table in &mut self.tables {
+            table.apply_conversions(self.source.engine);
+        }
+    }
+}
+
+impl TablePlan {
+    /// Gives the rows the types of their converted values, which are written and verified.
+    pub(super) fn apply_conversions(&mut self, from: Engine) {
+        self.target
+            .columns
+            .iter_mut()
+            .for_each(|it| it.stored_as = None);
+        if !self.columns.iter().any(ColumnVerdict::is_converted) {
+            return;
+        }
+        let mut rows = self.rows().clone();
+        let copied = rows.columns.iter_mut().filter(|it| it.generated.is_none());
+        for (column, verdict) in copied.zip(&self.columns) {
+            if verdict.encoding.iter().any(|it| it.is_read_as_latin1) {
+                self.form = CellForm::Canonical;
+            }
+            let Some(conversion) = &verdict.conversion else {
+                continue;
+            };
+            let converted = conversion.output_type(&column.canonical);
+            // A dynamically typed binary column that becomes text or a timestamp often holds text.
+            if from.facts().takes_any_value
+                && matches!(column.canonical, CanonicalType::Bytes { .. })
+                && converted != CanonicalType::Uuid
+            {
+                let name = self.source_name(&column.name).to_owned();
+                let sources = self.source.columns.iter_mut().filter(|it| it.name == name);
+                sources.for_each(|it| it.stored_as = Some(StoredForm::Bytes));
+            }
+            column.canonical = converted;
+        }
+        self.binary = false;
+        self.shaped = Some(rows);
+    }
+
+    /// Returns [`TablePlan::rows`] with the types that the values have before their conversion.
+    pub fn unconverted_rows(&self) -> Cow<'_, TableSchema> {
+        let mut rows = Cow::Borrowed(self.rows());
+        for (row, verdict) in self.rows().copied_columns().zip(&self.columns) {
+            if verdict.conversion.is_some()
+                && let Some(source) = self.source_column(row)
+            {
+                let columns = rows
+                    .to_mut()
+                    .columns
+                    .iter_mut()
+                    .filter(|it| it.name == row.name);
+                columns.for_each(|it| it.canonical.clone_from(&source.canonical));
+            }
+        }
+        rows
+    }
+
+    /// Returns the source name of a column of [`TablePlan::rows`]. A computed column keeps its own.
+    pub fn source_name<'a>(&'a self, name: &'a str) -> &'a str {
+        let rule = self.rule.as_ref().and_then(|rule| rule.behind(name));
+        rule.map_or(name, |rule| &rule.column)
+    }
+
+    /// Returns the source column of a column of [`TablePlan::rows`], or `None` if it is computed.
+    pub fn source_column(&self, row: &Column) -> Option<&Column> {
+        self.source.column(self.source_name(&row.name))
+    }
+
+    /// Returns the source columns whose stored values cannot be derived from the converted ones.
+    pub fn irreversible_columns(&self) -> impl Iterator<Item = &Column> {
+        let columns = self.rows().copied_columns().zip(&self.columns);
+        columns.filter_map(|(row, verdict)| {
+            self.source_column(row).filter(|source| {
+                verdict.encoding.is_some()
+                    || matches!(source.stored_as, Some(StoredForm::Text | StoredForm::Bytes))
+                    || verdict
+                        .conversion
+                        .iter()
+                        .any(|it| it.inverse(&source.canonical).is_none())
+            })
+        })
+    }
+
+    /// Returns the source value of a value of the copied column at `index`, for looking up its row.
+    /// Returns `None` if the conversion cannot be reversed.
+    pub fn source_value<'a>(&self, index: usize, cell: &'a [u8]) -> Option<Cow<'a, [u8]>> {
+        let Some(verdict) = self.columns.get(index) else {
+            return Some(cell.into());
+        };
+        let value = match &verdict.conversion {
+            Some(conversion) => {
+                let source = self.source_column(self.rows().copied_columns().nth(index)?)?;
+                conversion.inverse(&source.canonical)?.apply(cell)?
+            }
+            None => cell.into(),
+        };
+        (verdict.encoding.is_none() || value.is_ascii()).then_some(value)
+    }
+}

@@ -1,0 +1,251 @@
+//! Chooses the built-in conversion and the source encoding of a column.
+
+use super::casts::TableOrigin;
+use crate::engine::MappingContext;
+use crate::engine::value_storage::SpecialType;
+use crate::plan::data_loss::{ColumnVerdict, Loss};
+use crate::row::conversion::encoding::{SourceEncoding, TextDecoder};
+use crate::row::conversion::{Conversion, from_hex, is_all_zero_date};
+use crate::schema::{
+    CanonicalType as T, Column, ColumnDefault, EndpointFacts, Engine, StoredForm, TableSchema,
+};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::TableRule;
+
+/// Returns the conversion between two columns, or `None` if the values keep their type or only the
+/// target server can convert them. `declared` is the type that the target's type name denotes.
+pub(super) fn choose_conversion(
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+    (source, target): (&Column, &Column),
+    declared: Option<&T>,
+) -> Option<Conversion> {
+    use Conversion as C;
+    use SpecialType as S;
+    let (reader, writer) = (context.from.dialect(), context.to.dialect());
+    let special = (
+        reader.values().special_type(source),
+        writer.values().special_type(target),
+    );
+    let (from, to) = (&source.canonical, declared.unwrap_or(&T::Any));
+    let is_string = matches!(from, T::Text { .. } | T::Bytes { .. } | T::Enum { .. });
+    let is_countable = is_string || is_number(from);
+    let unit_ns = source.stored_as.and_then(StoredForm::unit_ns);
+    let holds_dates = from.is_dated() || source.stored_as.is_some_and(StoredForm::is_temporal);
+    Some(match (special, unit_ns) {
+        _ if spec.target.is_archive() => return None,
+        ((Some(S::WkbGeometry), Some(S::ExtendedGeometry(column))), _) => C::WkbToExtended(column),
+        ((Some(S::ExtendedGeometry(_)), Some(S::WkbGeometry)), _) => C::ExtendedToWkb,
+        ((Some(S::WkbGeometry), _) | (_, Some(S::WkbGeometry)), _) => return None,
+        ((Some(S::Duration), _), Some(unit_ns)) if is_number(to) => C::DurationToNumber { unit_ns },
+        ((Some(S::Duration), _), None) if is_string && to.is_dated() => C::DurationToTimestamp,
+        ((Some(S::Duration), _), _) => return None,
+        ((_, Some(S::Duration)), Some(unit_ns)) if is_countable => C::NumberToDuration { unit_ns },
+        // On the other engines, the type of durations is also that of times of day.
+        ((_, Some(S::Duration)), None) if holds_dates && writer.says_less(target, true) => {
+            C::TimestampToDuration
+        }
+        (_, Some(unit_ns)) if is_countable && to.is_dated() => C::EpochToTimestamp {
+            unit_ns,
+            to: to.clone(),
+        },
+        (_, Some(unit_ns)) if from.is_dated() && is_number(to) => C::TimestampToEpoch { unit_ns },
+        (_, Some(_)) => return None,
+        _ if from.is_dated() && to.is_dated() && (*from == T::Date) == (*to == T::Date) => {
+            return zero_date_conversion(context, to).filter(|_| spec.infinite_zero_dates);
+        }
+        _ if to.is_dated() && (is_string || holds_dates) => C::Iso8601(to.clone()),
+        _ => return conversion_between_types(from, to),
+    })
+}
+
+fn conversion_between_types(from: &T, to: &T) -> Option<Conversion> {
+    use Conversion as C;
+    Some(match (from, to) {
+        (T::Bytes { .. }, T::Uuid) => C::BytesToUuid,
+        (
+            T::Uuid,
+            T::Bytes {
+                max_len: None | Some(16),
+            },
+        ) => C::UuidToBytes,
+        (T::Text { .. } | T::Enum { .. }, T::Bool) => C::WordToBoolean,
+        (T::Bit { .. }, T::Bool)
+        | (T::Text { .. } | T::Bytes { .. }, T::Json)
+        | (T::Text { .. }, T::Inet) => C::Reinterpret(to.clone()),
+        (T::Bytes { max_len }, T::Text { .. } | T::Enum { .. }) => C::Reinterpret(T::Text {
+            max_chars: *max_len,
+        }),
+        (T::Text { .. } | T::Json | T::Enum { .. }, T::Bytes { .. }) => {
+            C::Reinterpret(T::Bytes { max_len: None })
+        }
+        (T::Text { .. } | T::Enum { .. }, _) if is_number(to) => C::Reinterpret(T::Numeric),
+        _ => return None,
+    })
+}
+
+fn zero_date_conversion(context: &MappingContext<'_>, to: &T) -> Option<Conversion> {
+    match [context.from, context.to].map(|engine| engine.dialect().values().has_infinite_dates()) {
+        [false, true] => Some(Conversion::ZeroDateToInfinity),
+        [true, false] => Some(Conversion::InfinityToZeroDate {
+            has_time: *to != T::Date,
+        }),
+        _ => None,
+    }
+}
+
+fn is_number(canonical: &T) -> bool {
+    matches!(
+        canonical,
+        T::Int { .. } | T::Decimal { .. } | T::Numeric | T::Float32 | T::Float64
+    )
+}
+
+/// Returns whether an accepted `type-cast` replaces the conversion, because a server accepts more
+/// notations or gives another result.
+pub(super) fn yields_to_server(conversion: &Conversion) -> bool {
+    use Conversion as C;
+    matches!(
+        conversion,
+        C::Iso8601(_)
+            | C::WordToBoolean
+            | C::UuidToBytes
+            | C::Reinterpret(T::Numeric | T::Inet | T::Text { .. })
+    )
+}
+
+/// Returns the losses of converted values in addition to those of their type.
+pub(super) fn conversion_losses(
+    context: &MappingContext<'_>,
+    conversion: &Conversion,
+    target: &Column,
+) -> Vec<Loss> {
+    use Conversion as C;
+    let refused = |loss| {
+        context
+            .to
+            .dialect()
+            .refuses(loss, target, context.version)
+            .then_some(loss)
+    };
+    let specific = match conversion {
+        C::Reinterpret(T::Text { .. }) => [Some(Loss::InvalidText), refused(Loss::NulInText)],
+        C::Iso8601(_) | C::EpochToTimestamp { .. } => {
+            [Some(Loss::NumberRange), refused(Loss::DateRange)]
+        }
+        C::NumberToDuration { .. } => [Some(Loss::NumberRange), None],
+        C::ZeroDateToInfinity => [Some(Loss::ZeroDate), None],
+        C::InfinityToZeroDate { .. } => [refused(Loss::DateRange), None],
+        _ => [None, None],
+    };
+    let invalid = conversion.can_fail().then_some(Loss::InvalidValue);
+    specific.into_iter().flatten().chain(invalid).collect()
+}
+
+/// Returns whether a column holds text that the server neither validates nor converts.
+pub fn has_unknown_encoding(source: &EndpointFacts, column: &Column) -> bool {
+    source.has_unknown_encoding && matches!(column.canonical, T::Text { .. } | T::Json)
+}
+
+/// Returns the encoding that the job states for a column, if the source can be wrong about it.
+pub(super) fn choose_encoding(
+    spec: &JobSpec,
+    source: &EndpointFacts,
+    origin: &TableOrigin<'_>,
+    column: &Column,
+) -> Option<SourceEncoding> {
+    let own = origin
+        .column_rule(&column.name)
+        .and_then(|rule| rule.encoding.as_ref());
+    let names = own.or(spec.source_encoding.as_ref())?.clone();
+    let is_read_as_latin1 =
+        source.engine.dialect().values().special_type(column) == Some(SpecialType::Latin1Text);
+    let applies = origin.expression(&column.name).is_none()
+        && (is_read_as_latin1 || has_unknown_encoding(source, column));
+    applies.then_some(SourceEncoding {
+        names,
+        is_read_as_latin1,
+    })
+}
+
+/// Returns the type that a column gets on the target if its values are stored in another form and
+/// the job has no cast for it.
+pub(super) fn denoted_type(column: &Column) -> Option<T> {
+    match column.stored_as.filter(|form| form.is_temporal())? {
+        StoredForm::Iso8601Local => Some(T::DateTime { fraction: 6 }),
+        _ => Some(T::Timestamp { fraction: 6 }),
+    }
+}
+
+/// Returns the form that a rule gives a column. A dynamically typed column that is dropped and unused
+/// is read as bytes, so that its values cannot stop the job.
+pub(super) fn stated_form(
+    rule: &TableRule,
+    column: &str,
+    (from, to): (Engine, Engine),
+) -> Option<StoredForm> {
+    let own = rule.of(column)?;
+    let is_unused = own.drop && rule.filter.is_none() && rule.computed.is_empty();
+    own.stored_as
+        .or((is_unused && from != to && from.facts().takes_any_value).then_some(StoredForm::Bytes))
+}
+
+/// Returns the type in which a dynamically typed column with values of this form is read.
+pub(super) fn dynamic_read_type(form: StoredForm, inferred: &T) -> T {
+    match form {
+        StoredForm::Bytes => T::Bytes { max_len: None },
+        StoredForm::Number => T::Numeric,
+        _ if form.unit_ns().is_some() && is_number(inferred) => inferred.clone(),
+        _ => T::Text { max_chars: None },
+    }
+}
+
+/// Gives each converted column of a new table the converted value of its constant default. Returns
+/// the names of these columns.
+pub(super) fn convert_defaults(
+    source: &TableSchema,
+    target: &mut TableSchema,
+    verdicts: &[ColumnVerdict],
+) -> Vec<String> {
+    let pairs = source
+        .columns
+        .iter()
+        .zip(&mut target.columns)
+        .filter(|(_, to)| to.generated.is_none());
+    let mut converted = Vec::new();
+    for ((from, to), verdict) in pairs.zip(verdicts) {
+        if let Some(default) = converted_default(from, verdict) {
+            to.default = Some(ColumnDefault::Literal(default));
+            converted.push(to.name.clone());
+        }
+    }
+    converted
+}
+
+fn converted_default(column: &Column, verdict: &ColumnVerdict) -> Option<String> {
+    let stored = match column.default.as_ref().filter(|_| verdict.is_converted())? {
+        ColumnDefault::Literal(text) => text.clone().into_bytes(),
+        ColumnDefault::Bytes(digits) => from_hex(digits.as_bytes())?,
+        _ => return None,
+    };
+    let value = match (verdict.conversion.as_deref(), &verdict.encoding) {
+        (Some(Conversion::ZeroDateToInfinity), _) if !is_all_zero_date(&stored) => return None,
+        (
+            Some(
+                Conversion::UuidToBytes
+                | Conversion::ExtendedToWkb
+                | Conversion::Reinterpret(T::Bytes { .. })
+                | Conversion::InfinityToZeroDate { .. },
+            ),
+            _,
+        ) => return None,
+        (Some(conversion), _) => conversion.apply(&stored)?,
+        (None, Some(encoding)) if encoding.is_read_as_latin1 => {
+            TextDecoder::new(encoding).ok()?.decode(&stored)
+        }
+        (None, _) => return None,
+    };
+    String::from_utf8(value.into_owned())
+        .ok()
+        .filter(|text| !text.contains('\0'))
+}

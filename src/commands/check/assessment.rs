@@ -1,0 +1,247 @@
+//! `sterna check --data`: runs the preflight checks, scans all rows as a job in this process, and
+//! writes the job file that resolves the findings.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use common::assessment::finding::{Finding, Severity};
+use common::assessment::planning::{ScannableJob, make_scannable, one_time_copy};
+use common::assessment::report::collect_findings;
+use common::assessment::scan_result::Resolution;
+use common::base::error_code::{Code, Failure};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::spec::job::{JobPurpose, JobSpec};
+use common::verify::TableVerdict;
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use serde::Serialize;
+use worker::preflight::{OverwrittenTable, assessment_input};
+
+use super::resolved_job_file::ResolvedJobFile;
+use super::{Interruptible, run_checks};
+use crate::cli::{CheckArgs, GlobalArgs};
+use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::output::error::{Result, io_failure};
+use crate::output::plural;
+use crate::signals::Signals;
+
+const CHECK_NAME: &str = "data";
+
+/// The result of a complete scan.
+#[derive(Serialize)]
+pub struct Assessment {
+    pub tables: usize,
+    pub rows: u64,
+    pub findings: Vec<Finding>,
+    /// The job file that was written.
+    #[serde(skip)]
+    pub job_file: Option<PathBuf>,
+}
+
+/// Returns all checks, and the assessment unless the rows could not be scanned.
+pub async fn run(
+    args: &CheckArgs,
+    (spec, secrets): (&JobSpec, &Secrets),
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<Interruptible<(Vec<Check>, Option<Assessment>)>> {
+    let job_file = args
+        .write_job
+        .as_deref()
+        .map(|path| ResolvedJobFile::new(path, &args.job, spec))
+        .transpose()?;
+    let inspected = tokio::select! {
+        inspected = Box::pin(assessment_input::inspect(spec, secrets)) => inspected,
+        stop = signals.wait_for_stop() => return Ok(Err(stop)),
+    };
+    let prepared = inspected
+        .map_err(|error| error.failure)
+        .and_then(|input| Ok((make_scannable(&input.catalog, &input.spec)?, input)));
+    // Check the job that will run, because a refused plan would hide problems of its definitions.
+    let checked = prepared.as_ref().map_or(spec, |(job, _)| &job.spec);
+    let mut checks = match run_checks(checked, secrets, signals.clone()).await {
+        Ok(checks) => checks,
+        Err(stop) => return Ok(Err(stop)),
+    };
+    let scanning = async {
+        let (job, input) = prepared?;
+        Ok((
+            Box::pin(scan(args, &job, secrets, global, signals)).await?,
+            job,
+            input,
+        ))
+    };
+    let (scanned, job, input) = match scanning.await {
+        Ok((Ok(scanned), job, input)) => (scanned, job, input),
+        Ok((Err(stop), ..)) => return Ok(Err(stop)),
+        Err(failure) => {
+            checks.push(incomplete_scan(failure));
+            return Ok(Ok((checks, None)));
+        }
+    };
+    let mut findings = collect_findings(
+        &input.catalog,
+        &input.spec,
+        job,
+        &input.target_tables,
+        &scanned,
+    );
+    if input.spec.target_mode != spec.target_mode {
+        findings.insert(0, existing_tables(&input.loaded_tables));
+    }
+    findings.extend(
+        input
+            .loaded_tables
+            .iter()
+            .filter(|it| scanned.contains_key(&it.name))
+            .filter_map(schema_history),
+    );
+    findings.sort_by_key(|finding| finding.severity);
+    if let Some(file) = job_file {
+        file.write(&findings)?;
+    }
+    let assessment = Assessment {
+        tables: scanned.len(),
+        rows: scanned.values().map(|table| table.at_source.rows).sum(),
+        findings,
+        job_file: args.write_job.clone(),
+    };
+    checks.push(summary(&assessment));
+    Ok(Ok((checks, Some(assessment))))
+}
+
+/// Scans the job's tables and returns the result for each by name.
+async fn scan(
+    args: &CheckArgs,
+    job: &ScannableJob,
+    secrets: &Secrets,
+    global: &GlobalArgs,
+    signals: Signals,
+) -> Result<Interruptible<BTreeMap<String, TableVerdict>>> {
+    if job.plan.tables.is_empty() {
+        return Ok(Ok(BTreeMap::new()));
+    }
+    let state = tempfile::tempdir()
+        .map_err(|error| io_failure(Code::StateDirDamaged, "the temporary directory", &error))?;
+    let options = RunOptions {
+        spec: &JobSpec {
+            purpose: JobPurpose::Assess,
+            ..one_time_copy(&job.spec)
+        },
+        secrets: secrets.clone(),
+        workers: args.job.workers,
+        slots: args.job.slots,
+        state_dir: Some(state.path()),
+        is_named: false,
+        progress: args.progress,
+        complete: false,
+        yes: true,
+        reload: &[],
+        resync: false,
+        dashboard_port: None,
+        not_migrated: None,
+    };
+    let status = match embedded::run_job(options, global, signals).await? {
+        RunOutcome::Stopped(stop, _) => return Ok(Err(stop)),
+        RunOutcome::Done(ended) => ended.status,
+    };
+    embedded::require_completed(&status)?;
+    let results = status.verify.into_iter().flat_map(|it| it.tables);
+    Ok(Ok(status
+        .tables
+        .into_iter()
+        .map(|table| table.name)
+        .zip(results)
+        .collect()))
+}
+
+fn incomplete_scan(failure: Failure) -> Check {
+    let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what)
+        .means("the rows were not assessed, and no job file was written");
+    failure.fixes.into_iter().fold(check, Check::fix)
+}
+
+/// Reports that the job needs a target mode. Truncating loses nothing only if the tables are empty.
+fn existing_tables(tables: &[OverwrittenTable]) -> Finding {
+    let description = format!(
+        "the target already has {}, whose types the rows were checked against",
+        plural(tables.len() as u64, "table")
+    );
+    let finding = Finding::new("existing-tables", Severity::Blocking, ("", ""), description);
+    match Vec::from_iter(
+        tables
+            .iter()
+            .filter(|it| it.rows > 0)
+            .map(|it| it.name.clone()),
+    ) {
+        filled if filled.is_empty() => Finding {
+            resolution: Some(Resolution::TruncateTarget),
+            ..finding
+        },
+        filled => finding.with_choice(
+            Resolution::TruncateTarget,
+            format!("deletes the target's rows in {}", format_name_list(&filled)),
+        ),
+    }
+}
+
+/// Warns of replacing a table in which the application seems to record its schema version. The
+/// source's version describes another schema, and many applications then refuse to start.
+fn schema_history(table: &OverwrittenTable) -> Option<Finding> {
+    const SUFFIXES: [&str; 7] = [
+        "alembic_version",
+        "dbversion",
+        "db_version",
+        "schema_version",
+        "schema_history",
+        "_schema",
+        "migrations",
+    ];
+    let name = table.name.to_lowercase();
+    (table.rows > 0 && SUFFIXES.iter().any(|suffix| name.ends_with(suffix))).then(|| {
+        let description = "the target's rows seem to record the version of its own schema";
+        Finding::new(
+            "schema-history",
+            Severity::Warning,
+            (&table.name, ""),
+            description,
+        )
+        .with_choice(
+            Resolution::ExcludeTable,
+            "the target keeps its rows, and the source's are not copied",
+        )
+    })
+}
+
+fn summary(assessment: &Assessment) -> Check {
+    let count = |severity| {
+        assessment
+            .findings
+            .iter()
+            .filter(|it| it.severity == severity)
+            .count() as u64
+    };
+    let scanned = format!(
+        "scanned {} in {}",
+        plural(assessment.rows, "row"),
+        plural(assessment.tables as u64, "table")
+    );
+    match (count(Severity::Blocking), count(Severity::Warning)) {
+        (0, 0) => Check::passed(CHECK_NAME, CheckScope::Both, scanned),
+        (0, warnings) => Check::warning(
+            CHECK_NAME,
+            CheckScope::Both,
+            Code::CheckFound,
+            format!("{scanned}: {}", plural(warnings, "warning")),
+        ),
+        (blocking, _) => Check::failed(
+            CHECK_NAME,
+            CheckScope::Both,
+            Code::NotRepresentable,
+            format!(
+                "{scanned}: {} would stop the job",
+                plural(blocking, "finding")
+            ),
+        ),
+    }
+}

@@ -1,0 +1,261 @@
+//! Built-in conversions in the copy, verification, CDC and reverse replication.
+
+use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
+use test_support::test_env::shared_postgres;
+
+use super::fixture::{Migration, TRUNCATE, assert_true, summarize, until_true};
+
+const UNITS: &str = "[[table]]\nname = 't'\ncolumn = [{ name = 'seen', stored_as = 'milliseconds' }, \
+                     { name = 'grace', stored_as = 'microseconds' }]";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn converted_columns_are_verified_and_repaired() {
+    let source = "CREATE TABLE t (id INTEGER PRIMARY KEY, at TEXT, seen INT, grace INT, uid BLOB,
+            flag TEXT, doc TEXT, title BLOB, took DATETIME, amount TEXT, ratio REAL);
+        WITH RECURSIVE s(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM s WHERE i < 10)
+            INSERT INTO t SELECT i, '2024-03-01T12:00:00.5+02:00', -1, 86400000001,
+            x'f1c275b9c0f146a8b1c399e269772661', 'Y', '{\"a\": 1}', 'é', '1970-01-03 00:00:05',
+            '1.50', 2.0 FROM s";
+    let target = "CREATE TABLE t (id int PRIMARY KEY, at timestamptz, seen timestamp, grace interval,
+        uid uuid, flag boolean, doc jsonb, title text, took interval, amount numeric(5,2), ratio int)";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    let (from, to) = (&job.source.url, &job.target.url);
+    let file = format!(
+        "name = 'j'\n[source]\nurl = \"{from}\"\n[target]\nurl = \"{to}\"\nmode = 'truncate'\n{UNITS}"
+    );
+    std::fs::write(job.job_path(), file).expect("writable");
+    let is_converted = "bool_and(at = '2024-03-01 10:00:00.5Z' AND seen = '1969-12-31 23:59:59.999'
+        AND grace = '1 day 1 us' AND uid = 'f1c275b9-c0f1-46a8-b1c3-99e269772661' AND flag
+        AND doc->>'a' = '1' AND title = 'é' AND took = '2 days 5 s' AND amount = 1.5 AND ratio = 2)
+        FROM t";
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &[is_converted]).await;
+
+    let changes = [
+        "at = at + '1 us'",
+        "seen = seen + '1 us'",
+        "grace = '1 day'",
+        "uid = gen_random_uuid()",
+        "flag = false",
+        "doc = '{}'",
+        "title = 'e'",
+        "took = took + '1 mon'",
+        "amount = 1.51",
+        "ratio = 3",
+    ];
+    let updates = changes
+        .iter()
+        .enumerate()
+        .map(|(id, set)| format!("UPDATE t SET {set} WHERE id = {id}"));
+    job.target.exec(&Vec::from_iter(updates)).await;
+    let plan = job.env.dir.file("plan.json");
+    assert_eq!(job.run_job("verify", &["--plan", &plan]).await.code, 10);
+    test_support::processes::sterna_command::Sterna::new(
+        job.env.dir.path(),
+        &["repair", "--plan", &plan],
+    )
+    .ok()
+    .await;
+    assert_true(&job.target, &[is_converted]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_iso_text_becomes_a_timestamp() {
+    let source =
+        "CREATE TABLE t (zoned DATETIME PRIMARY KEY, plain DATETIME, other DATETIME, doc JSON);
+        CREATE INDEX by_doc ON t (doc);
+        INSERT INTO t VALUES ('2024-03-01 12:00:00.000 +02:00', '2024-03-01T10:00', 'soon', '[]')";
+    for to in [Postgres, Mariadb] {
+        let job = Migration::new((Sqlite, source), (to, "")).await;
+        job.run("clone", &[]).await.expect_ok();
+        job.run("verify", &[]).await.expect_ok();
+        let instant = if to == Postgres {
+            "timestamptz '2024-03-01 10:00Z'"
+        } else {
+            "plain"
+        };
+        assert_true(&job.target, &[&format!("zoned = {instant} AND plain = timestamp '2024-03-01 10:00:00' AND other = 'soon' FROM t")]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mysql_conversions_are_replicated_in_both_directions() {
+    let source = "SET sql_mode = '';
+        CREATE TABLE t (id binary(16) PRIMARY KEY, flag bit(1), seen bigint, grace bigint,
+            sent datetime, place geometry);
+        INSERT INTO t VALUES (REPEAT(x'aa', 16), 0, 0, 0, 0, NULL)";
+    let target = "CREATE EXTENSION postgis; CREATE TABLE t (id uuid PRIMARY KEY, flag boolean,
+        seen timestamptz, grace interval, sent timestamp, place geometry)";
+    let job = Migration::new((Mariadb, source), (Postgres, target)).await;
+    let live = job
+        .follow(
+            UNITS,
+            &[TRUNCATE, ["--set", "zero_dates=-infinity"]].concat(),
+        )
+        .await;
+    job.source
+        .exec(&[
+            "UPDATE t SET id = REPEAT(x'bb', 16), flag = 1, seen = 1500, grace = -1,
+        place = ST_GeomFromText('POINT(13.4 52.5)', 4326)",
+        ])
+        .await;
+    until_true(
+        &job.target,
+        "id = repeat('b', 32)::uuid AND flag AND seen = to_timestamp(1.5) AND grace = '-1 us'
+        AND sent = '-infinity' AND ST_AsEWKT(place) = 'SRID=4326;POINT(13.4 52.5)' FROM t",
+    )
+    .await;
+    live.switch("cutover").await;
+    job.target
+        .exec(&[
+            "UPDATE t SET flag = false, seen = to_timestamp(7), grace = '1 day',
+        place = 'SRID=3857;LINESTRING(0 0,1 2)'",
+        ])
+        .await;
+    until_true(
+        &job.source,
+        "id = REPEAT(x'bb', 16) AND flag = 0 AND seen = 7000 AND grace = 86400000000 AND sent = 0
+        AND ST_SRID(place) = 3857 AND ST_AsText(place) = 'LINESTRING(0 0,1 2)' FROM t",
+    )
+    .await;
+    live.switch("reverse").await;
+    job.source.exec(&["UPDATE t SET seen = 9000"]).await;
+    until_true(&job.target, "seen = to_timestamp(9) FROM t").await;
+    live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_conversions_are_reversed_after_a_cutover() {
+    let source = "PRAGMA journal_mode = WAL;
+        CREATE TABLE t (id BLOB NOT NULL PRIMARY KEY, seen DATETIME, grace INT, took DATETIME);
+        INSERT INTO t VALUES (zeroblob(16), 1500, 1, '1970-01-01 00:00:05')";
+    let target =
+        "CREATE TABLE t (id uuid PRIMARY KEY, seen timestamptz, grace interval, took interval)";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    let live = job.follow(UNITS, &TRUNCATE).await;
+    live.switch("cutover").await;
+    job.target
+        .exec(&["UPDATE t SET seen = to_timestamp(7), grace = '1 s', took = '1 day'"])
+        .await;
+    until_true(
+        &job.source,
+        "(id, seen, grace, took) = (zeroblob(16), 7000, 1000000, '1970-01-02 00:00:00') FROM t",
+    )
+    .await;
+    live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn casts_convert_values_and_defaults_in_new_tables() {
+    let source = "CREATE TABLE t (id binary(16), flag bit(1) DEFAULT 1, area polygon, spot point);
+        INSERT INTO t VALUES (REPEAT(x'aa', 16), 0, ST_GeomFromText('POLYGON((0 0,2 0,2 2,0 0))'),
+            POINT(13.4, 52.5));
+        CREATE VIEW v AS SELECT id, flag FROM t";
+    let job = Migration::new((Mariadb, source), (Postgres, "CREATE EXTENSION postgis")).await;
+    let casts = [
+        "--cast=binary(16)=uuid",
+        "--cast=bit(1)=boolean",
+        "--cast=point=geography(Point,4326)",
+    ];
+    assert_eq!(
+        summarize(&job.assess(&casts).await),
+        ["t.area geometry-as-bytes"]
+    );
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    job.run_job("verify", &[]).await.expect_ok();
+    assert_true(
+        &job.target,
+        &[
+            "id = repeat('a', 32)::uuid AND NOT flag FROM v",
+            "ST_Area(area) = 2 AND ST_Y(spot::geometry) = 52.5 FROM t",
+        ],
+    )
+    .await;
+    job.target.exec(&["INSERT INTO t DEFAULT VALUES"]).await;
+    assert_true(&job.target, &["flag FROM t WHERE id IS NULL"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn utf8_in_latin1_columns_is_reported_and_decoded() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, name varchar(9), city text) CHARSET latin1;
+        INSERT INTO t VALUES (1, _binary 'Á🙂', 'Köln'), (2, 'café', 'Genève')";
+    let is_decoded = [
+        "name = 'Á🙂' AND city = 'Köln' FROM t WHERE id = 1",
+        "name = 'café' FROM t WHERE id = 2",
+    ];
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    let quick = job
+        .run("check", &["--include-check", "text-encoding", "-o", "json"])
+        .await;
+    assert_eq!(quick.json()["warnings"], 1, "{quick}");
+    assert_eq!(
+        summarize(&job.assess(&[]).await),
+        ["t.name utf8-in-latin1 1"]
+    );
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &is_decoded).await;
+
+    let same_engine = job.env.database(Mariadb, "decoded").await;
+    job.env
+        .copy(
+            &job.source,
+            &same_engine,
+            &["--source-encoding", "utf-8,latin1"],
+        )
+        .await;
+    assert_true(&same_engine, &is_decoded).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sql_ascii_text_is_decoded_in_the_copy_and_in_cdc() {
+    for to in [Postgres, Sqlite] {
+        let job = Migration::new((Postgres, ""), (to, "")).await;
+        let name = &job.source.name;
+        shared_postgres().sql("postgres", &format!("DROP DATABASE {name}; CREATE DATABASE {name} TEMPLATE template0 ENCODING 'SQL_ASCII' LOCALE 'C'"));
+        job.source
+            .script(
+                r"CREATE TABLE t (name text PRIMARY KEY, n int) PARTITION BY HASH (name);
+            CREATE TABLE part PARTITION OF t FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+            INSERT INTO t VALUES (E'caf\xe9', 1), (E'th\xc3\xa9', 1)",
+            )
+            .await;
+        let found = summarize(&job.assess(&[]).await);
+        assert!(
+            matches!(&found[..], [only] if only.ends_with(".name invalid-text 1")),
+            "{found:?}"
+        );
+        let live = job
+            .follow("", &["--source-encoding", "utf-8,win1252"])
+            .await;
+        job.source
+            .script(r"UPDATE t SET n = 2; INSERT INTO t VALUES (E'\x80', 2)")
+            .await;
+        until_true(
+            &job.target,
+            "count(*) = 3 FROM t WHERE n = 2 AND name IN ('café', 'thé', '€')",
+        )
+        .await;
+        let refused = live.run(&["cutover", "--dry-run"]).await;
+        assert!(
+            refused.code != 0 && refused.to_string().contains("--no-reverse"),
+            "{refused}"
+        );
+        live.complete().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn accepted_cast_leaves_other_notations_to_the_server() {
+    let source = "CREATE TABLE t (day TEXT); INSERT INTO t VALUES ('March 1, 2024')";
+    let job = Migration::new((Sqlite, source), (Postgres, "CREATE TABLE t (day date)")).await;
+    assert_eq!(
+        summarize(&job.assess(&TRUNCATE).await)[0],
+        "t.day invalid-value 1"
+    );
+    job.run_job("clone", &["--accept", "type-cast:t.day"])
+        .await
+        .expect_ok();
+    assert_true(&job.target, &["day = '2024-03-01' FROM t"]).await;
+}

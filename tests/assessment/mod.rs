@@ -1,0 +1,7 @@
+//! `sterna check --data`, the job files that it writes, and the built-in conversions.
+
+mod conversions;
+mod findings;
+mod fixture;
+mod generated_columns;
+mod job_files;
