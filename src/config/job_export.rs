@@ -98,7 +98,7 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
 }
 
 /// Returns a section of a valid job, after adding it if it is missing.
-pub fn section_mut<'a>(job: &'a mut Table, name: &str) -> &'a mut Table {
+fn section_mut<'a>(job: &'a mut Table, name: &str) -> &'a mut Table {
     let section = job.entry(name).or_insert_with(|| Table::new().into());
     section
         .as_table_mut()

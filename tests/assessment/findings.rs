@@ -163,3 +163,45 @@ async fn advice_of_each_stopped_run_leads_to_success() {
     job.run("clone", &args).await.expect_ok();
     assert_true(&job.target, &["a IS NULL AND b IS NULL FROM t"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn special_numbers_are_kept_as_text() {
+    let source = "CREATE TABLE t (n float8); INSERT INTO t VALUES ('-0'), (0.30000000000000004)";
+    let job = Migration::new((Postgres, source), (Sqlite, "")).await;
+    assert_eq!(summarize(&job.assess(&[]).await), ["t.n negative-zero 1"]);
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(
+        &job.target,
+        &["count(*) = 2 FROM t WHERE n IN ('-0', '0.30000000000000004')"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn choices_keep_schema_versions_and_invent_no_keys() {
+    let source = "CREATE TABLE alembic_version (v BLOB); INSERT INTO alembic_version VALUES ('old');
+        CREATE TABLE search (body TEXT); INSERT INTO search VALUES ('a'), ('b'); CREATE TABLE t (n INT)";
+    let target =
+        "CREATE TABLE alembic_version (v bytea); INSERT INTO alembic_version VALUES ('own');
+        CREATE TABLE search (page int NOT NULL UNIQUE, body text); CREATE TABLE t (n int)";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    job.assess(&[]).await;
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &["v = 'own' FROM alembic_version"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_foreign_keys_need_the_privilege_to_disable_them() {
+    let tables =
+        "CREATE TABLE parent (id int PRIMARY KEY); CREATE TABLE child (id int REFERENCES parent)";
+    let source = format!("{tables}; INSERT INTO parent VALUES (1); INSERT INTO child VALUES (1)");
+    let mut job = Migration::new((Sqlite, &source), (Postgres, "")).await;
+    let name = &job.target.name;
+    job.target.script(&format!("CREATE ROLE {name} LOGIN; ALTER DATABASE {name} OWNER TO {name}; SET ROLE {name}; {tables}")).await;
+    job.target.url = job.target.url.replace("postgres@", &format!("{name}@"));
+    let report = job
+        .assess(&[TRUNCATE, ["--include-check", "replication-role"]].concat())
+        .await;
+    assert_eq!(report["failed"], 1, "{report}");
+}

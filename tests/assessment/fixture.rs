@@ -103,7 +103,8 @@ pub fn summarize(report: &Value) -> Vec<String> {
             it["table"], it["column"], it["code"], it["count"]
         )
         .replace('"', "")
-        .replace(" null", "")
+        .trim_end_matches(" null")
+        .to_owned()
     };
     findings.iter().map(line).collect()
 }

@@ -114,10 +114,7 @@ impl Resolution {
                 loss,
                 column: exact_pattern(&format!("{table}.{column}")),
             }),
-            Self::ExcludeTable => {
-                spec.rules.retain(|rule| rule.table != table);
-                spec.exclude.push(exact_pattern(table));
-            }
+            Self::ExcludeTable => spec.exclude.push(exact_pattern(table)),
             Self::InfiniteZeroDates => spec.infinite_zero_dates = true,
             Self::SourceEncoding(names) => spec.source_encoding = Some(names),
             Self::TruncateTarget => spec.target_mode = TargetMode::Truncate,

@@ -164,17 +164,21 @@ impl TrialPlanner<'_> {
                 format!("the column is not copied; to keep it, {instead}"),
             ));
         }
-        if self.plan_table(&reduced).is_err() {
+        // A job file cannot name a column whose name is empty.
+        if self.plan_table(&reduced).is_err() || findings.iter().any(|it| it.column.is_empty()) {
+            let advice = format!(
+                "the table is not copied, and its rows were not scanned; or: {}",
+                failure.fixes.join("; ")
+            );
             let finding = Finding::new(
                 "unsupported-table",
                 Severity::Blocking,
                 (&name, ""),
                 failure.what,
             );
-            findings = vec![finding.with_choice(
-                Resolution::ExcludeTable,
-                "the table is not copied; its rows were not scanned",
-            )];
+            findings = vec![
+                finding.with_choice(Resolution::ExcludeTable, advice.trim_end_matches("; or: ")),
+            ];
         }
         Ok(findings)
     }

@@ -6,6 +6,7 @@ use super::finding::{Finding, Severity};
 use super::planning::{ScannableJob, plan_remaining};
 use super::scan_result::{ColumnProblems, ProblemCount, Resolution, ValueProblem};
 use super::schema_differences::find_differences;
+use crate::engine::mapping::indexes_and_keys::is_in_unique_key;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss};
 use crate::plan::naming::ParentTableIndex;
@@ -159,6 +160,11 @@ impl AssessedColumn<'_> {
             return finding.with_choice(None, format!("such a value {}", loss.accepted()));
         }
         finding.resolution = resolution.filter(|_| !problem.is_warning() && problem != P::Null);
+        if problem == P::Loss(Loss::StorageClass)
+            && is_in_unique_key(&self.table.target, &self.target.name)
+        {
+            finding.description += "; keys such as 1 and '1' would be duplicates on the target";
+        }
         match problem {
             P::Loss(Loss::TypeCast) if finding.resolution.is_some() => finding,
             P::Loss(Loss::TypeCast) if self.needs_unit() => finding.with_choice(
@@ -168,7 +174,8 @@ impl AssessedColumn<'_> {
             P::Loss(Loss::InvalidText) if self.verdict.encoding.is_none() && mapping::has_unknown_encoding(&self.plan.source, self.source) => finding.with_choice(
                 Resolution::SourceEncoding("utf-8,windows-1252".to_owned()),
                 "the encodings are a guess: each value is decoded with the first that fits"),
-            P::Loss(loss) if self.can_accept(loss) => finding.with_choice(Resolution::Accept(loss), format!("such a value {}", loss.accepted())),
+            P::Loss(loss @ Loss::InvalidText) if matches!(self.source.canonical, T::Bytes { .. }) => finding.with_choice(Resolution::Accept(loss), "this destroys binary data; if the table is a cache, exclude it instead"),
+P::Loss(loss) if self.can_accept(loss) => finding.with_choice(Resolution::Accept(loss), format!("such a value {}", loss.accepted())),
             P::Utf8InLatin1 => finding.with_choice(Resolution::Encoding("utf-8,latin1".to_owned()), "these values are decoded as UTF-8, and the others as latin1"),
             _ if finding.resolution.is_some() => finding,
             P::RuleFailed => finding.with_choice(None, "correct the expression"),

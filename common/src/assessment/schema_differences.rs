@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use super::finding::{Finding, Severity};
 use super::scan_result::Resolution;
+use crate::engine::mapping::indexes_and_keys::is_in_unique_key;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::plan::{Plan, TablePlan, mapping};
 use crate::schema::table_index::TableIndex;
@@ -78,7 +79,7 @@ fn compare_columns(
         let is_same = |it: &&Column| engine.facts().names.alike(&it.name, &target.name);
         let declared = parse_canonical_type(engine, &target.native_type);
         let Some(column) = source.columns.iter().find(is_same) else {
-            findings.push(extra_column(&name, target, declared, rows));
+            findings.push(extra_column(&name, (found, target), declared, rows));
             continue;
         };
         let subject = (name.as_str(), table.source_name(&column.name));
@@ -112,7 +113,12 @@ fn is_same_kind(left: &T, right: &T) -> bool {
 }
 
 /// Describes a column that only the target has. Without a default, it rejects every row.
-fn extra_column(table: &str, column: &Column, declared: Option<T>, rows: u64) -> Finding {
+fn extra_column(
+    table: &str,
+    (found, column): (&TableSchema, &Column),
+    declared: Option<T>,
+    rows: u64,
+) -> Finding {
     let (code, subject) = ("column-not-on-source", (table, column.name.as_str()));
     if column.nullable
         || column.default.is_some()
@@ -139,6 +145,10 @@ fn extra_column(table: &str, column: &Column, declared: Option<T>, rows: u64) ->
             "the target column is NOT NULL and has no default",
         )
     };
+    if is_in_unique_key(found, &column.name) {
+        let advice = "the table is not copied; or fill this key with `rename` or a computed column";
+        return finding.with_choice(Resolution::ExcludeTable, advice);
+    }
     let expression = match declared {
         Some(T::Text { .. }) => "''",
         Some(T::Bool) => "false",

@@ -42,11 +42,6 @@ pub trait ValueStorage {
         None
     }
 
-    /// Returns the type name of a cast as every session resolves it.
-    fn qualified_type(&self, name: String) -> String {
-        name
-    }
-
     /// Returns whether the engine stores the date `-infinity`.
     fn has_infinite_dates(&self) -> bool {
         false

@@ -5,9 +5,19 @@ use std::borrow::Cow;
 use super::data_loss::ColumnVerdict;
 use super::{Plan, TablePlan};
 use crate::schema::{CanonicalType, CellForm, Column, Engine, StoredForm, TableSchema};
+use crate::spec::job::JobSpec;
 
 impl Plan {
-    pub(super) fn apply_conversions(&mut self) {
+    pub(super) fn apply_conversions(&mut self, spec: &JobSpec) {
+        let mut verdicts = self.tables.iter().flat_map(|table| &table.columns);
+        if spec.source_encoding.is_some()
+            && spec.reload.is_none()
+            && verdicts.all(|it| it.encoding.is_none())
+        {
+            let note = "the source encoding has no effect: it applies only to latin1 columns and \
+                        to a SQL_ASCII database";
+            self.notes.push(note.to_owned());
+        }
         for table in &mut self.tables {
             table.apply_conversions(self.source.engine);
         }

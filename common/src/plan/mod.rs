@@ -422,7 +422,7 @@ pub fn build_plan_among(
         strategy,
     });
     generated.assign(&mut plan, catalog.there.as_deref(), others)?;
-    plan.apply_conversions();
+    plan.apply_conversions(spec);
     objects::plan_objects(&mut plan, spec, &catalog.objects, catalog.there.as_deref());
     finish_partitioning(plan, heaps, spec, writers)
 }

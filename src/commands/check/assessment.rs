@@ -9,13 +9,14 @@ use common::assessment::planning::{ScannableJob, make_scannable, one_time_copy};
 use common::assessment::report::collect_findings;
 use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
-use common::plan::preflight_result::{Check, CheckScope};
-use common::spec::job::{JobPurpose, JobSpec};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use serde::Serialize;
-use worker::preflight::{OverwrittenTable, assessment_input};
+use worker::preflight::OverwrittenTable;
+use worker::preflight::assessment_input::{self, AssessmentInput};
 
 use super::resolved_job_file::ResolvedJobFile;
 use super::{Interruptible, run_checks};
@@ -25,7 +26,7 @@ use crate::output::error::{Result, io_failure};
 use crate::output::plural;
 use crate::signals::Signals;
 
-const CHECK_NAME: &str = "data";
+pub const CHECK_NAME: &str = "data";
 
 /// The result of a complete scan.
 #[derive(Serialize)]
@@ -79,6 +80,7 @@ pub async fn run(
             return Ok(Ok((checks, None)));
         }
     };
+    require_disabled_foreign_keys(&mut checks, &input.spec, &job, &scanned);
     let mut findings = collect_findings(
         &input.catalog,
         &input.spec,
@@ -86,16 +88,7 @@ pub async fn run(
         &input.target_tables,
         &scanned,
     );
-    if input.spec.target_mode != spec.target_mode {
-        findings.insert(0, existing_tables(&input.loaded_tables));
-    }
-    findings.extend(
-        input
-            .loaded_tables
-            .iter()
-            .filter(|it| scanned.contains_key(&it.name))
-            .filter_map(schema_history),
-    );
+    findings.splice(..0, target_findings(spec, &input));
     findings.sort_by_key(|finding| finding.severity);
     if let Some(file) = job_file {
         file.write(&findings)?;
@@ -155,10 +148,55 @@ async fn scan(
         .collect()))
 }
 
+/// Tables are loaded in any order, so rows cannot be copied into existing tables whose foreign keys
+/// the account cannot disable. Without a scan, that is only a warning, because they may be empty.
+fn require_disabled_foreign_keys(
+    checks: &mut [Check],
+    spec: &JobSpec,
+    job: &ScannableJob,
+    scanned: &BTreeMap<String, TableVerdict>,
+) {
+    let is_needed = spec.target_mode == TargetMode::Truncate
+        && job.plan.tables.iter().any(|table| {
+            !table.target.foreign_keys.is_empty()
+                && scanned
+                    .get(&table.source.full_name())
+                    .is_some_and(|it| it.at_source.rows > 0)
+        });
+    for check in checks.iter_mut().filter(|it| {
+        is_needed && it.name == "replication-role" && it.code == Some(Code::Privileges)
+    }) {
+        check.grade = CheckOutcome::Failed;
+        check.means =
+            "the target's foreign keys would reject rows whose parents are copied later".to_owned();
+    }
+}
+
 fn incomplete_scan(failure: Failure) -> Check {
     let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what)
         .means("the rows were not assessed, and no job file was written");
     failure.fixes.into_iter().fold(check, Check::fix)
+}
+
+/// Returns the findings about the rows that the target already has.
+fn target_findings(given: &JobSpec, input: &AssessmentInput) -> Vec<Finding> {
+    let tables = &input.loaded_tables;
+    let mode = (input.spec.target_mode != given.target_mode).then(|| existing_tables(tables));
+    let has_source_name = |it: &Finding| {
+        input
+            .catalog
+            .tables
+            .iter()
+            .any(|table| table.schema.full_name() == it.table)
+    };
+    mode.into_iter()
+        .chain(
+            tables
+                .iter()
+                .filter_map(schema_history)
+                .filter(has_source_name),
+        )
+        .collect()
 }
 
 /// Reports that the job needs a target mode. Truncating loses nothing only if the tables are empty.

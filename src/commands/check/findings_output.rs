@@ -3,8 +3,9 @@
 use common::assessment::finding::{Finding, Severity};
 use common::assessment::scan_result::{Example, Resolution};
 use common::base::shell_quoting::shell_quoted;
+use common::plan::preflight_result::{Check, CheckOutcome};
 
-use super::assessment::Assessment;
+use super::assessment::{Assessment, CHECK_NAME};
 use super::resolved_job_file::{Setting, headline};
 use crate::output::html::{self, HtmlCell};
 use crate::output::plural;
@@ -42,7 +43,7 @@ fn details(finding: &Finding) -> Vec<String> {
     lines
 }
 
-pub fn render_text(assessment: &Assessment) -> String {
+pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
     let mut text = String::new();
     for group in assessment
         .findings
@@ -63,13 +64,19 @@ pub fn render_text(assessment: &Assessment) -> String {
     match &assessment.job_file {
         Some(path) => {
             let path = shell_quoted(&path.to_string_lossy());
-            let step = match open {
+            let mut step = match open {
                 0 => "Review it".to_owned(),
                 _ => format!(
                     "Resolve {} that it marks with DECIDE",
                     plural(open, "finding")
                 ),
             };
+            for check in checks
+                .iter()
+                .filter(|it| it.grade == CheckOutcome::Failed && it.name != CHECK_NAME)
+            {
+                step += &format!(", fix the failed check {}", check.name);
+            }
             text + &format!("\n\nWrote {path}. {step}, then run: sterna clone -f {path}")
         }
         None if findings().any(|it| it.resolution.is_some() || it.choice.is_some()) => {

@@ -49,15 +49,9 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
         _ => 0,
     };
     if let Some(path) = &args.html {
-        html::write_atomically(
-            path,
-            &render_html(
-                &checks,
-                &spec.source.url,
-                &spec.target.url,
-                assessment.as_ref(),
-            ),
-        )?;
+        let (source, target) = (&spec.source.url, &spec.target.url);
+        let page = render_html(&checks, source, target, assessment.as_ref());
+        html::write_atomically(path, &page)?;
     }
     match global.output {
         OutputFormat::Json => {
@@ -77,7 +71,9 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
             output::print_json(&report)?;
         }
         OutputFormat::Table => {
-            let findings = assessment.as_ref().map(findings_output::render_text);
+            let findings = assessment
+                .as_ref()
+                .map(|it| findings_output::render_text(it, &checks));
             output::print_line(&(render_text(&checks) + &findings.unwrap_or_default()))?;
         }
     }
@@ -228,7 +224,7 @@ mod tests {
         assert!(text.contains("FAILED   source  log"), "{text}");
         assert!(text.contains("fix    SET GLOBAL x = 1"), "{text}");
         assert!(text.ends_with("1 passed, 0 warnings, 1 failed"), "{text}");
-        let page = render_html(&checks, "sqlite:a", "sqlite:b");
+        let page = render_html(&checks, "sqlite:a", "sqlite:b", None);
         assert!(page.contains("log_bin is &lt;OFF&gt;"), "{page}");
     }
 

@@ -15,7 +15,7 @@ use common::spec::job::{JobSpec, exact_pattern};
 use toml::{Table, Value};
 
 use crate::cli::JobArgs;
-use crate::config::job_export::{export_job, format_key, format_value, section_mut};
+use crate::config::job_export::{export_job, format_key, format_value};
 use crate::output::error::Result;
 use crate::output::{html, plural};
 
@@ -277,13 +277,11 @@ impl<'a> ResolvedJobFile<'a> {
                 }
             }
         }
-        for name in Vec::from_iter(job.keys().filter(|key| job[*key].is_table()).cloned()) {
-            sections.insert(
-                Section::Named(name.clone()),
-                entries(std::mem::take(section_mut(&mut job, &name))),
-            );
-            job.remove(&name);
-        }
+        job.retain(|name, value| {
+            let section = value.as_table().cloned().map(entries);
+            sections.extend(section.map(|it| (Section::Named(name.to_owned()), it)));
+            !value.is_table()
+        });
         sections.insert(Section::Named(String::new()), entries(job));
         Ok(ResolvedJobFile { path, sections })
     }

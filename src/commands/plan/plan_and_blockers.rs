@@ -163,12 +163,10 @@ fn best_effort_plan(catalog: Catalog, spec: &JobSpec, slots: u32) -> Option<Plan
 /// Returns the source column name for each of the table's column mappings. Computed columns keep
 /// their own name.
 pub fn source_column_names(table: &TablePlan) -> Vec<String> {
-    let source = |name: &String| {
-        let behind = table.rule.as_ref().and_then(|rule| rule.behind(name));
-        behind.map_or_else(|| name.clone(), |column| column.column.clone())
-    };
     let columns = table.columns.iter();
-    columns.map(|verdict| source(&verdict.column)).collect()
+    columns
+        .map(|verdict| table.source_name(&verdict.column).to_owned())
+        .collect()
 }
 
 /// Plans only the tables that can be planned individually, each with its own transformation rule.

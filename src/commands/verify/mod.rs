@@ -9,7 +9,7 @@ use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, TargetMode, Ver
 use common::status::JobStatus;
 use common::verify::VerifyOptions;
 
-use crate::cli::{GlobalArgs, OutputFormat, VerifyArgs};
+use crate::cli::{GlobalArgs, OutputFormat, TargetModeArg, VerifyArgs};
 use crate::config::{job_builder, repair_plan_file};
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output::error::{self, Result};
@@ -67,15 +67,22 @@ fn verify_options(args: &VerifyArgs) -> VerifyOptions {
         rows_per_second: args.rate,
         following: None,
         rows_alone: false,
-        rows_only: args.rows_only,
+        rows_only: args.rows_only
+            || matches!(
+                args.job.target_mode,
+                Some(TargetModeArg::Truncate | TargetModeArg::Append)
+            ),
     }
 }
 
 /// Converts a job into the verification job for the same tables, resetting the options that apply
-/// only to copying. A job that loads into existing tables is not responsible for their schema.
+/// only to copying. A job that loads existing tables of another engine is not responsible for their
+/// schema.
 fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
-    let loads_existing_tables =
-        spec.purpose.is_migration() && !spec.makes_tables() && !spec.has_rows();
+    let loads_existing_tables = spec.purpose.is_migration()
+        && !spec.makes_tables()
+        && !spec.has_rows()
+        && spec.source.engine() != spec.target.engine();
     options.rows_only |= loads_existing_tables && !options.rows_alone;
     JobSpec {
         purpose: JobPurpose::Verify(options),

@@ -68,19 +68,16 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         objects: objects.clone(),
         ..build_check_request(spec, role, &tables, facts(other_end))
     };
-    let source_request = request(Role::Source, &at_target);
-    let target_request = request(Role::Target, &at_source);
     let (mut checks, others) = tokio::join!(
-        check_endpoint(&source, &at_source, source_request),
-        check_endpoint(&target, &at_target, target_request)
+        check_endpoint(&source, &at_source, request(Role::Source, &at_target)),
+        check_endpoint(&target, &at_target, request(Role::Target, &at_source))
     );
     if let (Ok(source), Ok(from)) = (&source, &at_source) {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
-        checks
-            .extend(catalog_visibility::check(&**source, CheckScope::Source, spec, &tables).await);
+        let source = &**source;
+        checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, &tables).await);
         checks.extend(source.check_rows(tables.clone(), to).await);
-        checks
-            .extend(text_encoding::check(&**source, spec, &tables, (from.facts.engine, to)).await);
+        checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {

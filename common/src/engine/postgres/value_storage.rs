@@ -34,14 +34,6 @@ impl ValueStorage for PostgresDialect {
         Some("geometry")
     }
 
-    /// Sessions search only the catalog, and PostGIS is in `public` unless the cast says otherwise.
-    fn qualified_type(&self, name: String) -> String {
-        match parse_geometry_type(&name.to_ascii_lowercase()) {
-            Some(_) if !name.contains('.') => format!("public.{name}"),
-            _ => name,
-        }
-    }
-
     fn has_infinite_dates(&self) -> bool {
         true
     }

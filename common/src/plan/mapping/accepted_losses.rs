@@ -21,7 +21,11 @@ impl<'a> AcceptanceMatcher<'a> {
             acceptance,
             pattern: Pattern::stored(&acceptance.column),
             matched_column: false,
-            matched_loss: false,
+            // A loss of an excluded table is no mistake.
+            matched_loss: acceptance
+                .column
+                .rsplit_once('.')
+                .is_some_and(|(table, _)| spec.exclude.iter().any(|it| it == table)),
         };
         AcceptanceMatcher(spec.accept.iter().map(entry).collect())
     }

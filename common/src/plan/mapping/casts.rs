@@ -89,7 +89,7 @@ pub(super) fn apply_cast(
         return;
     }
     let (type_name, collation) = to.dialect().split_collation(cast);
-    column.native_type = to.dialect().values().qualified_type(type_name);
+    column.native_type = type_name;
     column.collation = collation;
     column.charset = None;
     match type_name_parser::parse_canonical_type(to, &column.native_type) {

@@ -34,19 +34,13 @@ impl TablePair<'_> {
         accepted: &mut AcceptanceMatcher<'_>,
         mapping: &mut MappingDiagnostics,
     ) -> Vec<ColumnVerdict> {
-        let TablePair {
-            context,
-            spec,
-            from,
-            origin,
-            ..
-        } = self;
+        let (context, spec, from, origin) = (&self.context, self.spec, self.from, &self.origin);
         let default = naming::default_schema(&spec.source);
         // In a table with a rule or cast, values are read according to their declared types.
         let is_typed = origin.rule.is_some() || { from.copied_columns() }
             .any(|column| find_cast(spec, origin, column).is_some());
         let pairs = from.columns.iter().zip(&self.to.columns);
-        let mut verdicts = Vec::new();
+        let mut verdicts = Vec::with_capacity(from.columns.len());
         for (source, target) in pairs.filter(|(_, target)| target.generated.is_none()) {
             let names = acceptance_names(origin, &source.name, from, default.as_deref());
             let mut assessed = self.assess(source, target, accepted.accepts_cast(&names));

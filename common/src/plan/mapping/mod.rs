@@ -91,17 +91,11 @@ pub fn map_tables_onto_existing(
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses = spec.accept.iter().any(LossAcceptance::is_implied);
     for (from, to) in sources.iter().zip(&mut tables) {
-        // Within one engine, the existing definition is adopted only if a rule changed the table,
-        // or if the application defined it differently for another flavor.
-        let fits = context.from == context.to
-            && find_origin(spec, from).rule.is_none()
-            && !(flavors_differ(source, target)
-                && existing_tables::existing_table_differs(to, existing, target));
-        let onto =
-            !fits && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
+        let origin = find_origin(spec, from);
+        let onto = needs_existing_definition(&origin, to, existing, (source, target))
+            && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
-        let origin = find_origin(spec, from);
         let pair = column_fidelity::TablePair {
             context,
             spec,
@@ -110,7 +104,7 @@ pub fn map_tables_onto_existing(
             to,
             origin,
         };
-        let mut columns = pair.verdicts(&mut matcher, &mut mapping);
+        let columns = pair.verdicts(&mut matcher, &mut mapping);
         if !onto {
             let names = conversions::convert_defaults(from, to, &columns).into_iter();
             converted_defaults.extend(names.map(|name| format!("{}.{name}", from.full_name())));
@@ -119,7 +113,7 @@ pub fn map_tables_onto_existing(
         if !(onto && has_implied_losses) {
             allow_nulls_for_losses(to, &columns, &context, &mut mapping);
         }
-        columns.shrink_to_fit();
+
         verdicts.push(columns);
     }
     withdraw_omitted_defaults(&converted_defaults, &mut mapping);
@@ -183,6 +177,20 @@ pub fn prepare_canonical_read(
         }
     }
     notes
+}
+
+/// Returns whether a table takes the definition of an existing one. Within one engine, it does only if
+/// a rule changed it, or if the application defined it differently for another flavor.
+fn needs_existing_definition(
+    origin: &TableOrigin<'_>,
+    table: &TableSchema,
+    existing: &TableIndex<'_>,
+    (source, target): (&EndpointFacts, &EndpointFacts),
+) -> bool {
+    source.engine != target.engine
+        || origin.rule.is_some()
+        || (flavors_differ(source, target)
+            && existing_tables::existing_table_differs(table, existing, target))
 }
 
 /// Withdraws the reports of defaults that were not valid for the target before their conversion.

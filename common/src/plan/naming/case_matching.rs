@@ -146,15 +146,7 @@ fn rename_columns(
         if names.alike(own, name) || rivals.count() > 1 || change.is_some_and(|rule| rule.drop) {
             continue;
         }
-        let rename = Some((*own).to_owned());
-        let known = { rule.columns.iter_mut() }.find(|rule| rule.column == column.name);
-        match known {
-            Some(known) => known.rename = rename,
-            None => rule.columns.push(ColumnRule {
-                column: column.name.clone(),
-                rename,
-                ..ColumnRule::default()
-            }),
-        }
+
+        rule.column_mut(&column.name).rename = Some((*own).to_owned());
     }
 }

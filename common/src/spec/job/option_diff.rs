@@ -71,6 +71,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
 }
 
 fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 22] {
+    let zero_dates = |it: &JobSpec| it.infinite_zero_dates;
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -113,11 +114,7 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             "--source-encoding",
             left.source_encoding != right.source_encoding,
         ),
-        (
-            "zero_dates",
-            "",
-            left.infinite_zero_dates != right.infinite_zero_dates,
-        ),
+        ("zero_dates", "", zero_dates(left) != zero_dates(right)),
         (
             "schema_map",
             "--map-schema",

@@ -526,6 +526,7 @@ fn with_user(url: &str, user: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::spec::job::VerifyMode;
 
     fn text(line: u32, text: &str) -> ConfigNode {
         let value = ConfigValue::Text(text.to_owned());

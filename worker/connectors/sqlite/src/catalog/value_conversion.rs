@@ -83,6 +83,11 @@ pub fn write_canonical(
         (T::Float32 | T::Float64 | T::Numeric, SqliteValueRef::Real(real)) => {
             out.extend_from_slice(float_text(real).as_bytes());
         }
+        (T::Float32 | T::Float64, SqliteValueRef::Text(text))
+            if affinity == Affinity::Text && parse::<f64>(text).is_ok() =>
+        {
+            out.extend_from_slice(text)
+        }
         (T::Json, SqliteValueRef::Real(real)) if real.is_finite() => {
             out.extend_from_slice(float_text(real).as_bytes());
         }
@@ -220,9 +225,9 @@ pub fn read_canonical<'c>(
         T::Time { .. } | T::DateTime { .. } | T::Timestamp { .. } => Ok(SqliteValueRef::Text(
             canonical_text_validation::trim_fraction_zeros(cell),
         )),
-        T::Float32 | T::Float64 => read_float(canonical, cell),
         // TEXT affinity preserves every digit.
         _ if affinity == Affinity::Text => Ok(SqliteValueRef::Text(cell)),
+        T::Float32 | T::Float64 => read_float(canonical, cell),
         // SQLite would round a number above `i64::MAX`. A BLOB stays exact and sorts after all
         // numbers.
         T::Int { unsigned: true, .. } if parse::<i64>(cell).is_err() => {
