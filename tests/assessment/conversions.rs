@@ -80,6 +80,9 @@ async fn sqlite_iso_text_becomes_a_timestamp() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mysql_conversions_are_replicated_in_both_directions() {
+    if !has_postgis() {
+        return;
+    }
     let source = "SET sql_mode = '';
         CREATE TABLE t (id binary(16) PRIMARY KEY, flag bit(1), seen bigint, grace bigint,
             sent datetime, place geometry);
@@ -147,6 +150,9 @@ async fn sqlite_conversions_are_reversed_after_a_cutover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn casts_convert_values_and_defaults_in_new_tables() {
+    if !has_postgis() {
+        return;
+    }
     let source = "CREATE TABLE t (id binary(16), flag bit(1) DEFAULT 1, area polygon, spot point);
         INSERT INTO t VALUES (REPEAT(x'aa', 16), 0, ST_GeomFromText('POLYGON((0 0,2 0,2 2,0 0))'),
             POINT(13.4, 52.5));
@@ -258,4 +264,22 @@ async fn accepted_cast_leaves_other_notations_to_the_server() {
         .await
         .expect_ok();
     assert_true(&job.target, &["day = '2024-03-01' FROM t"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn iso_timestamps_that_were_copied_as_text_still_verify() {
+    let table =
+        |name| format!("CREATE TABLE t (at {name}); INSERT INTO t VALUES ('2024-03-01T10:00Z')");
+    let job = Migration::new((Sqlite, &table("DATETIME")), (Postgres, &table("text"))).await;
+    job.run("verify", &[]).await.expect_ok();
+}
+
+/// Returns whether PostGIS is installed, and reports a skip otherwise.
+fn has_postgis() -> bool {
+    let query = "SELECT count(*) FROM pg_available_extensions WHERE name = 'postgis'";
+    let is_installed = shared_postgres().sql("postgres", query).trim() == "1";
+    if !is_installed {
+        test_support::skip::report_skip("PostGIS is not installed");
+    }
+    is_installed
 }

@@ -16,8 +16,11 @@ async fn each_side_computes_its_generated_column() {
         (Mariadb, Sqlite, ""),
     ] {
         let job = Migration::new((from, &format!("{TABLE}; {ROW}")), (to, existing)).await;
-        if from == Sqlite {
-            job.source.exec(&["PRAGMA journal_mode = WAL"]).await;
+        for file in [&job.source, &job.target]
+            .into_iter()
+            .filter(|it| it.kind == Sqlite)
+        {
+            file.exec(&["PRAGMA journal_mode = WAL"]).await;
         }
         let live = job
             .follow("", if existing.is_empty() { &[] } else { &TRUNCATE })

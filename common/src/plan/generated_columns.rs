@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use super::mapping::{MappedTables, find_existing_table};
-use super::{Plan, TablePlan, naming};
+use super::{Plan, TablePlan};
 use crate::base::error_code::{Code, Failure};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema};
-use crate::spec::job::{JobPurpose, JobSpec};
+
 use crate::sql::translate::{Purpose, Server, Translator};
 use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
 
@@ -228,50 +228,6 @@ fn reject_overwritten_values(table: &TablePlan) -> Result<(), Failure> {
     );
     Err(Failure::new(Code::TargetDiffers, what)
         .fix("omit the column with a `drop` rule, or alter it on the target"))
-}
-
-/// Turns the source's generated columns into ordinary ones on both sides, so that a comparison between
-/// engines includes their values. A repair cannot write those that the target computes.
-pub(crate) fn compare_generated_values(
-    catalog: &mut Catalog,
-    existing: &mut ExistingObjects,
-    spec: &JobSpec,
-) {
-    let (from, to) = (catalog.source.engine, catalog.target.engine);
-    let has_generated = |table: &&mut TableSchema| {
-        from != to && table.columns.iter().any(|it| it.generated.is_some())
-    };
-    for table in catalog
-        .tables
-        .iter_mut()
-        .map(|it| &mut it.schema)
-        .filter(has_generated)
-    {
-        let (name, rule) = (
-            naming::target_table_ref(spec, table, from, to),
-            spec.rule_of(table),
-        );
-        let mut tables = existing.tables.iter_mut();
-        let Some(found) =
-            tables.find(|it| it.schema == name.schema && it.name.eq_ignore_ascii_case(&name.name))
-        else {
-            continue;
-        };
-        for column in table.columns.iter_mut().filter(|it| it.generated.is_some()) {
-            let name = rule
-                .and_then(|rule| rule.of(&column.name))
-                .map_or(&*column.name, |it| it.name());
-            let own = found
-                .columns
-                .iter_mut()
-                .find(|it| it.name.eq_ignore_ascii_case(name));
-            if let Some(own) = own.filter(|it| {
-                it.generated.is_none() || matches!(spec.purpose, JobPurpose::Verify(_))
-            }) {
-                (column.generated, column.default, own.generated) = (None, None, None);
-            }
-        }
-    }
 }
 
 /// The generation expression, if any, of each column of each table after rules are applied.

@@ -3,7 +3,7 @@
 
 mod converted_columns;
 pub mod data_loss;
-pub(crate) mod generated_columns;
+mod generated_columns;
 pub mod hash_split;
 pub mod mapping;
 pub mod naming;

@@ -6,6 +6,7 @@
 //! corrupt a row and hide it.
 
 pub mod checksum;
+mod compared_columns;
 pub mod missing_key_constraints;
 pub mod planner;
 pub mod row_diff;

@@ -27,7 +27,7 @@ pub fn plan_verification(
     slots: u32,
 ) -> Result<Plan, Failure> {
     let mut existing = catalog.there.take().unwrap_or_default();
-    plan::generated_columns::compare_generated_values(&mut catalog, &mut existing, spec);
+    super::compared_columns::match_target_columns(&mut catalog, &mut existing, spec);
     let archive = catalog.target.archive.take();
     let sources: Vec<&TableSchema> = { catalog.tables.iter() }
         .map(|table| &table.schema)

@@ -185,7 +185,11 @@ pub(super) fn stated_form(
     (from, to): (Engine, Engine),
 ) -> Option<StoredForm> {
     let own = rule.of(column)?;
-    let is_unused = own.drop && rule.filter.is_none() && rule.computed.is_empty();
+    let mut expressions = rule
+        .filter
+        .iter()
+        .chain(rule.computed.iter().map(|it| &it.expression));
+    let is_unused = own.drop && !expressions.any(|it| it.contains(column) || it.contains("row"));
     own.stored_as
         .or((is_unused && from != to && from.facts().takes_any_value).then_some(StoredForm::Bytes))
 }

@@ -5,7 +5,7 @@ use common::base::id::PartitionNo;
 use common::engine::archive;
 use common::protocol::task::PartitionRun;
 use common::schema::{CellForm, Column, KeyBound, TableSchema};
-use connector_base::{BatchSize, Error, MemoryReservation, ReadRequest, Result};
+use connector_base::{Error, ReadRequest, Result};
 
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 
@@ -54,16 +54,7 @@ pub fn requested_partitions(request: &ReadRequest) -> Option<PartitionRun> {
 /// Builds a request for all rows of `table`.
 pub fn full_table_request(table: &TableSchema, form: CellForm) -> ReadRequest {
     ReadRequest {
-        table: table.clone(),
-        canonical: table.clone(),
         form,
-        key: Vec::new(),
-        ranges: Vec::new(),
-        losses: Vec::new(),
-        pinned: false,
-        binary: false,
-        portion: BatchSize::default(),
-        room: MemoryReservation::default(),
-        counted: false,
+        ..ReadRequest::all_rows(table)
     }
 }

@@ -1,0 +1,62 @@
+//! Adapts the source columns that another engine can store in several ways to the way the target does.
+
+use std::collections::BTreeMap;
+
+use crate::plan::naming;
+use crate::schema::{CanonicalType, Catalog, Column, ExistingObjects};
+use crate::spec::job::{JobPurpose, JobSpec};
+
+pub(super) fn match_target_columns(
+    catalog: &mut Catalog,
+    existing: &mut ExistingObjects,
+    spec: &JobSpec,
+) {
+    let (from, to) = (catalog.source.engine, catalog.target.engine);
+    if from == to {
+        return;
+    }
+    let targets = existing
+        .tables
+        .iter_mut()
+        .map(|it| ((it.schema.clone(), it.name.to_lowercase()), it));
+    let mut targets = BTreeMap::from_iter(targets);
+    for table in catalog.tables.iter_mut().map(|it| &mut it.schema) {
+        let (name, rule) = (
+            naming::target_table_ref(spec, table, from, to),
+            spec.rule_of(table),
+        );
+        let Some(found) = targets.get_mut(&(name.schema, name.name.to_lowercase())) else {
+            continue;
+        };
+        for column in table
+            .columns
+            .iter_mut()
+            .filter(|it| it.generated.is_some() || it.stored_as.is_some())
+        {
+            let name = rule
+                .and_then(|rule| rule.of(&column.name))
+                .map_or(&*column.name, |it| it.name());
+            if let Some(own) = found
+                .columns
+                .iter_mut()
+                .find(|it| it.name.eq_ignore_ascii_case(name))
+            {
+                let is_text = matches!(own.canonical, CanonicalType::Text { .. })
+                    && to.dialect().is_called_text(own);
+                // Earlier versions copied ISO 8601 timestamps as text.
+                column.stored_as.take_if(|_| is_text);
+                compare_generated_values(column, own, spec);
+            }
+        }
+    }
+}
+
+/// Makes a generated column ordinary on both sides, so that its values are compared. A repair cannot
+/// write those that the target computes.
+fn compare_generated_values(source: &mut Column, target: &mut Column, spec: &JobSpec) {
+    if source.generated.is_some()
+        && (target.generated.is_none() || matches!(spec.purpose, JobPurpose::Verify(_)))
+    {
+        (source.generated, source.default, target.generated) = (None, None, None);
+    }
+}
