@@ -166,13 +166,17 @@ async fn advice_of_each_stopped_run_leads_to_success() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn special_numbers_are_kept_as_text() {
-    let source = "CREATE TABLE t (n float8); INSERT INTO t VALUES ('-0'), (0.30000000000000004)";
+    let source = "CREATE TABLE t (n float8, p numeric(5,2));
+        INSERT INTO t VALUES ('-0', 'NaN'), (0.30000000000000004, 1.5)";
     let job = Migration::new((Postgres, source), (Sqlite, "")).await;
-    assert_eq!(summarize(&job.assess(&[]).await), ["t.n negative-zero 1"]);
+    assert_eq!(
+        summarize(&job.assess(&[]).await),
+        ["t.n negative-zero 1", "t.p not-a-number 1"]
+    );
     job.run_job("clone", &[]).await.expect_ok();
     assert_true(
         &job.target,
-        &["count(*) = 2 FROM t WHERE n IN ('-0', '0.30000000000000004')"],
+        &["count(*) = 2 FROM t WHERE n IN ('-0', '0.30000000000000004') AND p IN ('NaN', '1.50')"],
     )
     .await;
 }

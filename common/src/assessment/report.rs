@@ -170,17 +170,44 @@ impl AssessedColumn<'_> {
             P::Loss(Loss::TypeCast) if self.needs_unit() => finding.with_choice(
                 Resolution::StoredAs(StoredForm::Seconds),
                 "the unit is a guess: state the application's, from nanoseconds to days (Django \
-                 stores durations as microseconds)"),
-            P::Loss(Loss::InvalidText) if self.verdict.encoding.is_none() && mapping::has_unknown_encoding(&self.plan.source, self.source) => finding.with_choice(
-                Resolution::SourceEncoding("utf-8,windows-1252".to_owned()),
-                "the encodings are a guess: each value is decoded with the first that fits"),
-            P::Loss(loss @ Loss::InvalidText) if matches!(self.source.canonical, T::Bytes { .. }) => finding.with_choice(Resolution::Accept(loss), "this destroys binary data; if the table is a cache, exclude it instead"),
-P::Loss(loss) if self.can_accept(loss) => finding.with_choice(Resolution::Accept(loss), format!("such a value {}", loss.accepted())),
-            P::Utf8InLatin1 => finding.with_choice(Resolution::Encoding("utf-8,latin1".to_owned()), "these values are decoded as UTF-8, and the others as latin1"),
+                 stores durations as microseconds)",
+            ),
+            P::Loss(Loss::InvalidText)
+                if self.verdict.encoding.is_none()
+                    && mapping::has_unknown_encoding(&self.plan.source, self.source) =>
+            {
+                finding.with_choice(
+                    Resolution::SourceEncoding("utf-8,windows-1252".to_owned()),
+                    "the encodings are a guess: each value is decoded with the first that fits",
+                )
+            }
+            P::Loss(loss @ Loss::InvalidText)
+                if matches!(self.source.canonical, T::Bytes { .. }) =>
+            {
+                finding.with_choice(
+                    Resolution::Accept(loss),
+                    "this destroys binary data; if the table is a cache, exclude it",
+                )
+            }
+            P::Loss(loss) if self.can_accept(loss) => finding.with_choice(
+                Resolution::Accept(loss),
+                format!("such a value {}", loss.accepted()),
+            ),
+            P::Utf8InLatin1 => finding.with_choice(
+                Resolution::Encoding("utf-8,latin1".to_owned()),
+                "these values are decoded as UTF-8, and the others as latin1",
+            ),
             _ if finding.resolution.is_some() => finding,
             P::RuleFailed => finding.with_choice(None, "correct the expression"),
-            P::LongKey => finding.with_choice(None, "if the target rejects them, shorten them or drop the index"),
-            _ => finding.with_choice(None, "correct these rows on the source, change the target column, or skip them with a `filter`"),
+            P::LongKey => finding.with_choice(
+                None,
+                "if the target rejects them, shorten them or drop the index",
+            ),
+            _ => finding.with_choice(
+                None,
+                "correct these rows on the source, change the target column, \
+                 or skip them with a `filter`",
+            ),
         }
     }
 

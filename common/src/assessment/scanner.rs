@@ -308,10 +308,12 @@ fn possible_resolutions(
         all.push(Resolution::InfiniteZeroDates);
         all.extend(EPOCH_UNITS.map(Resolution::StoredAs));
     }
-    if context.decoders.is_some() {
+    let dialect = context.plan.target.engine.dialect();
+    // A type such as `interval` is transferred as text, but gives that text a meaning of its own.
+    let parses_text = matches!(target.canonical, T::Text { .. }) && !dialect.is_called_text(target);
+    if context.decoders.is_some() && !parses_text {
         all.extend(forms.iter().copied().map(Resolution::StoredAs));
     }
-    let dialect = context.plan.target.engine.dialect();
     let cast = |canonical| {
         dialect.column(
             &context.table.source,

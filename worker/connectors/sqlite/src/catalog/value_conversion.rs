@@ -88,6 +88,10 @@ pub fn write_canonical(
         {
             out.extend_from_slice(text)
         }
+        // A PostgreSQL numeric of any precision can be NaN.
+        (T::Decimal { .. }, SqliteValueRef::Text(nan @ b"NaN")) if affinity == Affinity::Text => {
+            out.extend_from_slice(nan);
+        }
         (T::Json, SqliteValueRef::Real(real)) if real.is_finite() => {
             out.extend_from_slice(float_text(real).as_bytes());
         }
