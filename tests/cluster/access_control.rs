@@ -150,6 +150,7 @@ fn expected_access(path: &str) -> (&'static [Role], bool) {
         ("Worker", _) | (_, "FetchCredentials") => (&[Role::Worker], false),
         ("Transfer", _) if !only_reads => (&[Role::Worker], false),
         (_, "ReadDashboard") => (&Role::USERS, false),
+        (_, "GetOmissions") => (&[Role::Admin, Role::Operate], false),
         ("Operator", _) | (_, "AddPeer" | "RemovePeer" | "TransferLeader") => {
             (&[Role::Admin], !only_reads)
         }

@@ -74,6 +74,15 @@ impl ExampleHosts {
         (self.sterna(&args), databases)
     }
 
+    /// Runs the documented command that writes a job file, and returns the databases of the job.
+    async fn write_job_file(&self) -> Vec<Database> {
+        let mut checks = migration_commands("check").into_iter();
+        let args = checks.find(|args| args.iter().any(|arg| arg == "--write-job"));
+        let (check, databases) = self.with_test_databases(args.expect("documented")).await;
+        check.ok().await;
+        databases
+    }
+
     fn sterna<S: AsRef<str>>(&self, args: &[S]) -> Sterna {
         let args: Vec<&str> = args.iter().map(AsRef::as_ref).collect();
         let state = self.env.dir.file("state");
@@ -104,7 +113,10 @@ async fn documented_clone_commands_work() {
     for args in migration_commands("clone") {
         let has = |flag: &str| args.iter().any(|arg| arg == flag);
         let left_out: &[&str] = if has("-t") { &["customer"] } else { &[] };
-        let (command, databases) = hosts.with_test_databases(args.clone()).await;
+        let (command, mut databases) = hosts.with_test_databases(args.clone()).await;
+        if has("-f") {
+            databases = hosts.write_job_file().await;
+        }
         if has("--resync") {
             let outdated = [&SHOP[..3], &["DELETE FROM customer WHERE id = 2"]].concat();
             databases[1].exec(&outdated).await;

@@ -524,7 +524,7 @@ mod tests {
             json["schema_differences"][0]["found"],
             serde_json::Value::Null
         );
-        assert_eq!(json["next_steps"].as_array().map(Vec::len), Some(3));
+        assert_eq!(json["next_steps"].as_array().map(Vec::len), Some(4));
         // Every field must be documented.
         let docs = include_str!("../../../docs/reference/json-output.md");
         for field in json.as_object().expect("an object").keys() {

@@ -419,9 +419,9 @@ async fn lossy_migration_is_rejected_before_any_change() {
     let from = sqlite(&create).await;
     assert_plan_and_clone_fail(&lab, &from, &[], 8, &long).await;
     // A lossy cast is rejected unless it is explicitly accepted.
-    let from = sqlite("CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, word TEXT)").await;
-    let cast = ["--cast", "text=int"];
-    assert_plan_and_clone_fail(&lab, &from, &cast, 8, "t.word").await;
+    let from = sqlite("CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, price REAL)").await;
+    let cast = ["--cast", "real=int"];
+    assert_plan_and_clone_fail(&lab, &from, &cast, 8, "t.price").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

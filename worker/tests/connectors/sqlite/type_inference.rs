@@ -4,8 +4,10 @@
 
 use common::base::error_code::Code;
 use common::plan::data_loss::{Loss, PossibleLoss};
+use common::plan::objects::omission_script::OmissionScript;
 use common::schema::{
-    CanonicalType, Catalog, CellForm, EndpointFacts, Engine, InspectedTable, KeySample, TableSchema,
+    CanonicalType, Catalog, CellForm, EndpointFacts, Engine, InspectedTable, KeySample, StoredForm,
+    TableSchema,
 };
 use connector_base::{Connector, ReadRequest, Result};
 use connector_sqlite::SqliteConnector;
@@ -109,7 +111,12 @@ async fn date_columns_are_typed_by_their_stored_format() {
             &text
         ]
     );
-    for column in ["zone", "t", "unix", "julian", "mixed", "word"] {
+    let forms = [3, 4].map(|index| d.columns[index].stored_as);
+    assert_eq!(
+        forms,
+        [StoredForm::Iso8601, StoredForm::Iso8601Local].map(Some)
+    );
+    for column in ["unix", "julian", "mixed", "word"] {
         let prefix = format!("d.{column} has values ");
         let found = inspection
             .notes
@@ -255,11 +262,8 @@ async fn declared_limits_are_widened_to_fit_the_values() {
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_case_database_can_be_read_for_other_engines() {
     let (_keep, from, _) = temp_paths();
-    run_script(
-        &from,
-        include_str!("../../../../tests/torture/sqlite_torture.sql"),
-    )
-    .await;
+    let script = include_str!("../../../../tests/torture/sqlite_torture.sql");
+    run_script(&from, script).await;
     let source = connector(&from);
     for (target, engine) in [
         ("postgres://u@h/d", Engine::Postgres),
@@ -298,7 +302,8 @@ async fn edge_case_database_can_be_read_for_other_engines() {
             servers: None,
         };
         let plan = common::plan::build_plan(catalog, &job, 7, 1).expect("a plan");
-        assert!(plan.notes.iter().any(|note| note.contains("v_broken")));
+        let omissions = OmissionScript::from_plan(&plan).omissions;
+        assert!(omissions.iter().any(|it| it.name == "v_broken"));
         let all = [Loss::StorageClass, Loss::InvalidText, Loss::NumberRange];
         for table in &plan.tables {
             let strict = read_rows(&source, &table.source, &[]).await;
@@ -316,7 +321,7 @@ async fn edge_case_database_can_be_read_for_other_engines() {
             let name = &table.source.name;
             assert_eq!(strict.is_err(), has_mismatches, "{name}: {strict:?}");
             let read = read_rows(&source, &table.source, &all).await;
-            let count = format!("SELECT count(*) || '' FROM \"{}\"", table.source.name);
+            let count = format!("SELECT count(*) || '' FROM \"{name}\"");
             let count = query_column(&from, &count).await.remove(0);
             let rows = read.map(|rows| rows.len().to_string());
             assert_eq!(rows.ok(), Some(count), "{}", table.source.name);

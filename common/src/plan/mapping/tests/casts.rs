@@ -25,52 +25,47 @@ fn int(bits: u8, unsigned: bool) -> CanonicalType {
 
 #[test]
 fn casts_have_the_verdict_of_their_type() {
+    use Fidelity::{Guarded, Widened};
     let text = |max_chars| CanonicalType::Text { max_chars };
     let cases = [
         (
             "TINYINT(1)",
             int(8, false),
             "boolean",
-            Fidelity::Guarded,
+            Guarded,
             "number-range",
         ),
         (
             "bigint unsigned",
             int(64, true),
             "bigint",
-            Fidelity::Guarded,
+            Guarded,
             "number-range",
         ),
         (
             "text",
             TEXT,
             "varchar(20)",
-            Fidelity::Guarded,
+            Guarded,
             "nul-in-text text-length",
         ),
         (
             "time",
             CanonicalType::Time { fraction: 0 },
             "time",
-            Fidelity::Guarded,
+            Guarded,
             "number-range",
         ),
-        ("json", CanonicalType::Json, "jsonb", Fidelity::Widened, ""),
-        ("int", int(32, false), "text", Fidelity::Widened, ""),
-        (
-            "varchar(9)",
-            text(Some(9)),
-            "text",
-            Fidelity::Guarded,
-            "nul-in-text",
-        ),
+        ("json", CanonicalType::Json, "jsonb", Guarded, "nul-in-text"),
+        ("int", int(32, false), "text", Widened, ""),
+        ("varchar(9)", text(Some(9)), "text", Guarded, "nul-in-text"),
         (
             "enum('a')",
             CanonicalType::Enum {
                 values: vec!["a".into()],
             },
             "text",
-            Fidelity::Widened,
+            Widened,
             "",
         ),
     ];
@@ -99,10 +94,7 @@ fn lossy_cast_must_be_accepted() {
         column("shape", "geometry", CanonicalType::Bytes { max_len: None }),
     ];
     let source = table("t", columns, &[]);
-    let casts = vec![
-        cast("double", "numeric(10,2)"),
-        cast("geom*", "geometry(Point,4326)"),
-    ];
+    let casts = vec![cast("double", "numeric(10,2)"), cast("geom*", "box2d")];
     let map = |accepted: Vec<LossAcceptance>| {
         map_with(&[&source], Engine::Mysql, Engine::Postgres, |spec| {
             spec.casts.clone_from(&casts);
@@ -136,7 +128,7 @@ fn impossible_casts_are_rejected() {
     ];
     let source = table("t", columns, &[]);
     let casts = vec![
-        cast("blob", "date"),
+        cast("blob", "integer"),
         cast("uuid", "integer"),
         cast("text", "int; drop table t"),
     ];
@@ -146,7 +138,7 @@ fn impossible_casts_are_rejected() {
     let failure = failure.expect_err("impossible");
     assert_eq!(failure.code, Code::UnsupportedType);
     for named in [
-        "t.b (blob) cannot be converted to date",
+        "t.b (blob) cannot be converted to integer",
         "t.u (uuid)",
         "t.x",
     ] {

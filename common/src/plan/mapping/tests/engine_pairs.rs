@@ -264,7 +264,7 @@ fn every_type_maps_to_every_other_engine() {
 }
 
 #[test]
-fn generated_columns_are_ordinary_in_another_engine_only() {
+fn generated_columns_are_read_for_another_engine_only() {
     let mut sum = column("sum", "INT", INT);
     sum.generated = Some(GeneratedExpression {
         expression: "a + b".into(),
@@ -276,9 +276,8 @@ fn generated_columns_are_ordinary_in_another_engine_only() {
     let notes = prepare_canonical_read(&mut same, &spec, Engine::Mysql, Engine::Mysql);
     assert_eq!((same, notes.len()), (source.clone(), 0));
     let mut other = source;
-    let notes = prepare_canonical_read(&mut other, &spec, Engine::Mysql, Engine::Postgres);
+    prepare_canonical_read(&mut other, &spec, Engine::Mysql, Engine::Postgres);
     assert_eq!(other.copied_columns().count(), 2);
-    assert!(notes[0].contains("t.sum"), "{notes:?}");
 }
 
 #[test]
