@@ -329,7 +329,8 @@ async fn a_standby_is_followed_but_not_cut_over() {
     .await;
     shop.sql("COMMIT PREPARED 'gap'");
     until("a stop", short_wait(), || async {
-        (cluster.status(JOB).await["failure"]["code"] == "ST2015").then_some(())
+        let status = cluster.status(JOB).await;
+        (status["phase"] == "Failed" && status["failure"]["code"] == "ST2015").then_some(())
     })
     .await;
     cluster.sterna(&["reload", "-j", JOB, "-t", "*"]).ok().await;

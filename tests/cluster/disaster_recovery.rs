@@ -242,6 +242,13 @@ async fn a_copied_state_directory_does_not_vote_until_it_has_caught_up() {
             .kill()
             .await
     };
+    // A member that is killed before its first write would restart as one that has lost its data.
+    for member in &cluster.coordinators {
+        until("a member to join", short_wait(), || {
+            cluster.leader_known_to(&member.address)
+        })
+        .await;
+    }
     stop(&mut cluster, 1).await;
     Sterna::shell(cluster.dir.path(), "cp -a c2 backup")
         .ok()
