@@ -84,6 +84,15 @@ async fn table_columns(side: &Database) -> Vec<String> {
     query_strings(side, &sql).await
 }
 
+async fn until_same_columns(active: &Database, inactive: &Database) {
+    until(
+        "both sides to have the same columns",
+        short_wait(),
+        || async { (table_columns(active).await == table_columns(inactive).await).then_some(()) },
+    )
+    .await;
+}
+
 async fn check_deployments(engine: Engine, deployments: &Deployments) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
@@ -108,12 +117,8 @@ async fn check_deployments(engine: Engine, deployments: &Deployments) {
             .await;
             new.exec(&["DROP TABLE event_0"]).await;
         }
-        until(
-            "both sides to have the same columns",
-            short_wait(),
-            || async { (table_columns(old).await == table_columns(new).await).then_some(()) },
-        )
-        .await;
+        until_same_columns(old, new).await;
+
         fixture.until_ready(verb).await;
         fixture.switch(verb).await;
         assert_eq!(
@@ -153,4 +158,34 @@ async fn postgres_migrations_and_partition_rotation_follow_each_switch() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_migrations_and_events_follow_each_switch() {
     Box::pin(check_deployments(Engine::Mariadb, &MARIADB)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn view_mirrored_by_one_reload_does_not_block_the_next() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    for deployment in [
+        &[
+            "CREATE VIEW spelling AS SELECT word FROM word",
+            "CREATE TABLE tag (id int PRIMARY KEY)",
+        ][..],
+        &["ALTER TABLE word ALTER n TYPE bigint"],
+    ] {
+        target.exec(deployment).await;
+        until_same_columns(target, source).await;
+    }
+    let words = "SELECT word::text FROM spelling ORDER BY 1";
+    assert_eq!(
+        query_strings(source, words).await,
+        query_strings(target, words).await
+    );
+    fixture.until_ready("reverse").await;
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
 }

@@ -1,6 +1,8 @@
 //! Updates the inactive side of a job that was cut over: its views, routines and other objects at a
 //! cutover, and also after a table reload, which may have dropped some of them.
 
+use std::sync::Arc;
+
 use common::base::error_code::Code;
 use common::cdc::refresh_planned_objects::is_alteration;
 use common::cutover::mirrored_objects::{ObjectUpdate, object_changes, restricts_rows};
@@ -32,6 +34,18 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
         .failure
         .fix("give both sides the same row-level security, then start the cutover again");
     Err(error)
+}
+
+/// Returns the views that a reload may drop, or `None` if the job does not mirror the schema.
+pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> {
+    if !ctx.job.spec.mirrors_schema() {
+        return Ok(None);
+    }
+    // The plan dates from the last switch. An earlier reload may have mirrored newer views.
+    let source = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let objects = ctx.plan()?.objects.iter().chain(&source.objects);
+    let views = objects.filter(|object| object.kind.ends_with("view"));
+    Ok(Some(views.map(|view| view.name.clone()).collect()))
 }
 
 /// Restores the objects of reloaded tables, except those that would act on replicated changes.

@@ -72,7 +72,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
         fault_injection::point(Fault::JoinBeforeExchange).await?;
-        let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets())?;
+        let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets()).await?;
         Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
         if let Err(error) = buffer.table_editor().swap(&swaps).await {
             // After a permanent error no table was changed, so cancel the swap.
@@ -209,7 +209,7 @@ async fn catch_up_live_tables(ctx: &TaskContext, join: &TableSwapTask, at: Posit
     }
 }
 
-fn build_swaps(
+async fn build_swaps(
     ctx: &TaskContext,
     job: &LoadedJob,
     pending: &PendingSwap,
@@ -223,13 +223,8 @@ fn build_swaps(
     };
     let reload = job.spec.reload.as_ref().ok_or_else(missing)?;
     let staged = connector::staging_plan(reload_plan(job)?, reload);
-    let objects = ctx.plan()?.objects.iter();
-    let recreated: Option<Arc<[String]>> = { ctx.job.spec.mirrors_schema() }.then(|| {
-        objects
-            .filter(|object| object.kind.ends_with("view"))
-            .map(|view| view.name.clone())
-            .collect()
-    });
+    let recreated = Box::pin(mirror_objects::mirrored_views(ctx)).await?;
+
     let pair = |table: &TablePlan| {
         let name = table.source.full_name();
         let staging = { staged.tables.iter() }.find(|staging| staging.source.full_name() == name);
