@@ -181,6 +181,14 @@ fn clients_are_released_after_the_hold_hook_is_removed() {
 }
 
 #[test]
+fn completion_starts_no_queued_reload() {
+    for seed in 0..20 {
+        let violation = CutoverWorld::new(seed, InjectedBug::None).complete_during_reloads();
+        assert_eq!(violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn injected_bugs_are_detected() {
     for (bug, stop, by) in [
         (

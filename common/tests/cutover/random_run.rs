@@ -73,6 +73,22 @@ impl CutoverWorld {
                 .push("liveness: clients are held, but no cutover is in progress".to_owned());
         }
         self.cut_over_and_back();
+        self.complete()
+    }
+
+    /// Completes a job that was cut over while one reload is not planned yet and another is queued.
+    pub fn complete_during_reloads(&mut self) -> Option<String> {
+        self.run_until("following", |world| world.phase() == Phase::Following);
+        self.cut_over_and_back();
+        for table in ["orders", "users"] {
+            let tables = vec![table.to_owned()];
+            let reload = Command::Reload { job: JOB, tables };
+            self.model.apply(reload).expect("the schema is mirrored");
+        }
+        self.complete()
+    }
+
+    fn complete(&mut self) -> Option<String> {
         let complete = Command::Complete {
             job: JOB,
             lift: false,

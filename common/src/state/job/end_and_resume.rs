@@ -62,11 +62,7 @@ impl State {
     /// schedules the target's cleanup with them.
     pub(crate) fn end_job(&mut self, id: JobId, ending: Ending) {
         let now = self.now;
-        if ending != Ending::Failed
-            && let Some((reload, _)) = self.reload_of(id)
-        {
-            self.end_job(reload, Ending::Cancelled);
-        }
+
         if ending != Ending::Failed {
             self.cancel_reverse_jobs(id);
         }
@@ -103,6 +99,12 @@ impl State {
                 completes: ending == Ending::Completed,
                 partitions,
             });
+            // The job must be ending by now. Otherwise the end of this reload would start the next.
+            if ending != Ending::Failed
+                && let Some((reload, _)) = self.reload_of(id)
+            {
+                self.end_job(reload, Ending::Cancelled);
+            }
             return;
         }
         let phase = match ending {
