@@ -63,6 +63,7 @@ struct BackupRun<'a> {
     /// The job without a role in a chain.
     spec: JobSpec,
     secrets: Secrets,
+    dir: &'a Path,
     /// The state directory of the job that copies outdated tables.
     copy_dir: PathBuf,
     global: &'a GlobalArgs,
@@ -92,6 +93,7 @@ pub async fn run(args: BackupCreateArgs, global: &GlobalArgs, mut signals: Signa
         args: &args.clone,
         spec,
         secrets,
+        dir: &dir,
         copy_dir: dir.join("copy"),
         global,
         signals: signals.clone(),
@@ -166,6 +168,11 @@ impl BackupRun<'_> {
             let began = self.parent(&ends.current).await?.chain_began;
             if Duration::from_millis(current_time().0.since(began.0)) >= interval {
                 return Ok(None);
+            }
+            // A resumed backup has the indexes and defaults of its first run, so another follows it.
+            let earlier = state_dir::submitted_from(self.dir);
+            if earlier.is_some_and(|job| !job.reported && job.spec.since().is_some()) {
+                self.incremental(None).await?.job.mark_reported();
             }
             self.incremental(None).await.map(Some)
         };

@@ -76,6 +76,21 @@ async fn run_after_a_kill_during_verification_has_the_newer_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn run_after_a_killed_incremental_has_the_newer_indexes() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    chain.create(HOURLY).ok().await;
+    let hold = FaultHold::new();
+    start_and_hold(&chain, HOURLY, &hold.at("follow-after-commit"))
+        .await
+        .kill()
+        .await;
+    chain.source.exec(&["CREATE INDEX newer ON a (n)"]).await;
+    chain.create(HOURLY).ok().await;
+    assert_eq!(dump(&chain.restore(&[]).await.1), dump(&chain.source));
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn no_gap_lies_between_two_chains() {
     let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
     chain.create(HOURLY).ok().await;
