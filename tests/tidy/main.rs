@@ -328,7 +328,7 @@ fn declared_metrics() -> BTreeMap<String, Vec<String>> {
 fn tests_listed_as_exhaustive_exist() {
     let sources = rust_sources();
     let exists = |test: &str| {
-        let (module, name) = test.rsplit_once("::").unwrap_or_default();
+        let (module, name) = test.rsplit_once("::").unwrap_or(("main", test));
         let module = module.replace("::", "/");
         let files = [format!("/{module}.rs"), format!("/{module}/mod.rs")];
         sources.iter().any(|(path, text)| {

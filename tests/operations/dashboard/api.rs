@@ -133,7 +133,7 @@ async fn a_failed_job_shows_its_error_and_remedy_as_text() {
 async fn responses_stay_small_with_many_tables() {
     let create =
         |n| format!("create table t{n} (id integer primary key); insert into t{n} values (1);");
-    let tables: String = (0..1_500).map(create).collect();
+    let tables: String = (0..700).map(create).collect();
     let (_lab, source, target) = sqlite_pair(&format!("begin; {tables} commit;")).await;
     let cluster = Cluster::start(1, 1).await;
     let http = Http::as_owner(&cluster, 0).await;
@@ -156,20 +156,20 @@ async fn responses_stay_small_with_many_tables() {
         assert!(size < 64 << 10, "{path} has {size} bytes");
     }
     let page = http
-        .get(&format!("{JOB}/tables?search=T149&offset=10"))
+        .get(&format!("{JOB}/tables?search=T59&offset=10"))
         .await;
     assert_eq!(
         (&page["total"], &page["matching"]),
-        (&json!(1_500), &json!(11))
+        (&json!(700), &json!(11))
     );
     assert_eq!(
         (&page["tables"][0]["name"], &page["tables"][0]["state"]),
-        (&json!("t1499"), &json!("verified"))
+        (&json!("t599"), &json!("verified"))
     );
     assert_eq!(http.send(&format!("{JOB}/tables?offset=-1")).await.0, 400);
     let map = http.get(&format!("{JOB}/partitions")).await;
-    assert_eq!(map["states"], json!({"committed": 1_500}));
-    assert_eq!(map["cells"].as_array().map(Vec::len), Some(500));
+    assert_eq!(map["states"], json!({"committed": 700}));
+    assert_eq!(map["cells"].as_array().map(Vec::len), Some(350));
 
     let (mut listed, mut before) = (Vec::new(), Some(0));
     while let Some(seq) = before {

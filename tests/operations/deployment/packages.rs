@@ -23,7 +23,8 @@ async fn both_packages_install_and_run() {
         cd out && sha256sum --check --strict SHA256SUMS"#;
     let built = Sterna::shell(dir.path(), dist)
         .args(&[&project_file("scripts/dist")])
-        // Compressing a test build with xz takes a minute.
+        // Compressing a test build at the default levels takes minutes.
+        .env("GZIP", "-1")
         .env("DPKG_DEB_COMPRESSOR_TYPE", "none")
         .env("DPKG_DEB_COMPRESSOR_LEVEL", "0");
     let built = built.ok().await;
