@@ -189,3 +189,27 @@ async fn view_mirrored_by_one_reload_does_not_block_the_next() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_sqlite_table_leaves_the_other_tables_blocked() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Sqlite; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    target
+        .exec(&["CREATE TABLE tag (id int PRIMARY KEY)"])
+        .await;
+    let triggers =
+        "SELECT name FROM sqlite_master WHERE tbl_name = 'tag' AND name LIKE 'sterna_guard%'";
+    until("the new table to be blocked", short_wait(), || async {
+        query_strings(source, triggers).await.pop()
+    })
+    .await;
+    assert_writes_blocked(source).await;
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -211,8 +211,7 @@ async fn install_write_block(path: &Path, work: &WriteBlockRequest, closed: bool
             session.run_timed(&row, args([])).await?;
         }
         session.commit().await?;
-        let tables: Vec<(usize, &TableSchema)> = work.tables.iter().enumerate().collect();
-        for some in tables.chunks(TABLES_PER_TRANSACTION) {
+        for some in work.tables.chunks(TABLES_PER_TRANSACTION) {
             acquire_write_lock(&mut session, work).await?;
             create_missing_triggers(&mut session, work, some).await?;
             session.commit().await?;
@@ -228,23 +227,27 @@ async fn install_write_block(path: &Path, work: &WriteBlockRequest, closed: bool
 async fn create_missing_triggers(
     session: &mut SqliteSession,
     work: &WriteBlockRequest,
-    tables: &[(usize, &TableSchema)],
+    tables: &[TableSchema],
 ) -> Result<()> {
     let existing = list_block_triggers(session, work).await?;
-    for (no, table) in tables.iter().filter(|(_, table)| !is_virtual(table)) {
+    // A request may cover only some of the blocked tables, so new triggers get unused numbers.
+    let number = |(name, _): &(String, String)| name.rsplit('_').nth(1)?.parse::<usize>().ok();
+    let highest = existing.iter().filter_map(number).max();
+    let unused = highest.map_or(0, |no| no + 1)..;
+    for (no, table) in unused.zip(tables.iter().filter(|table| !is_virtual(table))) {
         if has_block_triggers(&existing, table) {
             continue;
         }
-        // Drop the triggers of a table that previously had this number.
-        let prefix = format!("{BLOCK_TRIGGER_PREFIX}{}_{no}_", work.job);
+        // Replace an incomplete set of triggers.
+
         for (name, _) in existing
             .iter()
-            .filter(|(name, _)| name.starts_with(&prefix))
+            .filter(|(_, on)| on.eq_ignore_ascii_case(&table.name))
         {
             let drop = format!("DROP TRIGGER {}", quote(name));
             session.run_timed(&drop, args([])).await?;
         }
-        for create in block_trigger_sql(work, *no, table) {
+        for create in block_trigger_sql(work, no, table) {
             session.run_timed(&create, args([])).await?;
         }
     }
