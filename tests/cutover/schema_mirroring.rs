@@ -208,7 +208,11 @@ async fn new_sqlite_table_leaves_the_other_tables_blocked() {
         query_strings(source, triggers).await.pop()
     })
     .await;
+    let unblocked = "SELECT name FROM sqlite_master WHERE type = 'table' AND name NOT LIKE 'sterna%' \
+        AND name NOT LIKE 'sqlite%' EXCEPT SELECT tbl_name FROM sqlite_master WHERE name LIKE 'sterna_guard%'";
+    assert_eq!(query_strings(source, unblocked).await, [""; 0]);
     assert_writes_blocked(source).await;
+
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
