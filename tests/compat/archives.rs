@@ -1,73 +1,117 @@
-//! Restores the archives that release `f66aab4` wrote.
+//! Restores the archives that earlier releases wrote.
 //!
-//! The fixture holds one archive per engine, each with a full and an incremental backup. On the
-//! source, `expected/ENGINE.sql` returned `expected/ENGINE-POINT.tsv` at each restore point.
+//! A fixture holds one archive per engine. On the source, the queries in `expected/ENGINE*.sql`
+//! returned `expected/ENGINE-POINT.tsv` at each restore point.
 
-use std::fs::{File, read_to_string};
+use std::fs::{read_dir, read_to_string};
 use std::process::Command;
 
 use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::servers::{mariadb, postgres};
 
-use crate::compat::unpack_fixture;
+use super::unpack_fixture;
 
-/// Returns the name and the `restore` options of each restore point.
-fn restore_points(full_backup: &str) -> [(&str, Vec<&str>); 3] {
-    [
-        ("full", vec!["--backup", full_backup]),
-        ("moment", vec!["--to-time", "2026-12-30T00:38:57Z"]),
-        ("latest", vec![]),
-    ]
+enum RestoreTo {
+    FullBackup,
+    /// The time in the file `expected/POINT`.
+    Time,
+    Latest,
 }
 
-async fn restore(dir: &TestDir, engine: &str, target: &str, options: &[&str]) {
-    let archive = format!("file://{}", dir.file(engine));
-    Sterna::new(dir.path(), &["restore", &archive, target])
-        .env("XDG_STATE_HOME", &dir.file("state"))
-        .args(options)
-        .ok()
-        .await;
-}
+/// The name of a restore point, its selection, and the suffix of its query file.
+type RestorePoint = (&'static str, RestoreTo, &'static str);
+
+const RELEASES: [(&str, &[RestorePoint]); 2] = [
+    // A full and an incremental backup.
+    (
+        "f66aab4",
+        &[
+            ("full", RestoreTo::FullBackup, ".sql"),
+            ("moment", RestoreTo::Time, ".sql"),
+            ("latest", RestoreTo::Latest, ".sql"),
+        ],
+    ),
+    // A full and three incremental backups, in manifest formats 1 to 3, across schema changes.
+    (
+        "354db363",
+        &[
+            ("full", RestoreTo::FullBackup, "-old.sql"),
+            ("before", RestoreTo::Time, "-old.sql"),
+            ("after", RestoreTo::Time, "-new.sql"),
+            ("latest", RestoreTo::Latest, "-new.sql"),
+        ],
+    ),
+];
 
 fn read_expected(dir: &TestDir, name: &str) -> String {
-    read_to_string(dir.path().join("expected").join(name)).expect("the fixture has the file")
+    let text = read_to_string(dir.path().join("expected").join(name));
+    text.expect("the fixture has the file")
+        .trim_end()
+        .to_owned()
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn f66aab4_postgres_archive_restores_to_each_point() {
-    let dir = unpack_fixture("f66aab4-archive");
-    let server = postgres::PgServer::start(&[]);
-    for (point, options) in restore_points("2026-12-30T003855Z-2f651aef") {
-        let database = format!("restored_{point}");
-        server.create(&database);
-        restore(&dir, "postgres", &server.url(&database), &options).await;
-        let rows = server.sql(&database, &read_expected(&dir, "postgres.sql"));
-        let expected = read_expected(&dir, &format!("postgres-{point}.tsv"));
-        assert_eq!(rows.trim_end(), expected.trim_end(), "{point}");
+/// Backup names start with their time, so the full backup has the lowest.
+fn full_backup_name(archive: &str) -> String {
+    let entries = read_dir(archive).expect("the fixture has the archive");
+    let name = entries.flatten().map(|entry| entry.file_name()).min();
+    name.expect("a backup").to_string_lossy().into_owned()
+}
+
+/// Restores every point into a new database. `create_database` returns the database's URL, and
+/// `run_queries` takes its name and the SQL.
+async fn assert_restores(
+    engine: &str,
+    create_database: impl AsyncFn(&str) -> String,
+    run_queries: impl Fn(&str, &str) -> String,
+) {
+    for (release, points) in RELEASES {
+        let dir = unpack_fixture(&format!("{release}-archive"));
+        let archive = dir.file(engine);
+        for (point, restore_to, suffix) in points {
+            let database = format!("restored_{release}_{point}");
+            let target = create_database(&database).await;
+            let restore = Sterna::new(
+                dir.path(),
+                &["restore", &format!("file://{archive}"), &target],
+            );
+            let restore = match restore_to {
+                RestoreTo::FullBackup => restore.args(&["--backup", &full_backup_name(&archive)]),
+                RestoreTo::Time => restore.args(&["--to-time", &read_expected(&dir, point)]),
+                RestoreTo::Latest => restore,
+            };
+            restore.env("XDG_STATE_HOME", &dir.file("state")).ok().await;
+            let queries = read_expected(&dir, &format!("{engine}{suffix}"));
+            let rows = run_queries(&database, &queries);
+            let expected = read_expected(&dir, &format!("{engine}-{point}.tsv"));
+            assert_eq!(rows.trim_end(), expected, "{release}: {point}");
+        }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn f66aab4_mariadb_archive_restores_to_each_point() {
-    let dir = unpack_fixture("f66aab4-archive");
+async fn released_postgres_archives_restore_to_each_point() {
+    let server = postgres::PgServer::start(&[]);
+    let create_database = async |database: &str| {
+        server.create(database);
+        server.url(database)
+    };
+    let run_queries = |database: &str, sql: &str| server.sql(database, sql);
+    assert_restores("postgres", create_database, run_queries).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_mariadb_archives_restore_to_each_point() {
     let server = mariadb::acquire().await;
-    for (point, options) in restore_points("2026-12-30T003855Z-9fa6db3c") {
-        let database = format!("restored_{point}");
-        restore(&dir, "mariadb", &server.create(&database).await, &options).await;
-        let queries = File::open(dir.file("expected/mariadb.sql"));
+    let create_database = async |database: &str| server.create(database).await;
+    let run_queries = |database: &str, sql: &str| {
         let output = Command::new("mariadb")
             .args(["--no-defaults", "--default-character-set=utf8mb4", "-N"])
-            .args([
-                "-uroot",
-                "-h127.0.0.1",
-                &format!("-P{}", server.port),
-                &database,
-            ])
-            .stdin(queries.expect("the fixture has the file"))
+            .args(["-uroot", "-h127.0.0.1", &format!("-P{}", server.port)])
+            .args([database, "-e", sql])
             .output()
             .expect("the mariadb client runs");
         assert!(output.status.success(), "{output:?}");
-        let expected = read_expected(&dir, &format!("mariadb-{point}.tsv"));
-        assert_eq!(String::from_utf8_lossy(&output.stdout), expected, "{point}");
-    }
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    assert_restores("mariadb", create_database, run_queries).await;
 }
