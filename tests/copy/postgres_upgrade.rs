@@ -2,13 +2,16 @@
 //! installs if possible.
 
 use test_support::accounts::use_superuser;
-use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir};
+use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir, clone};
 use test_support::servers::postgres::PgServer;
 use test_support::skip::report_skip;
 
 /// Definitions that PostgreSQL 18 prints or parses differently from versions 14 and 15.
 const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
     CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
+    CREATE TABLE page (id int PRIMARY KEY, body xml CHECK (body IS DOCUMENT));
+    CREATE VIEW fragment AS SELECT NOT body IS DOCUMENT AS yes FROM page;
+    CREATE RULE purge AS ON DELETE TO fragment DO INSTEAD DELETE FROM page p WHERE p.id = 0;
     CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;
     CREATE TABLE visit (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, v text) PARTITION BY RANGE (id);
     CREATE TABLE visit_rest PARTITION OF visit DEFAULT;
@@ -79,4 +82,25 @@ async fn incompatibilities_are_reported_early_and_the_rest_is_migrated() {
     let other = r#"CREATE OR REPLACE VIEW few AS SELECT id FROM "system_user" WHERE id < 6"#;
     new.sql("shop", other);
     assert_eq!(run("verify", &exclude).await.code, 10);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn not_null_no_inherit_is_preserved() {
+    let Some(bin) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return report_skip("STERNA_TEST_POSTGRES_18 is not set");
+    };
+    let server = PgServer::start_with_binaries(bin.as_ref());
+    server.create("shop");
+    server.create("copy");
+    let shop = "CREATE TABLE item (price int NOT NULL NO INHERIT);
+        CREATE TABLE draft () INHERITS (item); INSERT INTO draft VALUES (NULL)";
+    server.sql("shop", shop);
+    clone(&TestDir::new(), &server.url("shop"), &server.url("copy"))
+        .ok()
+        .await;
+    assert!(
+        server
+            .try_sql("copy", "INSERT INTO item VALUES (NULL)")
+            .is_err()
+    );
 }

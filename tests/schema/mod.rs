@@ -1,5 +1,6 @@
 //! Migration of table definitions, keys, defaults, privileges and other schema objects.
 
+mod catalog_options;
 mod column_defaults;
 mod existing_objects;
 pub(crate) mod grants;

@@ -23,6 +23,8 @@ pub mod value_storage;
 
 use std::fmt;
 
+use serde::{Deserialize, Deserializer};
+
 pub use self::capabilities::{
     CaseFolding, CommentSupport, ConstraintSupport, EngineFacts, IdentifierLimit, IdentifierRules,
     ObjectBehavior, ServerFlavor, SyntaxRules,
@@ -35,6 +37,14 @@ pub use self::sqlite::HIDDEN_ROWID;
 pub use crate::compat::engine::*;
 use crate::schema::{EndpointFacts, Engine};
 use crate::sql::lexer::{CommentStyle, Syntax};
+
+/// Reads a table's stored DDL in the form that inspecting the table gives in this version.
+pub(crate) fn deserialize_native_ddl<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<String>, D::Error> {
+    let ddl = Option::<String>::deserialize(deserializer)?;
+    Ok(ddl.map(postgres::internal_options::remove_internal_options))
+}
 
 impl Engine {
     /// Returns the engine's [`Dialect`] implementation.

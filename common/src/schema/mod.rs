@@ -346,6 +346,7 @@ pub struct TableSchema {
     pub native_options: String,
     /// The native CREATE TABLE statement, usable only on the same engine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "crate::engine::deserialize_native_ddl")]
     pub native_ddl: Option<String>,
     /// In PostgreSQL, the statement that adds the primary key after loading, if `native_ddl` omits
     /// it.

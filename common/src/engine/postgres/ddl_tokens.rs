@@ -102,6 +102,12 @@ pub fn equals_without_qualifiers(long: &str, short: &str) -> bool {
             {
                 (after, expected)
             }
+            // The alias of an updated table before PostgreSQL 15.20.
+            ([Token::Name("AS"), alias @ Token::Name(_), rest @ ..], [same, expected @ ..])
+                if alias == same =>
+            {
+                (rest, expected)
+            }
             // A trigger before PostgreSQL 12.
             (
                 [Token::Name("EXECUTE"), Token::Name("FUNCTION"), rest @ ..],
@@ -152,6 +158,8 @@ mod tests {
             ("SELECT a.id FROM a, b", "SELECT b.id FROM a, b", false),
             ("SELECT 't.id' FROM t", "SELECT 'id' FROM t", false),
             ("SELECT t.a FROM t", "SELECT b FROM t", false),
+            ("DELETE FROM t AS x", "DELETE FROM t x", true),
+            ("DELETE FROM t AS x", "DELETE FROM t y", false),
             ("SELECT USER", "SELECT \"USER\"", false),
         ] {
             assert_eq!(

@@ -2,6 +2,7 @@
 
 mod alter_routines_and_sequences;
 mod ddl_tokens;
+pub(super) mod internal_options;
 mod normalize_expressions;
 mod object_syntax;
 mod schema_rename;

@@ -7,14 +7,15 @@ use super::ddl_tokens::{Token, tokenize_ddl};
 const OPEN: Token<'_> = Token::Sign("(");
 const CLOSE: Token<'_> = Token::Sign(")");
 
-/// Rewrites DDL to the form that the server prints after executing it.
+/// Rewrites DDL to a form for comparison, which is the same before and after a server executes it.
 pub fn normalize_ddl(text: &str) -> String {
     let mut all = tokenize_ddl(text);
     // Go backward, so that inner expressions are normalized before outer ones.
     for at in (0..all.len()).rev() {
         let rest = all.get(at..).unwrap_or_default();
-        if let Some((length, new)) =
-            distribute_array_cast(rest).or_else(|| flatten_first_operand(rest))
+        if let Some((length, new)) = distribute_array_cast(rest)
+            .or_else(|| flatten_first_operand(rest))
+            .or_else(|| unwrap_is_document(rest))
         {
             all.splice(at..at + length, new);
         }
@@ -58,6 +59,17 @@ fn flatten_first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>
     let next = all.get(end + 2)?;
     let is_uniform = !operators.is_empty() && operators.iter().all(|at| all[*at] == *next);
     is_uniform.then(|| (end + 1, all[1..end].to_vec()))
+}
+
+/// Removes the parentheses of `(x IS DOCUMENT)`, which PostgreSQL prints only since 15.20.
+fn unwrap_is_document<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
+    let [OPEN, ..] = all else {
+        return None;
+    };
+    let (end, _) = scan_brackets(all, 0, |_| false)?;
+    let inner = &all[1..end];
+    matches!(inner, [.., Token::Name("IS"), _, Token::Name("DOCUMENT")])
+        .then(|| (end + 1, inner.to_vec()))
 }
 
 /// Returns the index of the bracket that closes the one at `start`, and the indexes of the matching

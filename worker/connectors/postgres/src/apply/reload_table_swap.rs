@@ -17,6 +17,7 @@ use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
 use crate::catalog::objects::CREATE_POLICY;
+use crate::catalog::table_queries::options_sql;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 use crate::ddl::reload_staging_tables::{
@@ -610,9 +611,10 @@ const GRANTEE: &str = "CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_g
 /// Returns the query that generates statements to restore the old table's views, triggers and
 /// policies on the new table, and the privileges on the columns that `new` still has.
 fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
+    let options = options_sql("v.reloptions", "");
     format!(
         "SELECT format('CREATE OR REPLACE VIEW %s%s AS %s', v.oid::regclass, ' WITH (' || \
-         array_to_string(v.reloptions, ', ') || ')', rtrim(pg_get_viewdef(v.oid), ';')) FROM pg_class v WHERE \
+         {options} || ')', rtrim(pg_get_viewdef(v.oid), ';')) FROM pg_class v WHERE \
          v.relkind = 'v' AND v.oid IN (SELECT r.ev_class FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
          WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old}) UNION ALL SELECT \
          pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = {old} AND NOT tgisinternal AND tgparentid = 0 \

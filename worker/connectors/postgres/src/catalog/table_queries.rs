@@ -90,11 +90,12 @@ pub fn not_in_extension(class: &str, oid: &str) -> String {
 }
 
 /// Returns an SQL expression that formats an options array as the contents of `WITH (…)`, or NULL
-/// if it is empty.
+/// if it has no option that a user can set. The server maintains the options with the prefix `pg_`,
+/// such as `pg_attver` since 15.20.
 pub fn options_sql(array: &str, prefix: &str) -> String {
     format!(
         "(SELECT string_agg(format('{prefix}%I=%L', o.option_name, o.option_value), ', ') FROM \
-         pg_options_to_table({array}) o)"
+         pg_options_to_table({array}) o WHERE o.option_name !~ '^pg_')"
     )
 }
 
@@ -160,6 +161,7 @@ pub fn columns_query(oids: &str) -> String {
          a.atttypmod) AS type, (a.attnotnull AND coalesce(nn.convalidated, true)) AS not_null, CASE WHEN \
          nn.conname <> format('%s_%s_not_null', c.relname, a.attname) THEN nn.conname END AS \
          not_null_name, coalesce(NOT nn.conislocal, false) AS not_null_inherited, \
+         coalesce(nn.connoinherit, false) AS not_null_no_inherit, \
          pg_get_expr(d.adbin, d.adrelid) AS expression, a.attidentity AS identity, \
          a.attgenerated AS generated, CASE WHEN \
          a.attcollation <> t.typcollation AND a.attcollation <> 0 THEN \
@@ -234,17 +236,21 @@ pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
     )
 }
 
+/// SQL expression for the statements that set the statistics targets of an index's expressions.
+const INDEX_STATISTICS: &str = "CASE WHEN i.indexprs IS NULL THEN '' ELSE coalesce((SELECT \
+    string_agg(format(E';\\nALTER INDEX %s ALTER COLUMN %s SET STATISTICS %s', ic.oid::regclass, \
+    s.attnum, s.attstattarget), '') FROM pg_attribute s WHERE s.attrelid = ic.oid AND \
+    s.attstattarget >= 0), '') END";
+
 /// Returns the query for all indexes except primary keys. The column list is returned only if it
 /// fully describes the index key.
 pub fn indexes_query() -> String {
     format!(
         "SELECT i.indrelid::int8 AS relation, ic.relname AS name, ic.oid::regclass::text AS sql, \
          i.indisunique OR i.indisexclusion AS unique, i.indisvalid OR t.relkind = 'p' AS valid, \
-         {} || CASE WHEN i.indexprs IS NULL THEN '' ELSE coalesce((SELECT string_agg(format(E';\\nALTER \
-         INDEX %s ALTER COLUMN %s SET STATISTICS %s', ic.oid::regclass, s.attnum, s.attstattarget), '') \
-         FROM pg_attribute s WHERE s.attrelid = ic.oid AND s.attstattarget >= 0), '') END AS definition, \
+         {} || {INDEX_STATISTICS} AS definition, \
          CASE WHEN k.oid IS NOT NULL THEN format('ALTER TABLE ONLY %s ADD CONSTRAINT %I %s', \
-         t.oid::regclass, k.conname, pg_get_constraintdef(k.oid)) END AS constraint, \
+         t.oid::regclass, k.conname, pg_get_constraintdef(k.oid)) || {INDEX_STATISTICS} END AS constraint, \
          {} AS options, (SELECT h.inhparent::regclass::text FROM pg_inherits h WHERE h.inhrelid = \
          i.indexrelid) AS parent, \
          pg_get_expr(i.indpred, i.indrelid) AS condition, \

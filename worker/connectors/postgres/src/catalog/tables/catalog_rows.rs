@@ -40,6 +40,8 @@ pub struct ColumnRow {
     /// True if NOT NULL is only inherited, and is therefore dropped with the parent's constraint
     /// (PostgreSQL 18 and newer).
     pub not_null_inherited: bool,
+    /// Whether child tables may have NULLs in the column (PostgreSQL 18).
+    pub not_null_no_inherit: bool,
     pub expression: Option<String>,
     pub identity: String,
     pub generated: String,

@@ -142,6 +142,9 @@ fn column_definition(column: &ColumnRow, parts: &TableCatalogRows<'_>) -> String
             sql.push_str(&format!(" CONSTRAINT {}", ident(name)));
         }
         sql.push_str(" NOT NULL");
+        if column.not_null_no_inherit {
+            sql.push_str(" NO INHERIT");
+        }
     }
     sql
 }
