@@ -20,6 +20,7 @@ mod engine_pairs;
 mod failover;
 pub(crate) mod fixture;
 mod generated_ids;
+mod large_binlog_events;
 mod log_retention;
 mod outages;
 mod point_in_time;

@@ -75,10 +75,17 @@ async fn replica_and_its_primary_are_rejected() {
     let standby = primary.standby();
     assert_pair_rejected(&dir, &standby.url("shop"), &primary.url("shop")).await;
     let (primary, replica) = (
-        MariadbServer::start(&["--server-id=11"]).await,
+        MariadbServer::start(&["--server-id=11", "--max-allowed-packet=1M"]).await,
         MariadbServer::start(&["--server-id=12"]).await,
     );
     let shop = primary.create("shop").await;
+    // `BINLOG_GTID_POS` cannot read past the event of this update.
+    let large_event = [
+        "CREATE TABLE file (n INT, body LONGBLOB) SELECT 0 n, REPEAT('x', 700000) body",
+        "UPDATE file SET n = 1",
+        "DROP TABLE file",
+    ];
+    mysql_exec(&shop, &large_event).await;
     mysql_exec(&shop, &CRATES).await;
     let follow = format!(
         "CHANGE MASTER TO master_host = '127.0.0.1', master_port = {}, master_user = 'root', \
@@ -92,6 +99,14 @@ async fn replica_and_its_primary_are_rejected() {
     .await;
     assert_pair_rejected(&dir, &replica.url("shop"), &shop).await;
     assert_pair_rejected(&dir, &shop, &replica.url("shop")).await;
+    let checked = Sterna::new(dir.path(), &["check", &replica.url("shop"), &shop])
+        .superuser("binlog coordinates are compared only if replication status is visible")
+        .run()
+        .await;
+    assert!(
+        checked.stdout.contains("is a replica of target"),
+        "{checked}"
+    );
     assert_eq!(primary.count("shop.crate").await, 2);
     // A different database on the primary is a valid target.
     let (source, copy) = (replica.url("shop"), primary.create("copy").await);

@@ -15,10 +15,11 @@ use tokio::time::Instant;
 use super::binlog::decompression::decompress_event;
 use super::binlog::gtid_event::is_gtid_event;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET};
+use super::binlog::position_validation;
 use super::binlog::query_event::BinlogStatement;
 use super::binlog::range_scan::BinlogRangeScan;
+use super::binlog::server_status::{self, BinlogFile};
 use super::binlog::sql_lexer::StatementTokens;
-use super::binlog::status_queries::{self, BinlogFile};
 use super::decode::transaction_decoder::{self, RowEventKind};
 use super::statement_classifier::{StatementClass, TableResolver, classify_statement};
 use crate::connection::session::{MysqlHost, SessionUse};
@@ -102,11 +103,15 @@ pub async fn scan_external_writes(
     tables: &WatchedTables,
 ) -> Result<WriteScanResult> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    status_queries::validate_position(&mut session, &BinlogPosition::at(from.clone()), identity)
-        .await?;
-    let status = status_queries::binlog_status(&mut session)
+    position_validation::validate_position(
+        &mut session,
+        &BinlogPosition::at(from.clone()),
+        identity,
+    )
+    .await?;
+    let status = server_status::binlog_status(&mut session)
         .await?
-        .ok_or_else(status_queries::binlog_disabled_error)?;
+        .ok_or_else(server_status::binlog_disabled_error)?;
     if status.filtered {
         // A filtered binlog may lack external writes, or the fence updates that identify Sterna's
         // writes.
@@ -115,10 +120,8 @@ pub async fn scan_external_writes(
         return Err(Error::permanent(Code::LogUnusable, what));
     }
     let end = status.end;
-    let (start, is_all) = choose_scan_start(
-        &status_queries::list_binlog_files(&mut session).await?,
-        from,
-    );
+    let (start, is_all) =
+        choose_scan_start(&server_status::list_binlog_files(&mut session).await?, from);
     let mut scan = WriteScanner::new(tables, session.info.mariadb);
     let mut events = BinlogRangeScan::open(host, session, &start, &end).await?;
     let started = Instant::now();

@@ -14,8 +14,9 @@ use super::binlog::gtid_event::{is_gtid_event, parse_gtid_event};
 use super::binlog::gtid_lookup::{self, generation, pass_transaction};
 use super::binlog::gtid_set::{Gtid, GtidSet};
 use super::binlog::position::BinlogPosition;
+use super::binlog::position_validation;
 use super::binlog::range_scan::BinlogRangeScan;
-use super::binlog::status_queries;
+use super::binlog::server_status;
 use super::decode::transaction_decoder::{self, RowEventKind};
 use super::prerequisites;
 use crate::connection::replica_status;
@@ -43,7 +44,7 @@ async fn prove_history(host: &MysqlHost, history: &SourceHistory) -> Result<Stri
     let resume = BinlogPosition::parse(&history.resume.text)?;
     let seen = BinlogPosition::parse(&history.seen.text)?;
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let identity = status_queries::server_identity(&mut session).await?;
+    let identity = server_status::server_identity(&mut session).await?;
     if identity == history.identity {
         let is_same_server = is_previous_server(host, history);
         if is_same_server == Some(false) {
@@ -54,7 +55,7 @@ async fn prove_history(host: &MysqlHost, history: &SourceHistory) -> Result<Stri
         // After a reset of its binlog, a server assigns the same GTIDs to other transactions.
         let is_local = |position: &&BinlogPosition| position.generation == generation(host);
         for position in [&resume, &seen].into_iter().filter(is_local) {
-            status_queries::validate_position(&mut session, position, &identity).await?;
+            position_validation::validate_position(&mut session, position, &identity).await?;
         }
         // The job keeps its generation, so the coordinates suffice.
         if is_same_server == Some(true) && is_local(&&resume) && resume.skip.is_empty() {
@@ -158,7 +159,7 @@ async fn check_binlog(
     } else {
         GtidSet::default()
     };
-    let end = status_queries::require_binlog_status(&mut session)
+    let end = server_status::require_binlog_status(&mut session)
         .await?
         .end;
     let mut events = BinlogRangeScan::open(host, session, &start.point, &end).await?;
@@ -289,7 +290,7 @@ async fn find_gtids(host: &MysqlHost, gtids: GtidSet) -> Result<BinlogPosition> 
         return Ok(position);
     }
     // Only the binlog shows whether a sequence number belongs to the given server ID.
-    let end = status_queries::require_binlog_status(&mut session).await?;
+    let end = server_status::require_binlog_status(&mut session).await?;
     let mut events = BinlogRangeScan::open(host, session, &position.point, &end.end).await?;
     let mut expected = position.skip.clone();
     while !expected.is_empty() {

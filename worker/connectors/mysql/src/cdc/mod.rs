@@ -28,7 +28,8 @@ use self::binlog::event_receiver::BinlogReceiver;
 use self::binlog::gtid_lookup::{self, generation};
 use self::binlog::gtid_set::GtidSet;
 use self::binlog::position::BinlogPosition;
-use self::binlog::status_queries;
+use self::binlog::position_validation;
+use self::binlog::server_status;
 use self::decode::transaction_decoder::ChangeBatchDecoder;
 use self::snapshot_visibility::TransactionIds;
 pub use self::snapshot_visibility::is_in_snapshot;
@@ -62,7 +63,7 @@ pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
 
 pub async fn current_position(host: &MysqlHost) -> Result<Position> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let status = status_queries::require_binlog_status(&mut session).await?;
+    let status = server_status::require_binlog_status(&mut session).await?;
     // Read last, so that the set includes every commit that was visible at an earlier position.
     let committed = gtid_lookup::committed_gtids(&mut session).await?;
     let end = BinlogPosition {
@@ -116,10 +117,10 @@ async fn find_position(
     identity: &str,
 ) -> Result<BinlogPosition> {
     if position.generation == generation(host) {
-        status_queries::validate_position(session, &position, identity).await?;
+        position_validation::validate_position(session, &position, identity).await?;
         return Ok(position);
     }
-    status_queries::require_same_server(session, identity).await?;
+    position_validation::require_same_server(session, identity).await?;
     if position.generation > generation(host) {
         let what = format!("binlog position {position} belongs to a server after a later failover");
         return Err(Error::permanent(Code::SourceOther, what));
@@ -129,10 +130,10 @@ async fn find_position(
 
 pub async fn resolve_position(host: &MysqlHost, text: &str) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let identity = status_queries::server_identity(&mut session).await?;
+    let identity = server_status::server_identity(&mut session).await?;
     let mut start = match GtidSet::parse_printed(text).filter(|gtids| !gtids.is_empty()) {
         Some(gtids) => failover::resolve_user_gtids(host, gtids).await?,
-        None => status_queries::resolve_user_position(&mut session, text).await?,
+        None => position_validation::resolve_user_position(&mut session, text).await?,
     };
     start.generation = generation(host);
     if start.executed.is_none() {

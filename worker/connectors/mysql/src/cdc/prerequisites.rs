@@ -10,7 +10,7 @@ use common::spec::job::JobSpec;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::{Error, NotVisible, Probed, Result, Role};
 
-use super::binlog::status_queries;
+use super::binlog::server_status;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::{
     cache_global_variables, current_account, global_variable,
@@ -168,8 +168,8 @@ pub async fn check_cdc_privileges(
         "REPLICATION CLIENT"
     };
     let (mut privileges, mut denied) = (BTreeSet::new(), Vec::new());
-    match status_queries::binlog_status(session).await {
-        Ok(None) => return Ok(Some(status_queries::binlog_disabled_error().failure)),
+    match server_status::binlog_status(session).await {
+        Ok(None) => return Ok(Some(server_status::binlog_disabled_error().failure)),
         Ok(Some(status)) if status.filtered => {
             return Ok(Some(cdc_failure(
                 "the server excludes databases from its binlog (binlog-do-db or \

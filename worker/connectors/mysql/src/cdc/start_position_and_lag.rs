@@ -19,7 +19,8 @@ use uuid::Uuid;
 use super::binlog::event_receiver::BinlogReceiver;
 use super::binlog::gtid_lookup;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
-use super::binlog::status_queries::{self, replica_id};
+use super::binlog::position_validation;
+use super::binlog::server_status::{self, replica_id};
 use crate::connection::open_transactions::{self, InnodbTransaction};
 use crate::connection::server_variables::global_variable;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -40,7 +41,7 @@ pub async fn establish_start_position(
     _work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let identity = status_queries::server_identity(&mut session).await?;
+    let identity = server_status::server_identity(&mut session).await?;
     let mut start = if session.info.mariadb {
         snapshot_position(&mut session).await?
     } else {
@@ -62,7 +63,7 @@ pub async fn establish_start_position(
 
 /// Returns the end of the binlog with exactly the GTIDs before it. MySQL only.
 async fn end_position(host: &MysqlHost, session: &mut MysqlSession) -> Result<BinlogPosition> {
-    let mut status = status_queries::require_binlog_status(session).await?;
+    let mut status = server_status::require_binlog_status(session).await?;
     if !gtid_lookup::has_gtids(session).await? {
         return Ok(BinlogPosition::at(status.end));
     }
@@ -70,7 +71,7 @@ async fn end_position(host: &MysqlHost, session: &mut MysqlSession) -> Result<Bi
         if let Some(end) = gtid_lookup::end_if_idle_since(session, status).await? {
             return Ok(end);
         }
-        status = status_queries::require_binlog_status(session).await?;
+        status = server_status::require_binlog_status(session).await?;
     }
     Ok(BinlogPosition {
         executed: gtid_lookup::gtids_before(host, session, &status.end).await?,
@@ -101,10 +102,10 @@ async fn snapshot_position(session: &mut MysqlSession) -> Result<BinlogPosition>
     let file = value("Binlog_snapshot_file").filter(|file| !file.is_empty());
     let offset = value("Binlog_snapshot_position").and_then(|offset| offset.parse().ok());
     let (Some(file), Some(offset)) = (file, offset) else {
-        return Err(status_queries::binlog_disabled_error());
+        return Err(server_status::binlog_disabled_error());
     };
     let mut position = BinlogPosition::at(BinlogCoordinates::new(file, offset));
-    position.executed = status_queries::gtids_at(session, &position.point).await?;
+    position.executed = position_validation::gtids_at(session, &position.point).await?;
     Ok(position)
 }
 
@@ -191,7 +192,7 @@ pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
     // which takes 0.1 s.
     let probe_id = Uuid::now_v7().simple().to_string();
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let end = status_queries::require_binlog_status(&mut session)
+    let end = server_status::require_binlog_status(&mut session)
         .await?
         .end;
     let mut source = BinlogReceiver::open(host, session, &JobUid(probe_id), &end).await?;
@@ -203,8 +204,7 @@ pub async fn probe_binlog_access(host: &MysqlHost) -> Result<()> {
 pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let replicas =
-        status_queries::query_with_fallback(&mut session, "SHOW SLAVE HOSTS", "SHOW REPLICAS")
-            .await;
+        server_status::query_with_fallback(&mut session, "SHOW SLAVE HOSTS", "SHOW REPLICAS").await;
     let server_id = replica_id(job).to_string();
     let has_id = |row: &Vec<Option<String>>| {
         row.first()
@@ -213,7 +213,7 @@ pub async fn release_dump_session(host: &MysqlHost, job: &JobUid) -> Result<()> 
     if !replicas.is_ok_and(|rows| rows.iter().any(has_id)) {
         return Ok(());
     }
-    let end = status_queries::require_binlog_status(&mut session)
+    let end = server_status::require_binlog_status(&mut session)
         .await?
         .end;
     // The server terminates the old session before it answers, so no wait is needed.
@@ -231,7 +231,7 @@ pub async fn binlog_state(host: &MysqlHost, position: &Position) -> Result<LogSt
     if parsed.generation < generation {
         parsed = gtid_lookup::locate(host, &mut session, &parsed).await?;
     }
-    let files = status_queries::list_binlog_files(&mut session).await?;
+    let files = server_status::list_binlog_files(&mut session).await?;
     let order = parsed.point.order();
     let number = |file: &str| super::binlog::position::file_number(file).unwrap_or(0);
     let mut state = LogState::default();

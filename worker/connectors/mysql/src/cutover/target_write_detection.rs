@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::control_table;
 use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
-use crate::cdc::binlog::status_queries;
+use crate::cdc::binlog::position_validation;
+use crate::cdc::binlog::server_status;
 use crate::cdc::external_write_scan::{self, WatchedTables, WriteScanResult};
 use crate::connection::quote::database_of;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -44,7 +45,7 @@ pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result
     let mut session = host.open(Role::Target, SessionUse::Read).await?;
     let before = BinlogBaseline::parse(baseline);
     if let Some((baseline, position)) = &before
-        && status_queries::validate_position(
+        && position_validation::validate_position(
             &mut session,
             &BinlogPosition::at(position.clone()),
             &baseline.identity,
@@ -54,11 +55,11 @@ pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result
     {
         return Ok(None);
     }
-    let Some(status) = status_queries::binlog_status(&mut session).await? else {
+    let Some(status) = server_status::binlog_status(&mut session).await? else {
         return Ok(None);
     };
-    let identity = status_queries::server_identity(&mut session).await?;
-    let files = status_queries::list_binlog_files(&mut session).await?;
+    let identity = server_status::server_identity(&mut session).await?;
+    let files = server_status::list_binlog_files(&mut session).await?;
     // Skip the file's four-byte magic number.
     let oldest = { files.into_iter().next() }.map(|file| BinlogCoordinates::new(file.name, 4));
     let oldest = oldest.filter(|oldest| {

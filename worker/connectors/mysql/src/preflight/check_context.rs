@@ -7,7 +7,7 @@ use common::spec::job::JobPurpose;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Probed, Result, Role};
 
-use crate::cdc::binlog::status_queries::SqlResult;
+use crate::cdc::binlog::server_status::SqlResult;
 use crate::connection::privileges::classify_probe;
 use crate::connection::server_variables::{cache_global_variables, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};

@@ -9,7 +9,8 @@ use common::base::error_code::ErrorClass;
 use connector_base::api::database_identity::{DatabaseIdentity, IdentityMarker, random_lock_id};
 use connector_base::{Probed, Result, Role};
 
-use crate::connection::quote::text_literal;
+use crate::cdc::binlog::position::BinlogCoordinates;
+use crate::cdc::binlog::position_validation::gtids_at;
 use crate::connection::replica_status::{replication_channels, status_is_nonzero};
 use crate::connection::server_variables::global_variable;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
@@ -72,16 +73,14 @@ pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) 
             offset,
             gtids,
         } if session.info.mariadb => {
-            let sql = format!("SELECT BINLOG_GTID_POS({}, {offset})", text_literal(file));
-            let local = query_if_available(&mut session, &sql).await?;
-            let Some(local) = local else {
-                return is_origin(&mut session, &gtids.join(",")).await;
+            let point = BinlogCoordinates::new(file, offset.parse().unwrap_or(0));
+            let local = match gtids_at(&mut session, &point).await {
+                Err(error) if error.class == ErrorClass::Permanent => {
+                    return is_origin(&mut session, &gtids.join(",")).await;
+                }
+                local => local?.unwrap_or_default().latest(),
             };
-            let local = local.into_iter().flatten().flatten().next();
-            local.is_some_and(|local| {
-                let mut local = local.split(',').filter(|gtid| !gtid.is_empty()).peekable();
-                local.peek().is_some() && local.all(|gtid| gtids.iter().any(|known| known == gtid))
-            })
+            !local.is_empty() && local.iter().all(|gtid| gtids.contains(&gtid.to_string()))
         }
         _ => false,
     })

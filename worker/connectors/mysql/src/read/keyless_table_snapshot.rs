@@ -29,7 +29,8 @@ use tokio::time::sleep;
 
 use crate::cdc::binlog::gtid_lookup::{self, has_gtids};
 use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
-use crate::cdc::binlog::status_queries::{self, binlog_disabled_error, require_binlog_status};
+use crate::cdc::binlog::position_validation;
+use crate::cdc::binlog::server_status::{binlog_disabled_error, require_binlog_status};
 use crate::connection::galera;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
@@ -177,7 +178,7 @@ async fn begin_mariadb_snapshot(session: &mut MysqlSession) -> Result<BinlogPosi
             return Ok(position);
         }
     }
-    position.executed = status_queries::gtids_at(session, &position.point).await?;
+    position.executed = position_validation::gtids_at(session, &position.point).await?;
     Ok(position)
 }
 

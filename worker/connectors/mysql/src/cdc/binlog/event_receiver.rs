@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::dump_protocol::BinlogDump;
 use super::position::BinlogCoordinates;
-use super::status_queries::{self, replica_id, replica_uuid};
+use super::server_status::{self, replica_id, replica_uuid};
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::classify;
 
@@ -141,7 +141,7 @@ impl BinlogReceiver {
         let mysql_async::Error::Server(server) = error else {
             return failed.error;
         };
-        match status_queries::classify_dump_error(server.code, &server.message) {
+        match server_status::classify_dump_error(server.code, &server.message) {
             Some(mut failure) => {
                 failure.what = format!("{}: {}", self.name, failure.what);
                 // Retry if the server is shutting down or another session of this job has

@@ -11,8 +11,8 @@ use super::gtid_event::{is_gtid_event, parse_gtid_event};
 use super::gtid_set::{Gtid, GtidSet};
 use super::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET};
 use super::range_scan::BinlogRangeScan;
-use super::status_queries::{self, BinlogStatus};
-use crate::connection::quote::quote_string;
+use super::server_status::{self, BinlogStatus};
+use crate::connection::quote::{quote_string, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 /// Returns the generation of the positions that the job takes on `host`.
@@ -63,7 +63,7 @@ pub async fn end_if_idle_since(
     before: BinlogStatus,
 ) -> Result<Option<BinlogPosition>> {
     let owned = session.query_value("SELECT @@GLOBAL.gtid_owned").await?;
-    let after = status_queries::require_binlog_status(session).await?;
+    let after = server_status::require_binlog_status(session).await?;
     if before != after || owned.is_some_and(|owned| !owned.is_empty()) {
         return Ok(None);
     }
@@ -81,12 +81,12 @@ pub async fn gtids_before(
     point: &BinlogCoordinates,
 ) -> Result<Option<GtidSet>> {
     if session.info.mariadb {
-        return status_queries::gtids_at(session, point).await;
+        return mariadb_gtids_before(session, point).await;
     }
     if !has_gtids(session).await? {
         return Ok(None);
     }
-    let status = status_queries::require_binlog_status(session).await?;
+    let status = server_status::require_binlog_status(session).await?;
     if status.end == *point
         && let Some(end) = end_if_idle_since(session, status).await?
     {
@@ -95,24 +95,83 @@ pub async fn gtids_before(
     let Some(mut gtids) = gtids_before_file(session, &point.file).await? else {
         return Ok(None);
     };
+    scan_gtids(host, point, &mut gtids).await?;
+    Ok(Some(gtids))
+}
+
+/// Returns MariaDB's GTID position at `point`, or `None` if no event starts or ends there.
+pub async fn mariadb_gtids_before(
+    session: &mut MysqlSession,
+    point: &BinlogCoordinates,
+) -> Result<Option<GtidSet>> {
+    if let Some(gtids) = binlog_gtid_pos(session, &point.file, point.offset).await? {
+        return Ok(Some(gtids));
+    }
+    let Some(mut gtids) = gtids_before_file(session, &point.file).await? else {
+        return Ok(None);
+    };
+    // The GTID position cannot change while the binlog's end stays the same.
+    let status = server_status::require_binlog_status(session).await?;
+    if status.end == *point {
+        let at_end = committed_gtids(session).await?;
+        if status == server_status::require_binlog_status(session).await? {
+            return Ok(at_end);
+        }
+    }
+    let files = server_status::list_binlog_files(session).await?;
+    let file = files.iter().find(|file| file.name == point.file);
+    let Some(file) = file.filter(|file| point.offset <= file.bytes) else {
+        return Ok(None);
+    };
+    // If the server can read the whole file, it has rejected the offset itself.
+    if binlog_gtid_pos(session, &file.name, file.bytes)
+        .await?
+        .is_some()
+    {
+        return Ok(None);
+    }
+    let is_boundary = scan_gtids(session.host(), point, &mut gtids).await?;
+    Ok(is_boundary.then_some(gtids))
+}
+
+/// Calls `BINLOG_GTID_POS`. It returns NULL for invalid coordinates, but also, without a warning,
+/// for all offsets after an event that exceeds `max_allowed_packet`. A binlog dump has no such limit.
+async fn binlog_gtid_pos(
+    session: &mut MysqlSession,
+    file: &str,
+    offset: u64,
+) -> Result<Option<GtidSet>> {
+    let sql = format!("SELECT BINLOG_GTID_POS({}, {offset})", text_literal(file));
+    let text = session.query_value(&sql).await?;
+    text.as_deref().map(parse_server_gtids).transpose()
+}
+
+/// Adds the GTIDs that the binlog file has before `point`. Returns whether an event ends there.
+async fn scan_gtids(
+    host: &MysqlHost,
+    point: &BinlogCoordinates,
+    gtids: &mut GtidSet,
+) -> Result<bool> {
     let start = BinlogCoordinates::new(&point.file, FIRST_EVENT_OFFSET);
     let reader = host.open(Role::Source, SessionUse::Read).await?;
     let mut events = BinlogRangeScan::open(host, reader, &start, point).await?;
+    let mut last_end = 0;
     while let Some(event) = events.next().await? {
+        last_end = event.header().log_pos();
         if is_gtid_event(event.header().event_type_raw())
             && let Some(gtid) = parse_gtid_event(&event)?.gtid
         {
             gtids.add(&gtid);
         }
     }
-    Ok(Some(gtids))
+    // An event header holds only the low 32 bits of the offset.
+    Ok(last_end == point.offset as u32)
 }
 
 /// Returns the GTIDs that cannot be read from `file` or a later file, if its header lists them.
 pub async fn gtids_before_file(session: &mut MysqlSession, file: &str) -> Result<Option<GtidSet>> {
     if session.info.mariadb {
-        let start = BinlogCoordinates::new(file, FIRST_EVENT_OFFSET);
-        return status_queries::gtids_at(session, &start).await;
+        return binlog_gtid_pos(session, file, FIRST_EVENT_OFFSET).await;
     }
     let sql = format!("SHOW BINLOG EVENTS IN {} LIMIT 3", quote_string(file));
     let events = session.query_rows(&sql).await?;
@@ -159,7 +218,7 @@ pub async fn locate(
         return Err(Error::permanent(Code::SourceOther, what));
     }
     let mut unavailable = GtidSet::default();
-    let files = status_queries::list_binlog_files(session).await?;
+    let files = server_status::list_binlog_files(session).await?;
     for file in files.into_iter().rev() {
         let Some(before) = gtids_before_file(session, &file.name).await? else {
             break;

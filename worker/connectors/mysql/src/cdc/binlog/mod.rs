@@ -8,9 +8,17 @@ pub(super) mod gtid_event;
 pub(crate) mod gtid_lookup;
 pub mod gtid_set;
 pub mod position;
+pub(crate) mod position_validation;
 pub mod query_event;
 pub(super) mod range_scan;
 pub mod retention;
+pub(crate) mod server_status;
 pub(super) mod sql_lexer;
-pub mod status_queries;
 pub(super) mod table_map;
+
+/// The released path of the items of `position_validation` and `server_status`.
+#[doc(hidden)]
+pub mod status_queries {
+    pub use super::position_validation::*;
+    pub use super::server_status::*;
+}

@@ -1,7 +1,7 @@
 //! Determines the binlog retention period. Amazon RDS and Aurora purge binlog files according to a
 //! service setting that server variables do not reflect.
 
-use super::status_queries::SqlResult;
+use super::server_status::SqlResult;
 use crate::connection::server_variables::global_variable;
 use crate::connection::session::MysqlSession;
 

@@ -28,7 +28,7 @@ use super::binlog::event_receiver::BinlogReceiver;
 use super::binlog::gtid_lookup::pass_transaction;
 use super::binlog::gtid_set::GtidSet;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
-use super::binlog::status_queries;
+use super::binlog::position_validation;
 use super::decode::transaction_decoder::{ChangeBatchDecoder, TableIdCache};
 use super::indirect_writes::StoredPrograms;
 use super::snapshot_visibility::{TransactionIds, UNKNOWN_ID};
@@ -379,7 +379,7 @@ impl BinlogChangeStream {
         }
         self.reset_checked_at = Instant::now();
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        status_queries::require_binlog_reaches(&mut session, &cursor, &self.identity).await
+        position_validation::require_binlog_reaches(&mut session, &cursor, &self.identity).await
     }
 
     /// Fails if the list of hosts now leads to another server. A demoted primary that replicates

@@ -124,6 +124,8 @@ impl MysqlServerInfo {
 pub struct MysqlSession {
     /// The driver connection, or `None` after a timeout or fatal error.
     conn: Option<Conn>,
+    /// The endpoint that opened the session. `None` in the pool, which the endpoint owns.
+    host: Option<Box<MysqlHost>>,
     name: String,
     role: Role,
     /// Whether the last query still has unread rows.
@@ -170,6 +172,13 @@ impl BatchSession for MysqlSession {
 }
 
 impl MysqlSession {
+    /// Returns the endpoint, for work that needs a second connection.
+    pub(crate) fn host(&self) -> &MysqlHost {
+        self.host
+            .as_ref()
+            .expect("every session is set up before it is used")
+    }
+
     /// Prevents other jobs from reusing this session. Called before the session is recorded in a
     /// fence row, because the next owner of that row terminates it.
     pub fn restrict_to_job(&mut self) {

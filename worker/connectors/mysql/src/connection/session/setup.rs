@@ -191,6 +191,7 @@ impl MysqlSession {
     fn new(conn: Conn, name: String, role: Role) -> MysqlSession {
         MysqlSession {
             conn: Some(conn),
+            host: None,
             name,
             role,
             streaming: false,
@@ -209,6 +210,7 @@ impl MysqlSession {
     }
 
     async fn set_up(&mut self, host: &MysqlHost, purpose: SessionUse) -> Result<(), MysqlError> {
+        self.host = Some(Box::new(host.clone()));
         let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
         if purpose == SessionUse::Read && self.read_setup.as_ref().is_some_and(is_valid) {
             return Ok(());
