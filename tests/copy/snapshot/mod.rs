@@ -3,3 +3,4 @@
 mod bank_fixture;
 mod concurrent_writes;
 mod recopy;
+mod standby;

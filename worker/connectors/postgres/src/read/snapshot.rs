@@ -6,8 +6,13 @@
 //! Locking every table for the whole copy would queue the application behind any DDL statement, so
 //! each read checks its table instead. Only protected tables are locked. The holding session reads
 //! those, because another session would wait behind blocked DDL.
+//!
+//! An older standby can export a snapshot without its transactions in progress. An importing session
+//! then marks their rows as aborted, which hides these rows on the standby even after the commit.
+//! Such a snapshot is never exported: the holding session reads every table.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use common::protocol::snapshot_task::TableCount;
@@ -17,8 +22,9 @@ use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
 use connector_base::shared::read::row_count::{batches, deadline_ms};
-use connector_base::shared::read::snapshot_session_pool::SnapshotPool;
+use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
+use tokio::time::sleep;
 
 use super::bulk_read_client::PgBulkConnection;
 use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
@@ -28,10 +34,21 @@ use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::{Feature, ServerVersion};
 use crate::load::large_objects;
 
-/// An exported snapshot and the session that keeps it alive.
-pub struct ExportedSnapshot {
+/// Attempts to take a snapshot that an older standby can export, and the pause between them.
+const EXPORT_ATTEMPTS: u32 = 20;
+const EXPORT_PAUSE: Duration = Duration::from_millis(10);
+
+const EXPORT_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot()";
+/// Query that exports the snapshot only if it has no transactions in progress.
+const EXPORT_IF_IDLE_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot() FROM \
+    pg_catalog.txid_current_snapshot() s WHERE pg_catalog.txid_snapshot_xmin(s) = \
+    pg_catalog.txid_snapshot_xmax(s)";
+
+/// A snapshot and the session that keeps it alive.
+pub struct PostgresSnapshot {
     host: PgEndpoint,
-    id: String,
+    /// The identifier for imports, or `None` if the snapshot cannot be exported safely.
+    id: Option<String>,
     holder: Arc<SnapshotPool<PgSession>>,
     protected: Vec<TableRef>,
     version: ServerVersion,
@@ -40,8 +57,32 @@ pub struct ExportedSnapshot {
 pub async fn open_snapshot(
     host: &PgEndpoint,
     request: &SnapshotRequest,
-) -> Result<ExportedSnapshot> {
+) -> Result<PostgresSnapshot> {
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let mut id = begin_and_export(&mut session, host, request).await?;
+    for _ in 1..EXPORT_ATTEMPTS {
+        if id.is_some() {
+            break;
+        }
+        session.run("ROLLBACK").await?;
+        sleep(EXPORT_PAUSE).await;
+        id = begin_and_export(&mut session, host, request).await?;
+    }
+    Ok(PostgresSnapshot {
+        host: host.clone(),
+        id,
+        version: session.server.version_num,
+        holder: SnapshotPool::new(vec![session], PgSession::is_alive),
+        protected: request.protected.iter().map(TableSchema::place).collect(),
+    })
+}
+
+/// Begins the snapshot's transaction, and exports the snapshot if that is safe.
+async fn begin_and_export(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    request: &SnapshotRequest,
+) -> Result<Option<String>> {
     let (begin, wait) = match &request.import {
         Some(id) => (import_sql(id), " NOWAIT"),
         None => (BEGIN_SNAPSHOT.to_owned(), ""),
@@ -54,16 +95,13 @@ pub async fn open_snapshot(
             .run(&format!("LOCK TABLE {name} IN ACCESS SHARE MODE{wait}"))
             .await?;
     }
-    let id = session
-        .scalar("SELECT pg_catalog.pg_export_snapshot()")
-        .await?;
-    Ok(ExportedSnapshot {
-        host: host.clone(),
-        id: id.ok_or_else(|| snapshot_lost_error("pg_export_snapshot() returned no snapshot"))?,
-        version: session.server.version_num,
-        holder: SnapshotPool::new(vec![session], PgSession::is_alive),
-        protected: request.protected.iter().map(TableSchema::place).collect(),
-    })
+    let server = &session.server;
+    let export = if server.in_recovery && !server.version_num.exports_standby_snapshots() {
+        EXPORT_IF_IDLE_QUERY
+    } else {
+        EXPORT_QUERY
+    };
+    Ok(session.scalar(export).await?)
 }
 
 fn import_sql(id: &str) -> String {
@@ -77,9 +115,21 @@ fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
     qualified(host.schema_of(table.schema.as_deref()), &table.name)
 }
 
-impl ExportedSnapshot {
-    fn is_protected(&self, request: &ReadRequest) -> bool {
-        self.protected.contains(&request.table.place())
+impl PostgresSnapshot {
+    /// Returns the snapshot to import for a read, or `None` if the holding session must read.
+    fn import_id(&self, request: &ReadRequest) -> Option<&str> {
+        let is_protected = self.protected.contains(&request.table.place());
+        self.id.as_deref().filter(|_| !is_protected)
+    }
+
+    async fn holding_session(&self) -> Result<BorrowedSession<PgSession>> {
+        let mut session = self.holder.borrow().await?;
+        // The previous read may have changed a setting, or aborted the transaction.
+        session
+            .run(VALUE_FORMAT_SETTINGS)
+            .await
+            .map_err(|failed| snapshot_lost_error(&failed.error.failure.what))?;
+        Ok(session)
     }
 
     /// Returns the error to report for a failed snapshot import: the loss of the holding session if
@@ -88,9 +138,9 @@ impl ExportedSnapshot {
         self.keep_alive().await.err().unwrap_or(error)
     }
 
-    async fn imported_session(&self) -> Result<PgSession> {
+    async fn imported_session(&self, id: &str) -> Result<PgSession> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
-        match session.run(&import_sql(&self.id)).await {
+        match session.run(&import_sql(id)).await {
             Ok(_) => Ok(session),
             Err(failed) => Err(self.import_failed(failed.into()).await),
         }
@@ -198,30 +248,28 @@ fn is_covered(request: &ReadRequest, checked: &[Option<String>]) -> Result<bool>
 }
 
 #[async_trait]
-impl Snapshot for ExportedSnapshot {
+impl Snapshot for PostgresSnapshot {
     fn sessions(&self) -> u32 {
         1
     }
 
     fn export(&self) -> Option<String> {
-        Some(self.id.clone())
+        self.id.clone()
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let host = &self.host;
-        let reader = if self.is_protected(&request) {
-            let mut session = self.holder.borrow().await?;
-            // The previous read may have changed a setting, or aborted the transaction.
-            session
-                .run(VALUE_FORMAT_SETTINGS)
-                .await
-                .map_err(|failed| snapshot_lost_error(&failed.error.failure.what))?;
+        let Some(id) = self.import_id(&request) else {
+            let mut session = self.holding_session().await?;
             self.check_table(&mut session, &request).await?;
-            PostgresReader::on_session(session, host, &request, true).await?
-        } else if !self.must_compare_partitions(&request)
+            return Ok(Box::new(
+                PostgresReader::on_session(session, host, &request, true).await?,
+            ));
+        };
+        let reader = if !self.must_compare_partitions(&request)
             && let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await
         {
-            rows.defer(&import_sql(&self.id));
+            rows.defer(&import_sql(id));
             let check = self.table_check_query(&request);
             match rows
                 .row_within(&check, common::base::limits::TRANSFER_DEADLINE_MS)
@@ -232,7 +280,7 @@ impl Snapshot for ExportedSnapshot {
             };
             PostgresReader::on_bulk(rows, host, &request, true).await?
         } else {
-            let mut session = self.imported_session().await?;
+            let mut session = self.imported_session(id).await?;
             self.check_table(&mut session, &request).await?;
             PostgresReader::on_session(Box::new(session), host, &request, true).await?
         };
@@ -240,26 +288,35 @@ impl Snapshot for ExportedSnapshot {
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
-        let mut session = self.imported_session().await?;
         let mut counts = Vec::with_capacity(requests.len());
-        let runs =
-            Vec::from_iter(requests.chunk_by(|a, b| self.is_protected(a) == self.is_protected(b)));
+        let runs = Vec::from_iter(requests.chunk_by(|a, b| self.import_id(a) == self.import_id(b)));
         for run in runs {
+            let mut imported = match self.import_id(&run[0]) {
+                Some(id) => Some(self.imported_session(id).await?),
+                None => None,
+            };
             for batch in batches(run, |request| &request.table) {
-                if self.is_protected(&batch[0]) {
-                    let mut holder = self.holder.borrow().await?;
-                    counts.extend(self.count_tables(&mut holder, batch).await?);
-                } else {
-                    counts.extend(self.count_tables(&mut session, batch).await?);
-                }
+                counts.extend(match &mut imported {
+                    Some(session) => self.count_tables(session, batch).await?,
+                    None => {
+                        let mut holder = self.holding_session().await?;
+                        self.count_tables(&mut holder, batch).await?
+                    }
+                });
+            }
+            if let Some(mut session) = imported {
+                session.run("COMMIT").await?;
             }
         }
-        session.run("COMMIT").await?;
         Ok(counts)
     }
 
     async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
-        let mut session = self.imported_session().await?;
+        let Some(id) = &self.id else {
+            let mut holder = self.holding_session().await?;
+            return large_objects::read_chunks(&mut holder, read).await;
+        };
+        let mut session = self.imported_session(id).await?;
         let chunks = large_objects::read_chunks(&mut session, read).await?;
         session.run("COMMIT").await?;
         Ok(chunks)

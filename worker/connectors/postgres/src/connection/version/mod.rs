@@ -109,6 +109,21 @@ impl ServerVersion {
         self.0 >= feature.first_version()
     }
 
+    /// Whether a standby's exported snapshots always list the transactions in progress. Earlier
+    /// minor releases omit them all once one has more than 64 subtransactions.
+    pub fn exports_standby_snapshots(self) -> bool {
+        let first_minor = match self.0 / 10_000 {
+            ..14 => return false,
+            14 => 25,
+            15 => 20,
+            16 => 16,
+            17 => 12,
+            18 => 7,
+            _ => 1,
+        };
+        self.0 % 10_000 >= first_minor
+    }
+
     /// Fails if the server is too old for its `role` in the job. A former source also serves as the
     /// target of reverse replication and repairs.
     pub fn ensure_supported(self, role: Role, spec: &JobSpec) -> Result<(), Failure> {
