@@ -6,3 +6,4 @@ mod overwrite_protection;
 mod plan;
 mod same_database;
 mod schema_problems;
+mod unavailable_functions;

@@ -18,6 +18,7 @@ pub const TOO_MANY_CONNECTIONS: &str = "53300";
 pub const OUT_OF_MEMORY: &str = "53200";
 pub const UNIQUE_VIOLATION: &str = "23505";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
+pub const INSUFFICIENT_PRIVILEGE: &str = "42501";
 pub const UNDEFINED_TABLE: &str = "42P01";
 /// SQLSTATEs of a foreign key whose referenced table, column or unique key is missing, or whose
 /// column types do not match.
@@ -147,6 +148,20 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
 /// Whether the server rejected a row because its key already exists.
 pub fn is_duplicate_key(error: &Error) -> bool {
     error.has_server_code(&ServerCode::SqlState(UNIQUE_VIOLATION.to_owned()))
+}
+
+/// Whether a system function or view is revoked, missing or unsupported. Amazon Aurora rejects some
+/// WAL functions always (0A000), and others unless `wal_level` is `logical` (55000).
+pub fn is_unavailable(error: &Error) -> bool {
+    [
+        INSUFFICIENT_PRIVILEGE,
+        UNDEFINED_TABLE,
+        "42883",
+        "0A000",
+        NOT_IN_PREREQUISITE_STATE,
+    ]
+    .into_iter()
+    .any(|sqlstate| error.has_server_code(&ServerCode::SqlState(sqlstate.to_owned())))
 }
 
 /// Classifies the body of an ErrorResponse message.
@@ -325,7 +340,7 @@ fn classify_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, 
         "53100" if target => (Transient, Code::TargetFull),
         "58030" if target && message.contains("No space left") => (Transient, Code::TargetFull),
         "53100" => (Transient, generic_code(role)),
-        "42501" => (Permanent, Code::Privileges),
+        INSUFFICIENT_PRIVILEGE => (Permanent, Code::Privileges),
         "25006" if target => (Transient, Code::TargetReadOnly),
         // A standby rejects locks and similar operations during recovery.
         "55000" | "0A000" if target && message.contains("recovery") => {

@@ -12,7 +12,7 @@ use connector_base::{Error, InstancePin, Result, Role, SourceHistory};
 
 use super::failover_slots::is_failover_slot;
 use super::position::{self, SlotIdentity, format_lsn};
-use super::timeline::TimelineHistory;
+use super::timeline::{self, TimelineHistory};
 use super::{slot_and_publication, standby};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
@@ -30,8 +30,7 @@ enum Succession {
 pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Result<String> {
     let expected = SlotIdentity::parse(&history.identity)?;
     let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;
-    let system = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()";
-    let system = session.scalar(system).await?.unwrap_or_default();
+    let system = timeline::system_identifier(&mut session, host).await?;
     if system != expected.system || host.database != expected.database {
         return Err(refusal(format!(
             "it is database {} of system {system}, but the job has read database {} of system {}",

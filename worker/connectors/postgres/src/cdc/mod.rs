@@ -9,6 +9,7 @@ mod decode;
 mod external_publication;
 pub(crate) mod failover;
 pub(crate) mod failover_slots;
+pub(crate) mod output_plugin;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
 pub(crate) mod replica_identity;
@@ -17,7 +18,7 @@ pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
 pub(crate) mod standby;
-mod timeline;
+pub(crate) mod timeline;
 pub(crate) mod toast_fetch;
 pub(crate) mod wal_end;
 
@@ -250,7 +251,7 @@ impl ChangeStream for PgChangeStream {
                 if self.poller.is_due() {
                     if self.is_standby {
                         let session = self.catalog.session().await?;
-                        timeline::ensure_unchanged(session, &self.identity).await?;
+                        timeline::ensure_unchanged(session, &self.host, &self.identity).await?;
                     }
                     self.poller.poll(&mut self.catalog, &self.tables).await?;
                     self.poller.record_polled_lsn(self.position);

@@ -12,7 +12,7 @@ use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use serde::Deserialize;
 
 use super::external_publication::{ExternalPublication, RequiredTables};
-use super::standby;
+use super::{output_plugin, standby};
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
@@ -27,7 +27,7 @@ pub const PUBLICATION_HINT: &str = "with --publication NAME, Sterna reads a publ
 
 /// The alternative to CDC on a server that has no publications.
 pub const SNAPSHOT_REMEDY: &str =
-    "-- omit --follow and --incremental to copy a consistent snapshot";
+    "-- omit --follow, --keep-log and --full-every to copy a consistent snapshot";
 
 /// The job options on which the prerequisites depend.
 #[derive(Clone, Copy)]
@@ -234,6 +234,9 @@ async fn check_server(
             server.wal_level
         );
         found.add(what, Some(fix.to_owned()));
+    }
+    if let Some((what, fix)) = output_plugin::find_restriction(session).await? {
+        found.add(what, Some(fix));
     }
     if !server.may_replicate {
         let what = format!("role {} lacks the REPLICATION attribute", server.user);

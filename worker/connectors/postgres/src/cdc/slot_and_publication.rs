@@ -20,8 +20,7 @@ pub use super::position::slot_name;
 use super::position::{self, SlotIdentity, XidSnapshot};
 use super::replica_identity::publishable_relations;
 use super::schema_poll::{PolledPublication, SchemaPoller};
-use super::timeline::{PRIMARY_TIMELINE_SQL, TimelineHistory};
-use super::{failover_slots, prerequisites, replica_identity, standby};
+use super::{failover_slots, output_plugin, prerequisites, replica_identity, standby, timeline};
 use crate::catalog::table_queries::partition_tree_sql;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -260,7 +259,8 @@ async fn create_slot(
     let created = timeout_at(deadline, session.rows_within(&sql, longer_ms)).await;
     match created {
         Some(rows) => {
-            let cell = rows?
+            let cell = rows
+                .map_err(output_plugin::add_remedy_if_denied)?
                 .into_iter()
                 .next()
                 .and_then(|row| row.into_iter().next());
@@ -542,18 +542,9 @@ pub async fn read_identity(
     if session.server.in_recovery && (external.is_none() || !standby::can_decode(session)) {
         return Err(failover_slots::demoted_error(host));
     }
-    let sql = format!(
-        "SELECT system_identifier::text, ({PRIMARY_TIMELINE_SQL})::text FROM \
-         pg_catalog.pg_control_system()"
-    );
-    let row = session.row(&sql).await?.unwrap_or_default();
-    let mut cells = row.into_iter();
     Ok(SlotIdentity {
-        system: cells.next().flatten().unwrap_or_default(),
-        timeline: match cells.next().flatten().and_then(|text| text.parse().ok()) {
-            Some(timeline) => timeline,
-            None => TimelineHistory::read(host).await?.current,
-        },
+        system: timeline::system_identifier(session, host).await?,
+        timeline: timeline::current_timeline(session, host).await?,
         timeline_start: None,
         slot: slot.to_owned(),
         publication: external.map(str::to_owned),

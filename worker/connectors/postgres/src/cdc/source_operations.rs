@@ -145,7 +145,7 @@ pub async fn resolve_start_position(host: &PgEndpoint, requested: &str) -> Resul
 pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<()> {
     let identity = position::SlotIdentity::parse(&start.identity)?;
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
-    timeline::ensure_unchanged(&mut session, &identity).await?;
+    timeline::ensure_unchanged(&mut session, host, &identity).await?;
     if session.server.in_recovery && identity.publication.is_none() {
         return Err(failover_slots::demoted_error(host));
     }

@@ -14,10 +14,12 @@ use super::position::{self, SlotIdentity};
 use crate::connection::replication;
 use crate::connection::session::{PgEndpoint, PgSession};
 
-/// The timeline of a primary, or NULL on a standby. It is taken from the current WAL file name,
+/// Query for the timeline of a primary, or NULL on a standby. It uses the current WAL file name,
 /// because the last checkpoint may be on an older timeline.
-pub const PRIMARY_TIMELINE_SQL: &str = "CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN ('x' || \
-    substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8 END";
+const PRIMARY_TIMELINE_QUERY: &str = "SELECT CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN ('x' || \
+    substr(pg_catalog.pg_walfile_name(pg_catalog.pg_current_wal_lsn()), 1, 8))::bit(32)::int8::text END";
+const CHECKPOINT_TIMELINE_QUERY: &str =
+    "SELECT timeline_id::text FROM pg_catalog.pg_control_checkpoint()";
 
 /// A server's timeline and those that precede it.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,27 +33,7 @@ impl TimelineHistory {
     /// Asks the server through a replication connection, because no SQL function reports the history,
     /// or a standby's timeline, to an unprivileged role.
     pub async fn read(host: &PgEndpoint) -> Result<TimelineHistory> {
-        let config = replication::replication_config(host, "none", "none");
-        let (mut client, _relay) = replication::connect_replication(host, config).await?;
-        let reading = async {
-            let current = client.identify_system().await?.timeline;
-            let file = match current {
-                1 => Default::default(),
-                _ => client.timeline_history(current).await?.content,
-            };
-            Ok::<_, pgwire_replication::error::PgWireError>((current, file))
-        };
-        let response = timeout(Duration::from_millis(limits::CONNECT_DEADLINE_MS), reading).await;
-        client.abort();
-        let why = match response {
-            Ok(Ok((current, file))) => {
-                return Ok(Self::parse(current, &String::from_utf8_lossy(&file)));
-            }
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "timed out".to_owned(),
-        };
-        let what = format!("{}: cannot read the timeline history: {why}", host.name);
-        Err(Error::transient(Code::Unreachable, what))
+        Ok(identify_system(host).await?.1)
     }
 
     /// Parses a history file, whose entries have a timeline, an LSN and a reason.
@@ -79,23 +61,88 @@ impl TimelineHistory {
     }
 }
 
+/// Reads the system identifier and the timeline history through a replication connection.
+async fn identify_system(host: &PgEndpoint) -> Result<(String, TimelineHistory)> {
+    let config = replication::replication_config(host, "none", "none");
+    let (mut client, _relay) = replication::connect_replication(host, config).await?;
+    let reading = async {
+        let system = client.identify_system().await?;
+        let file = match system.timeline {
+            1 => Default::default(),
+            current => client.timeline_history(current).await?.content,
+        };
+        Ok::<_, pgwire_replication::error::PgWireError>((system, file))
+    };
+    let response = timeout(Duration::from_millis(limits::CONNECT_DEADLINE_MS), reading).await;
+    client.abort();
+    let why = match response {
+        Ok(Ok((system, file))) => {
+            let history = TimelineHistory::parse(system.timeline, &String::from_utf8_lossy(&file));
+            return Ok((system.system_id, history));
+        }
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "timed out".to_owned(),
+    };
+    let what = format!("{}: cannot read the timeline history: {why}", host.name);
+    Err(Error::transient(Code::Unreachable, what))
+}
+
+/// Returns the system identifier, through a replication connection if SQL does not give it.
+pub async fn system_identifier(session: &mut PgSession, host: &PgEndpoint) -> Result<String> {
+    match session.system_identifier().await? {
+        Some(system) => Ok(system),
+        None => Ok(identify_system(host).await?.0),
+    }
+}
+
+/// Returns the current timeline, through a replication connection if SQL does not give it.
+pub async fn current_timeline(session: &mut PgSession, host: &PgEndpoint) -> Result<u32> {
+    match query_timeline(session, PRIMARY_TIMELINE_QUERY).await? {
+        Some(timeline) => Ok(timeline),
+        None => Ok(TimelineHistory::read(host).await?.current),
+    }
+}
+
+/// Returns the latest timeline that the control file or the WAL receiver shows, if any.
+pub async fn latest_known_timeline(session: &mut PgSession) -> Result<Option<u32>> {
+    let mut latest = None;
+    for sql in [
+        CHECKPOINT_TIMELINE_QUERY,
+        "SELECT nullif(min_recovery_end_timeline, 0)::text FROM pg_catalog.pg_control_recovery()",
+        "SELECT nullif(received_tli, 0)::text FROM pg_catalog.pg_stat_wal_receiver",
+    ] {
+        latest = latest.max(query_timeline(session, sql).await?);
+    }
+    Ok(latest)
+}
+
+async fn query_timeline(session: &mut PgSession, sql: &str) -> Result<Option<u32>> {
+    let timeline = session.scalar_if_available(sql).await?;
+    Ok(timeline.and_then(|timeline| timeline.parse().ok()))
+}
+
 /// Fails with [`Code::SourceOther`] if the server has moved to a later timeline than the job's. A
 /// standby that stays in recovery shows this only after its next restartpoint.
-pub async fn ensure_unchanged(session: &mut PgSession, expected: &SlotIdentity) -> Result<()> {
-    let sql = format!(
-        "SELECT coalesce({PRIMARY_TIMELINE_SQL}, (pg_catalog.pg_control_checkpoint()).timeline_id)::text"
-    );
-    let found = session.scalar(&sql).await?;
-    match found.and_then(|timeline| timeline.parse::<u32>().ok()) {
-        Some(found) if found > expected.timeline => {
-            let what = format!(
-                "the source has moved from timeline {} to timeline {found}",
-                expected.timeline
-            );
-            Err(Error::permanent(Code::SourceOther, what))
-        }
-        _ => Ok(()),
+pub async fn ensure_unchanged(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    expected: &SlotIdentity,
+) -> Result<()> {
+    let found = if let Some(found) = query_timeline(session, PRIMARY_TIMELINE_QUERY).await? {
+        found
+    } else if let Some(found) = query_timeline(session, CHECKPOINT_TIMELINE_QUERY).await? {
+        found
+    } else {
+        TimelineHistory::read(host).await?.current
+    };
+    if found <= expected.timeline {
+        return Ok(());
     }
+    let what = format!(
+        "the source has moved from timeline {} to timeline {found}",
+        expected.timeline
+    );
+    Err(Error::permanent(Code::SourceOther, what))
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use connector_base::{CheckRequest, Result, Role};
 use crate::cdc::prerequisites::{self, LeafRelation};
 use crate::connection::quote::{qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession, TextRow};
+use crate::error::is_unavailable;
 
 pub const SETTINGS_QUERY: &str = "SELECT lower(name), reset_val FROM pg_catalog.pg_settings";
 
@@ -63,6 +64,18 @@ impl PostgresChecker<'_> {
             Ok(check) => check,
             Err(error) => check_not_run(name, self.end, error),
         }
+    }
+
+    /// Like [`PostgresChecker::finish_check`], for a check that only gives advice. It becomes a
+    /// warning if the server does not offer a function or view that it reads.
+    pub async fn finish_advisory_check(&mut self, name: &str, answer: Result<Check>) -> Check {
+        let answer = match answer {
+            Err(error) if is_unavailable(&error) => Ok(self
+                .warning(name, Code::NotVisible, error.failure.what)
+                .means("this check could not be run; the job does not depend on it")),
+            answer => answer,
+        };
+        self.finish_check(name, answer).await
     }
 
     async fn reconnect_if_broken(&mut self) {

@@ -13,7 +13,7 @@ use super::failover::{self, check_failover};
 use crate::cdc::failover_slots::IS_SYNCHRONIZED_COPY;
 use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::slot_and_publication::has_running_job_sql;
-use crate::cdc::standby;
+use crate::cdc::{output_plugin, standby};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
 use crate::connection::version::Feature;
@@ -52,7 +52,7 @@ pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let result = check_slots(checker).await;
     checks.push(checker.finish_check("log-slots", result).await);
     let result = check_retention(checker).await;
-    checks.push(checker.finish_check("log-retention", result).await);
+    checks.push(checker.finish_advisory_check("log-retention", result).await);
     let result = check_privileges(checker).await;
     checks.push(checker.finish_check("log-privileges", result).await);
     let result = check_unlogged_tables(checker).await;
@@ -60,7 +60,11 @@ pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let result = check_replica_identities(checker).await;
     checks.push(checker.finish_check("keyless-tables", result).await);
     let result = check_failover(checker).await;
-    checks.push(checker.finish_check(failover::CHECK_NAME, result).await);
+    checks.push(
+        checker
+            .finish_advisory_check(failover::CHECK_NAME, result)
+            .await,
+    );
     checks
 }
 
@@ -75,6 +79,12 @@ async fn check_wal_level(checker: &mut PostgresChecker<'_>) -> Result<Check> {
             "CDC reads the WAL through a replication connection",
         );
         return Ok(check.fix(format!("-- {}", replication::POOLER_REMEDY)));
+    }
+    if level == "logical"
+        && let Some((found, fix)) = output_plugin::find_restriction(&mut checker.session).await?
+    {
+        let why = "the server refuses other output plugins";
+        return Ok(checker.cdc_unavailable("log", found, why).fix(fix));
     }
     let found = format!("wal_level is {level}");
     Ok(match level.as_str() {

@@ -53,7 +53,7 @@ pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Che
             checks.extend(source::run_source_checks(&mut checker).await);
             checks.extend(logical_replication::run_cdc_checks(&mut checker).await);
             let result = leftover_slots::check_leftovers(&mut checker).await;
-            checks.push(checker.finish_check("left-behind", result).await);
+            checks.push(checker.finish_advisory_check("left-behind", result).await);
         }
         Role::Target => checks.extend(target::run_target_checks(&mut checker).await),
     }

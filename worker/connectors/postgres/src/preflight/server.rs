@@ -22,7 +22,7 @@ const CONNECTIONS_MIN: i64 = 12;
 pub async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
     let mut checks = vec![check_version(checker), check_encoding(checker)];
     let result = check_collations(checker).await;
-    checks.push(checker.finish_check("collations", result).await);
+    checks.push(checker.finish_advisory_check("collations", result).await);
     let long_transactions = long_transactions_query();
     let queries = [
         SETTINGS_QUERY,
@@ -40,7 +40,11 @@ pub async fn run_server_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     let result = check_prepared_transactions(checker).await;
     checks.push(checker.finish_check("prepared-transactions", result).await);
     let result = check_long_transactions(checker).await;
-    checks.push(checker.finish_check("long-transactions", result).await);
+    checks.push(
+        checker
+            .finish_advisory_check("long-transactions", result)
+            .await,
+    );
     let result = check_connections(checker).await;
     checks.push(checker.finish_check("connections", result).await);
     if let Some(result) = check_throttle_statistics(checker).await.transpose() {

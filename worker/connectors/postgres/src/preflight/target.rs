@@ -48,7 +48,7 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     let result = check_durability(checker).await;
     checks.push(checker.finish_check("durability", result).await);
     let result = check_space(checker).await;
-    checks.push(checker.finish_check("space", result).await);
+    checks.push(checker.finish_advisory_check("space", result).await);
     checks
 }
 

@@ -6,7 +6,7 @@ use connector_base::shared::connection::server_instance_pin::{
 };
 
 use super::{PgEndpoint, PgSession, TextRow};
-use crate::error::PgError;
+use crate::error::{PgError, is_unavailable};
 
 /// Query for the server's runtime identifier (port and start time) and its current time.
 pub const RUNTIME_ID_QUERY: &str = "SELECT 'port ' || pg_catalog.current_setting('port') || ', started ' || \
@@ -14,9 +14,7 @@ pub const RUNTIME_ID_QUERY: &str = "SELECT 'port ' || pg_catalog.current_setting
     (extract(epoch FROM pg_catalog.now()) * 1000)::int8";
 
 const DETAILS_QUERY: &str = "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::int8, \
-    pg_catalog.current_setting('port'), pg_catalog.has_function_privilege('pg_catalog.pg_control_system()', 'EXECUTE')::text";
-const SYSTEM_ID_QUERY: &str = "SELECT system_identifier FROM pg_catalog.pg_control_system()";
-const INSUFFICIENT_PRIVILEGE: &str = "42501";
+    pg_catalog.current_setting('port')";
 
 /// Fails if the session is connected to a different server than the one that the job is pinned to.
 /// `runtime_id` is the result of [`RUNTIME_ID_QUERY`], if the session has already run it.
@@ -34,7 +32,7 @@ pub async fn confirm_instance(
     };
     let sighting = match runtime_id {
         // EXECUTE is granted to PUBLIC unless an administrator revoked it. The job's report then has a note.
-        Err(failed) if failed.sqlstate == INSUFFICIENT_PRIVILEGE && pin.instance().is_none() => {
+        Err(failed) if is_unavailable(&failed.error) && pin.instance().is_none() => {
             pin.set_unidentified();
             return Ok(());
         }
@@ -44,10 +42,7 @@ pub async fn confirm_instance(
         return Ok(());
     }
     let details = session.row(DETAILS_QUERY).await?.unwrap_or_default();
-    let mut system_id = String::new();
-    if text_column(&details, 2) == "true" {
-        system_id = session.scalar(SYSTEM_ID_QUERY).await?.unwrap_or_default();
-    }
+    let system_id = session.system_identifier().await?.unwrap_or_default();
     let persistent_id = format!("{system_id}:{}", text_column(&details, 1));
     let found = sighting.into_instance(persistent_id, number_column(&details, 0));
     pin.confirm(&host.name, found).map_err(|error| PgError {

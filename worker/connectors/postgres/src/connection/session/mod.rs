@@ -33,7 +33,7 @@ pub use super::session_settings::PgPurpose;
 use super::startup::DriverConnection;
 use super::version::query_rewrite::adapt_statements;
 use super::version::{Feature, ServerVersion};
-use crate::error::{CopyInError, PgError, classify};
+use crate::error::{CopyInError, PgError, classify, is_unavailable};
 
 /// A result row of text values, with `None` for NULL.
 pub type TextRow = Vec<Option<String>>;
@@ -232,6 +232,21 @@ impl PgSession {
     pub async fn scalar(&mut self, sql: &str) -> Result<Option<String>, PgError> {
         let row = self.row(sql).await?;
         Ok(row.and_then(|row| row.into_iter().next().flatten()))
+    }
+
+    /// Like [`PgSession::scalar`], but also returns `None` if the server does not offer a function
+    /// or view of the query. That would abort a transaction, so none may be open.
+    pub async fn scalar_if_available(&mut self, sql: &str) -> Result<Option<String>, PgError> {
+        match self.scalar(sql).await {
+            Err(failed) if is_unavailable(&failed.error) => Ok(None),
+            result => result,
+        }
+    }
+
+    /// Returns the cluster's system identifier, if the role can read it with SQL.
+    pub async fn system_identifier(&mut self) -> Result<Option<String>, PgError> {
+        let sql = "SELECT system_identifier::text FROM pg_catalog.pg_control_system()";
+        self.scalar_if_available(sql).await
     }
 
     /// Takes the connection out of the session for a COPY FROM STDIN.
