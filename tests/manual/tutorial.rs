@@ -4,6 +4,7 @@
 use test_support::oracle::row_diff;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, SternaProcess, TestDir};
 use test_support::servers::postgres::{PgServer, bin_dir};
+use test_support::skip::report_skip;
 use test_support::test_env::{Database, Kind};
 use test_support::wait::secs;
 
@@ -14,6 +15,8 @@ const EXPORT_ADDRESS: &str = "export STERNA_ADDR=127.0.0.1:42379\n";
 /// The first lines of the blocks that run in the background.
 const APPLICATION_TERMINAL: &str = "# Terminal 2: keeps running\n";
 const MIGRATION_TERMINAL: &str = "# Terminal 3: keeps running\n";
+/// Restores the server default that the page assumes.
+const DEFAULT_SETTINGS: [&str; 1] = ["max_prepared_transactions=0"];
 
 /// Builds a shell that stops at the first failed command or SQL statement.
 fn terminal(dir: &TestDir, script: &str) -> Sterna {
@@ -89,9 +92,20 @@ fn shop(server: &PgServer) -> Database {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_tutorial_cuts_over_and_fails_back_without_losing_a_write() {
-    let dir = TestDir::new();
-    let defaults = ["max_prepared_transactions=0"];
-    let (source, target) = (PgServer::start(&defaults), PgServer::start(&defaults));
+    assert_tutorial_migrates_to(PgServer::start(&DEFAULT_SETTINGS)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_tutorial_upgrades_to_postgres_18() {
+    let Some(bin) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return report_skip("STERNA_TEST_POSTGRES_18 is not set");
+    };
+    let target = PgServer::start_binaries_with(bin.as_ref(), &DEFAULT_SETTINGS);
+    assert_tutorial_migrates_to(target).await;
+}
+
+async fn assert_tutorial_migrates_to(target: PgServer) {
+    let (dir, source) = (TestDir::new(), PgServer::start(&DEFAULT_SETTINGS));
     let mut page = ManualPage::read("docs/tutorial.md");
     page.replace("db1", &format!("127.0.0.1:{}", source.port));
     page.replace("db2", &format!("127.0.0.1:{}", target.port));
@@ -106,6 +120,8 @@ async fn the_tutorial_cuts_over_and_fails_back_without_losing_a_write() {
     for server in [&source, &target] {
         let slots = "SELECT count(*) FROM pg_replication_slots";
         assert_eq!(server.sql("shop", slots), "0");
+        let owners = "SELECT DISTINCT relowner::regrole FROM pg_class WHERE relname ~ '^pgbench_'";
+        assert_eq!(server.sql("shop", owners), "app");
         let superuser = "SELECT rolsuper FROM pg_roles WHERE rolname = 'migrator'";
         assert_eq!(server.sql("shop", superuser), "f");
     }
