@@ -1,6 +1,7 @@
 //! A copy does not damage a PostgreSQL standby that exports incomplete snapshots, as releases before
 //! 15.20 and 18.7 do. `STERNA_TEST_POSTGRES_BIN` selects such a release.
 
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, clone, short_wait};
 use test_support::servers::postgres::PgServer;
 use test_support::wait::until;
@@ -34,9 +35,19 @@ async fn rows_of_an_open_transaction_survive_on_the_standby() {
             .await;
         };
         replay(SHOP).await;
-        clone(&TestDir::new(), &standby.url("shop"), &primary.url("copy"))
-            .ok()
-            .await;
+        let (dir, hold) = (TestDir::new(), FaultHold::new());
+        let copy = clone(&dir, &standby.url("shop"), &primary.url("copy"));
+        let copy = copy.env("STERNA_FAULT", &hold.at_each("worker-after-commit"));
+        let mut job = copy.env("STERNA_LOG", "warn").spawn();
+        job.wait_output("fault point stalls", short_wait()).await;
+        // A lock on a table that is not being read would delay the replay of DDL.
+        let locks = "SELECT count(*) FROM pg_locks WHERE relation = 'item'::regclass";
+        until("the table to be unlocked", short_wait(), || async {
+            (standby.sql("shop", locks) == "0").then_some(())
+        })
+        .await;
+        hold.release();
+        job.finish(short_wait()).await.expect_ok();
         replay("COMMIT PREPARED 'open'").await;
         let count = "SELECT count(*) FROM item";
         assert_eq!(primary.sql("copy", count), "1000");

@@ -4,6 +4,7 @@
 //! reach it. A standby is recognized by the system identifier and timeline that it shares with its
 //! primary. A property that a server hides never counts as a difference.
 
+use common::base::error_code::ErrorClass;
 use connector_base::api::database_identity::{DatabaseIdentity, IdentityMarker, random_lock_id};
 use connector_base::{NotVisible, Result, Role};
 
@@ -43,7 +44,10 @@ impl Lineage {
     async fn read(session: &mut PgSession, host: &PgEndpoint) -> Result<Lineage> {
         Ok(Lineage {
             // The role may lack both the function and the right to open a replication connection.
-            system: timeline::system_identifier(session, host).await.ok(),
+            system: match timeline::system_identifier(session, host).await {
+                Err(error) if error.class == ErrorClass::Permanent => None,
+                system => Some(system?),
+            },
             database_oid: session
                 .scalar(DATABASE_OID_QUERY)
                 .await?

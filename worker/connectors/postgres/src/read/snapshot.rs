@@ -38,6 +38,9 @@ use crate::load::large_objects;
 const EXPORT_ATTEMPTS: u32 = 20;
 const EXPORT_PAUSE: Duration = Duration::from_millis(10);
 
+/// Releases the locks that the holding session's reads have taken, which would delay WAL replay on a
+/// standby. The snapshot and the locks of protected tables precede the savepoint.
+const RELEASE_READ_LOCKS: &str = "ROLLBACK TO SAVEPOINT held";
 const EXPORT_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot()";
 /// Query that exports the snapshot only if it has no transactions in progress.
 const EXPORT_IF_IDLE_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot() FROM \
@@ -68,6 +71,10 @@ pub async fn open_snapshot(
         sleep(EXPORT_PAUSE).await;
         id = begin_and_export(&mut session, host, request).await?;
     }
+    if id.is_none() {
+        tracing::warn!("this standby cannot export its snapshot safely, so one session reads it");
+    }
+    session.run("SAVEPOINT held").await?;
     Ok(PostgresSnapshot {
         host: host.clone(),
         id,
@@ -126,7 +133,7 @@ impl PostgresSnapshot {
         let mut session = self.holder.borrow().await?;
         // The previous read may have changed a setting, or aborted the transaction.
         session
-            .run(VALUE_FORMAT_SETTINGS)
+            .run(&format!("{RELEASE_READ_LOCKS}; {VALUE_FORMAT_SETTINGS}"))
             .await
             .map_err(|failed| snapshot_lost_error(&failed.error.failure.what))?;
         Ok(session)
@@ -324,7 +331,7 @@ impl Snapshot for PostgresSnapshot {
 
     async fn keep_alive(&self) -> Result<()> {
         for mut session in self.holder.borrow_idle() {
-            if let Err(failed) = session.run("SELECT 1").await {
+            if let Err(failed) = session.run(RELEASE_READ_LOCKS).await {
                 session.close();
                 return Err(snapshot_lost_error(&failed.error.failure.what));
             }
