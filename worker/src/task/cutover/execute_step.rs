@@ -182,9 +182,10 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;
     fault_injection::point(Fault::CutoverSettleMidway).await?;
     match new.connector.followable()?.log_end().await {
-        // SQLite has no change log unless reverse replication has created one.
+        // Only reverse replication needs the new side to have a change log.
         Err(error)
-            if error.failure.code == Code::LogLost && !prechecks::needs_reverse(ctx, step) =>
+            if matches!(error.failure.code, Code::LogLost | Code::LogUnusable)
+                && !prechecks::needs_reverse(ctx, step) =>
         {
             Ok(TaskResult::Placed(Position::default()))
         }
