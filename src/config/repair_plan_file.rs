@@ -64,7 +64,8 @@ pub fn read(path: &Path) -> Result<RepairPlan> {
         Failure::new(Code::RepairPlan, what)
     };
     let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-    let plan: RepairPlan = serde_json::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+    let plan: RepairPlan =
+        serde_json::from_slice(text.as_bytes()).map_err(|error| wrong(error.to_string()))?;
     if plan.kind != KIND || plan.api_version != API_VERSION {
         let found = format!("{} {}", plan.kind, plan.api_version);
         return Err(wrong(format!(

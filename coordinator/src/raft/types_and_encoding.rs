@@ -73,7 +73,16 @@ pub(crate) fn node_id_from_name(name: &str) -> u64 {
 /// Encodes a value as MessagePack with named fields, so that newer versions can read data written
 /// by older ones.
 pub(crate) fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value).expect("Raft types can always be encoded as MessagePack")
+    let mut bytes = Vec::new();
+    encode_into(&mut bytes, value);
+    bytes
+}
+
+/// Encodes into a writer that cannot fail. With `dyn`, the serializers of the whole state are
+/// compiled once instead of once for each type of writer.
+fn encode_into<T: Serialize>(writer: &mut dyn io::Write, value: &T) {
+    rmp_serde::encode::write_named(writer, value)
+        .expect("Raft types can always be encoded as MessagePack");
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, rmp_serde::decode::Error> {
@@ -95,7 +104,7 @@ pub(crate) fn encode_snapshot<T: Serialize>(state: &T) -> Vec<u8> {
 pub(crate) fn encode_compressed<T: Serialize>(state: &T) -> Vec<u8> {
     let compress = || -> io::Result<Vec<u8>> {
         let mut writer = BufWriter::new(zstd::Encoder::new(Vec::new(), 1)?);
-        rmp_serde::encode::write_named(&mut writer, state).map_err(io::Error::other)?;
+        encode_into(&mut writer, state);
         writer.into_inner()?.finish()
     };
     compress().expect("compressing in memory cannot fail")
@@ -123,8 +132,7 @@ pub(crate) fn encoded_bytes<T: Serialize>(value: &T) -> usize {
         }
     }
     let mut counter = ByteCounter(0);
-    rmp_serde::encode::write_named(&mut counter, value)
-        .expect("Raft types can always be encoded as MessagePack");
+    encode_into(&mut counter, value);
     counter.0
 }
 
