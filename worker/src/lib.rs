@@ -12,6 +12,7 @@ pub mod replication_slot_admin;
 mod runtime;
 pub mod task;
 mod throttle;
+mod timers;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

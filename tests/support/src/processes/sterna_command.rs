@@ -68,6 +68,7 @@ impl Sterna {
         let mut command = Command::new("env");
         command.arg(format!("BINARY={}", binary()));
         command.args(["unshare", "--mount", "--net", "--pid", "--kill-child"]);
+        command.args((!crate::servers::mariadb::is_root()).then_some("--map-root-user"));
         Sterna::from_command(command, dir, &["sh", "-euc", script])
     }
 
@@ -101,6 +102,7 @@ impl Sterna {
         command.env("AWS_EC2_METADATA_DISABLED", "true");
         // Tests share servers, so automatic throttling would make them slow each other down.
         command.env("STERNA_NO_GOVERNOR", "true");
+        command.env("STERNA_TIMER_SCHEMA_POLL_MS", "5000");
         command.current_dir(dir).kill_on_drop(true);
         Sterna {
             command,

@@ -429,7 +429,7 @@ impl<'a> CdcTask<'a> {
     /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
     /// periodically while idle.
     fn is_schema_poll_due(&self, idle: bool) -> bool {
-        let every = Duration::from_millis(limits::SCHEMA_POLL_MS);
+        let every = *crate::timers::SCHEMA_POLL;
         let spec = &self.ctx.job.spec;
         let is_due = self.last_schema_poll.is_none_or(|polled_at| {
             idle && spec.drift == DriftMode::Apply && polled_at.elapsed() >= every

@@ -17,9 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 use super::writer::{SpoolHead, SpoolWriter};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::open_for_spooling;
+use crate::timers::SPOOL_DELAY;
 
-/// Spooling starts after this time, so that a short copy writes nothing twice.
-const SPOOL_DELAY: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(limits::FOLLOW_LOG_STATE_MS);
 /// The interval before spooling starts, in which a small retention limit can fill quickly.
 const EARLY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -57,7 +56,7 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
         warn(ctx, None);
     }
     let started = Instant::now();
-    while may_spool && started.elapsed() < SPOOL_DELAY {
+    while may_spool && started.elapsed() < *SPOOL_DELAY {
         match measure(ctx, source, &task.from, &needed).await {
             Err(error) => return error,
             Ok(Some(log))
