@@ -1,8 +1,6 @@
 //! Tests table reloads during CDC by running whole jobs against the core alone. Modeled workers
 //! report success unless a test overrides the result of a task.
 
-mod support;
-
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
@@ -16,7 +14,7 @@ use common::spec::job::DroppedTablePolicy;
 use common::state::{Command, EventKind, Intent, Phase, TaskStage};
 use common::verify::SchemaDifference;
 
-use self::support::cluster_model::{self, ClusterModel, JOB, schema};
+use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
 
 /// Overrides the result of a task. `None` selects the default result.
 type ResultOverride<'a> = &'a dyn Fn(JobId, &TaskKind) -> Option<Result<TaskResult, Failure>>;

@@ -1,8 +1,6 @@
 //! Property tests of the core under arbitrary event orders: invariants hold after every command,
 //! stale epochs have no effect, `schedule` is stable, and every job finishes once faults stop.
 
-mod support;
-
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, WorkerId};
 use common::cdc::{CdcAvailability, FollowMode};
@@ -16,7 +14,7 @@ use common::state::{Command, Entry, Intent, PartitionStage, Phase, State, TaskSt
 use common::verify::{RepairOptions, TableRange, VerifyOptions};
 use proptest::prelude::*;
 
-use self::support::cluster_model::{self, ClusterModel, JOB};
+use crate::support::cluster_model::{self, ClusterModel, JOB};
 
 /// A randomly generated event in the cluster.
 #[derive(Clone, Debug)]

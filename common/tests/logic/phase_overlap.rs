@@ -1,8 +1,7 @@
 //! The schedule of a job with one large and many small tables: early work, task batches and
 //! statistics.
 
-mod support;
-
+use crate::support::cluster_model::{self, ClusterModel, JOB};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::cdc::{CdcAvailability, FollowMode};
@@ -10,7 +9,6 @@ use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::task::{SchemaCheckResult, TaskKind, TaskResult, WriteDetectionResult};
 use common::schema::{Catalog, Engine, Index, IndexColumn, InspectedTable, KeySample};
 use common::state::{Command, Intent, Job, PartitionStage, Phase};
-use support::cluster_model::{self, ClusterModel, JOB};
 
 const LARGE: TableNo = TableNo(0);
 const TABLES: usize = 41;

@@ -2,8 +2,6 @@
 //! and lose sessions and the job is paused or fails. The target's rows must always correspond to a
 //! single point in the source's history.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
@@ -22,7 +20,7 @@ use common::schema::WriteCounters;
 use common::state::{Command, CopyConsistency, Intent, Job, PartitionStage, Phase};
 use proptest::prelude::*;
 
-use self::support::cluster_model::{ClusterModel, JOB};
+use crate::support::cluster_model::{ClusterModel, JOB};
 
 /// The number of writes to each partition. Each partition has one row.
 type RowVersions = [u32; 8];
@@ -413,7 +411,7 @@ fn a_finished_page_range_table_is_kept_when_a_failed_discard_is_resumed() {
     let mut world = SnapshotWorld::new(true, true);
     world.model.tick();
     let (lease, _) = world.model.running_tasks().pop().expect("the inspection");
-    let mut catalog = support::cluster_model::catalog(true);
+    let mut catalog = crate::support::cluster_model::catalog(true);
     for (table, pages) in catalog.tables.iter_mut().zip([2, 6]) {
         table.schema.bytes_estimate = 200 << 20;
         table.key = Default::default();

@@ -1,13 +1,11 @@
 //! Stall detection for a copy, with a simulated clock.
 
-mod support;
-
+use crate::support::cluster_model::{ClusterModel, JOB};
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits::STALL_AFTER_MS;
 use common::protocol::messages::UnitProgress;
 use common::state::{Command, Phase};
 use common::status::{self, Stall};
-use support::cluster_model::{ClusterModel, JOB};
 
 const STALL_AFTER_S: u64 = STALL_AFTER_MS / 1_000;
 

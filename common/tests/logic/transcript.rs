@@ -2,8 +2,6 @@
 //! `----` line and the expected output. `UPDATE=1 cargo test` regenerates the files; review the
 //! diff before committing.
 
-mod support;
-
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{PartitionNo, TableNo, WorkerId};
 use common::cdc::{DriftMode, FollowMode};
@@ -16,7 +14,7 @@ use common::spec::job::JobPurpose;
 use common::state::{Command, EventKind, Intent, PartitionStage, Phase, State, TaskStage};
 use common::verify::VerifyOptions;
 
-use self::support::cluster_model::{self, ClusterModel, JOB, format_command};
+use crate::support::cluster_model::{self, ClusterModel, JOB, format_command};
 
 #[test]
 fn scripts_produce_their_expected_output() {

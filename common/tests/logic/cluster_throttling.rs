@@ -5,8 +5,6 @@
 //! stop. The leader's logic is production code. A modeled worker follows its newest throttle
 //! directive, which expires a fixed time after the worker sent its last acknowledged report.
 
-mod support;
-
 use std::collections::BTreeMap;
 
 use common::base::id::{Millis, WorkerId};
@@ -19,7 +17,7 @@ use common::throttle::{
     WorkerAllowance,
 };
 
-use self::support::cluster_model::{ClusterModel, JOB};
+use crate::support::cluster_model::{ClusterModel, JOB};
 
 const STEP_MS: u64 = 25;
 const REPORT_MS: u64 = 250;

@@ -1,0 +1,15 @@
+//! Tests of the core through its public interface. They form one binary, because each binary would
+//! compile the state's generic code again.
+
+mod cluster_throttling;
+mod expression_limits;
+mod phase_overlap;
+mod properties;
+mod remedies;
+mod snapshot_mode;
+mod sql_translation;
+mod stalls;
+#[path = "../support/mod.rs"]
+mod support;
+mod table_reload;
+mod transcript;
