@@ -32,9 +32,9 @@ unit:
 sim *FILTER:
     SEEDS="${SEEDS:-10000}" cargo test --profile ci --workspace --test sim -- --nocapture {{FILTER}}
 
-# Run randomized migrations on real servers: `just storm SEEDS=10000`; SEED=7 replays one
+# Run randomized migrations on real servers: `just storm SEEDS=1000`; SEED=7 replays one
 storm *SET:
-    env {{SET}} cargo test --profile ci --workspace --test integration -- --nocapture --exact random::random_migrations_match_the_source
+    env {{SET}} scripts/test random_stories
 
 # Run all fault injection tests (takes hours), or one module: `just crash points`
 crash *NAME:
@@ -46,7 +46,7 @@ mutate *NAME:
 
 # Run the demo: a verified copy on a cluster in which two processes are killed
 demo:
-    cargo run --release -- demo
+    cargo run -- demo
 
 # Run the checks that every change must pass
 ci:

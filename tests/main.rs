@@ -19,7 +19,6 @@ mod faults;
 mod manual;
 mod operations;
 mod preflight;
-mod random;
 mod scale;
 mod schema;
 mod support_selftest;

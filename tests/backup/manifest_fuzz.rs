@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::row::digest::Digest;
 use serde_json::{Value, json};
 
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 const CASES: u64 = 3_000;
 
@@ -27,7 +27,7 @@ fn valid_manifest() -> Value {
 }
 
 fn random_below(random: &mut Random, end: usize) -> usize {
-    (random.next() % end as u64) as usize
+    (random.next_u64() % end as u64) as usize
 }
 
 /// Replaces one value, usually a leaf, with a boundary value.
@@ -66,7 +66,7 @@ fn generate(seed: u64) -> Vec<u8> {
     text.extend(b",\n");
     let at = random_below(&mut random, text.len());
     match random_below(&mut random, 10) {
-        0 => text[at] = random.next() as u8,
+        0 => text[at] = random.next_u64() as u8,
         1 => text.truncate(at),
         2 => drop(text.splice(at..at, [b'['; 2_000])),
         _ => {}

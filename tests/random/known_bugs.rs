@@ -1,62 +1,196 @@
-//! Excludes known, unfixed bugs from randomized runs. Each `known/*.storm` file is a short script
-//! that describes and reproduces one bug, and the generator avoids statements that would trigger
-//! it. Remove the file when the bug is fixed.
+//! Unfixed bugs that stories have found. The generator avoids their triggers, so that any failure
+//! is a new bug. The change that fixes a bug removes its entry.
 
-use std::path::Path;
+use crate::oracle::Violation;
+use crate::story::{Labels, Story, satisfies};
 
-use test_support::test_env::Kind;
-
-use super::generate::transactions::LabeledSql;
-use super::script::{KnownBug, RunMode, RunScript, ScriptStage, engine_name};
-
-/// Loads the scripts of the known bugs, sorted by file name.
-pub fn load_known_bugs() -> Vec<(String, RunScript)> {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/random/known");
-    let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut all: Vec<(String, RunScript)> = files
-        .map(|file| {
-            let name = file.file_name().display().to_string();
-            let name = name.trim_end_matches(".storm").to_owned();
-            (name, RunScript::read(&file.path()))
-        })
-        .collect();
-    all.sort_by(|a, b| a.0.cmp(&b.0));
-    all
+pub struct KnownBug {
+    pub summary: &'static str,
+    /// A condition on a story's labels, under which the bug may occur.
+    trigger: &'static str,
+    /// The outline of a story that shows the bug.
+    pub example: &'static str,
+    /// The symptoms with which an oracle rejects such a story, separated by `|`.
+    pub symptoms: &'static str,
 }
 
-/// The known bugs whose triggering statements a run must not contain.
-#[derive(Clone, Debug, Default)]
-pub struct KnownBugFilter(Vec<KnownBug>);
-
-impl KnownBugFilter {
-    /// Selects the known bugs that apply to the given engines and job mode.
-    pub fn new(
-        known: &[(String, RunScript)],
-        from: Kind,
-        to: Kind,
-        mode: RunMode,
-    ) -> KnownBugFilter {
-        let applies = |known: &&KnownBug| {
-            let is = |list: &[String], kind| {
-                list.is_empty() || list.iter().any(|n| n == engine_name(kind))
-            };
-            is(&known.from, from)
-                && is(&known.to, to)
-                && (known.way.is_empty() || known.way.contains(&mode))
-        };
-        let all = known
-            .iter()
-            .filter_map(|(_, script)| script.known_bug.as_ref());
-        KnownBugFilter(all.filter(applies).cloned().collect())
+impl KnownBug {
+    pub fn is_triggered_by(&self, labels: &Labels) -> bool {
+        satisfies(labels, self.trigger)
     }
 
-    pub fn allows(&self, when: ScriptStage, block: &[LabeledSql]) -> bool {
-        let now = |known: &&KnownBug| known.when.is_empty() || known.when.contains(&when);
-        let mut words = self.0.iter().filter(now).flat_map(|known| &known.without);
-        let meets = |word: &String| {
-            let met = |(what, sql): &LabeledSql| what == word || sql.contains(word.as_str());
-            block.iter().any(met)
-        };
-        !words.any(meets)
+    pub fn explains(&self, story: &Story, violation: &Violation) -> bool {
+        self.is_triggered_by(&story.labels())
+            && self
+                .symptoms
+                .split('|')
+                .any(|symptom| symptom == violation.symptom)
+    }
+}
+
+pub const KNOWN_BUGS: &[KnownBug] = &[
+    KnownBug {
+        summary: "the target's default privileges open copied tables despite --grants",
+        trigger: "default-privileges !row-security",
+        example: "postgres postgres copy superuser grants default-privileges",
+        symptoms: "default-privileges changed",
+    },
+    KnownBug {
+        summary: "row-level security is off on the target during CDC",
+        trigger: "default-privileges row-security follow|apply",
+        example: "postgres postgres follow row-security default-privileges",
+        symptoms: "default-privileges changed",
+    },
+    KnownBug {
+        summary: "the old copy of a renamed table keeps its foreign key, which rejects deletes",
+        trigger: "rename-table cutover",
+        example: "sqlite sqlite apply rename-table cutover",
+        symptoms: "write rejected",
+    },
+    KnownBug {
+        summary: "the cutover of one tenant blocks the writes of all tenants",
+        trigger: "row-filter cutover",
+        example: "sqlite sqlite follow row-filter cutover",
+        symptoms: "row-filter rejected",
+    },
+    KnownBug {
+        summary: "an update or a reload erases the columns that only the target has",
+        trigger: "target-column follow|apply|alter-table",
+        example: "sqlite postgres follow truncate target-column",
+        symptoms: "target-column changed",
+    },
+    KnownBug {
+        summary: "the write block of a child table rejects deletes from its excluded parent",
+        trigger: "excluded-parent cutover",
+        example: "postgres postgres follow excluded-parent cutover",
+        symptoms: "excluded-parent rejected",
+    },
+    KnownBug {
+        summary: "a cascade from an excluded table is not replicated",
+        trigger: "from-mariadb excluded-parent follow|apply",
+        example: "mariadb sqlite follow excluded-parent",
+        symptoms: "ST6001",
+    },
+    KnownBug {
+        summary: "the advised repair deletes the rows that an append found on the target",
+        trigger: "target-rows verify|repair|cutover",
+        example: "sqlite sqlite follow append target-rows repair",
+        symptoms: "target-rows changed",
+    },
+    KnownBug {
+        summary: "a reload drops the indexes that only the target has",
+        trigger: "target-index reload|alter-table",
+        example: "sqlite sqlite apply target-index reload",
+        symptoms: "target-index changed",
+    },
+    KnownBug {
+        summary: "a rule gives a serial column a second sequence",
+        trigger: "from-postgres same-engine serial-key rules",
+        example: "postgres postgres copy row-filter serial-key",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "with recreate, the advised rerun of a failed job drops all tables again",
+        trigger: "recreate target-failover|source-failover|alter-table|random-ddl target-index|target-grant|target-child|target-publication|cutover",
+        example: "mariadb mariadb apply recreate target-index target-failover",
+        symptoms: "target-index changed",
+    },
+    KnownBug {
+        summary: "a reload removes its table from the user's publications",
+        trigger: "target-publication reload|alter-table",
+        example: "postgres postgres follow target-publication reload",
+        symptoms: "target-publication changed",
+    },
+    KnownBug {
+        summary: "a restore to a moment omits a table that was created or renamed before it",
+        trigger: "from-postgres restore-point add-table|rename-table|random-ddl",
+        example: "postgres postgres restore backup rename-table restore-point",
+        symptoms: "read rejected|restored rows",
+    },
+    KnownBug {
+        summary: "a parent in another database aborts the cutover, or is write-blocked by it",
+        trigger: "external-parent cutover",
+        example: "mariadb mariadb follow external-parent cutover",
+        symptoms: "ST7003 dead end|external-parent rejected",
+    },
+    KnownBug {
+        summary: "recreate fails on MySQL if it changes the type of a referenced key",
+        trigger: "recreate from-sqlite to-mysql9",
+        example: "sqlite mysql9 copy recreate",
+        symptoms: "ST3003 dead end",
+    },
+    KnownBug {
+        summary: "a resync does not restore the keys and tables that a target failover lost",
+        trigger: "lagging-replica target-failover",
+        example: "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "a cascade from another database reaches neither the target nor a backup",
+        trigger: "from-mariadb external-parent follow|apply|backup",
+        example: "mariadb mariadb follow external-parent",
+        symptoms: "ST6001|rows|restored rows",
+    },
+    KnownBug {
+        summary: "a repair during CDC writes rows that CDC then inserts again",
+        trigger: "verify|repair keyless-table|pause|kill",
+        example: "postgres postgres follow keyless-table verify pause repair",
+        symptoms: "ST6001|rows",
+    },
+    KnownBug {
+        summary: "an index that is added to a table with rules is neither created nor reported",
+        trigger: "same-engine rules add-index",
+        example: "postgres postgres follow row-filter add-index",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "a job that adopts an unfinished target omits its views and row-level security",
+        trigger: "adopt same-engine view|row-security|grants|random-tables",
+        example: "postgres postgres follow row-security adopt",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "a new table with a cascading key fails every later scheduled backup",
+        trigger: "scheduled-backup backup add-table|random-ddl from-mariadb|random-ddl",
+        example: "mariadb sqlite restore scheduled-backup backup add-table",
+        symptoms: "backup ST2012",
+    },
+    KnownBug {
+        summary: "a change outside the row filter deletes another tenant's row on the target",
+        trigger: "row-filter target-rows follow|apply",
+        example: "postgres postgres follow append row-filter target-rows",
+        symptoms: "target-rows changed",
+    },
+    KnownBug {
+        summary: "a reload after a cutover removes its table from the source's publications",
+        trigger: "source-publication cutover reload|alter-table",
+        example: "postgres postgres follow source-publication cutover reload",
+        symptoms: "source-publication changed",
+    },
+    KnownBug {
+        summary: "a rule changes the types and constraint names of a SQLite table",
+        trigger: "from-sqlite same-engine rules",
+        example: "sqlite sqlite copy row-filter",
+        symptoms: "definitions",
+    },
+    KnownBug {
+        summary: "after a cutover and a failover, the next switch is refused for good",
+        trigger: "cutover failback target-failover|source-failover",
+        example: "mariadb mariadb follow cutover target-failover failback",
+        symptoms: "ST7002 dead end",
+    },
+];
+
+#[test]
+fn every_example_is_supported_and_has_its_trigger() {
+    for bug in KNOWN_BUGS {
+        let story = Story::from_outline(bug.example);
+        let labels = story.labels();
+        assert!(
+            crate::generate::features::are_supported(&story, &labels),
+            "{}",
+            bug.summary
+        );
+        assert!(bug.is_triggered_by(&labels), "{}", bug.summary);
     }
 }

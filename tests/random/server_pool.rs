@@ -2,19 +2,16 @@
 //! target server and returns them empty. Runs therefore cannot affect each other, and a seed is
 //! reproducible.
 
-use std::path::Path;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
 use test_support::oracle::hex;
-use test_support::servers::{mariadb, mysql9, postgres};
+use test_support::servers::mysql_replica_pair::PairedServer;
+use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Database, Kind, connect_mysql};
 use test_support::wait::{secs, until};
-
-use crate::cdc::fixture::endpoints;
-use crate::faults::fixture::server_pool::{self, Engine};
 
 /// Returns the settings that restore the server defaults which the harness overrides.
 fn stock_settings(kind: Kind) -> &'static [&'static str] {
@@ -41,133 +38,154 @@ fn stock_settings(kind: Kind) -> &'static [&'static str] {
     }
 }
 
-/// Idle servers, by kind and by whether they have default settings.
-#[derive(Default)]
-pub struct RunServerPool(Mutex<Vec<((Kind, bool), RunServer)>>);
+/// The idle servers, which stop when the process exits.
+static IDLE: Mutex<Vec<Server>> = Mutex::new(Vec::new());
 
-/// A server reserved for one run. SQLite needs no server.
-pub enum RunServer {
-    File,
-    Mariadb(mariadb::MariadbServer),
-    Mysql9(mysql9::Mysql9),
-    Postgres(postgres::PgServer),
+/// A server reserved for one run.
+pub struct Server {
+    kind: Kind,
+    is_stock: bool,
+    process: Process,
 }
 
-impl RunServerPool {
-    /// Takes an idle server or starts a new one. Returns `None` if MySQL 9 is requested but
-    /// unavailable.
-    pub async fn acquire(&self, kind: Kind, is_stock: bool) -> Option<RunServer> {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
-        if kind == Kind::Sqlite {
-            return Some(RunServer::File);
-        }
+enum Process {
+    Mysql(PairedServer),
+    Postgres(PgServer),
+}
+
+impl Server {
+    /// Takes an idle server or starts a new one.
+    pub async fn acquire(kind: Kind, is_stock: bool) -> Server {
+        static SERVER_ID: AtomicU32 = AtomicU32::new(10);
         {
-            let mut idle = self.0.lock().expect("the mutex is not poisoned");
-            if let Some(at) = idle.iter().position(|(key, _)| *key == (kind, is_stock)) {
-                return Some(idle.swap_remove(at).1);
+            let mut idle = IDLE.lock().expect("the mutex is not poisoned");
+            let fits = |server: &Server| (server.kind, server.is_stock) == (kind, is_stock);
+            if let Some(at) = idle.iter().position(fits) {
+                return idle.swap_remove(at);
             }
         }
-        // Reuse idle servers of other tests, except MariaDB servers, which all have the same server
-        // ID.
-        let left = match kind {
-            _ if is_stock => None,
-            Kind::Mysql9 => endpoints::take_idle_server(Engine::Mysql9),
-            Kind::Postgres => endpoints::take_idle_server(Engine::PostgresPrepared),
-            _ => None,
-        };
-        match left {
-            Some(server_pool::TestServer::Mysql9(server)) => {
-                return Some(RunServer::Mysql9(server));
-            }
-            Some(server_pool::TestServer::Postgres(server)) => {
-                return Some(RunServer::Postgres(server));
-            }
-            _ => {}
-        }
-        // Replication treats servers with the same server ID as one server.
-        let id = format!("--server-id={}", 10 + COUNT.fetch_add(1, Ordering::Relaxed));
-        let small = "--innodb-buffer-pool-size=64M";
         let settings = if is_stock { stock_settings(kind) } else { &[] };
-        if kind == Kind::Mariadb {
-            let options = [&[small, "--innodb-log-file-size=32M", &id], settings].concat();
-            return Some(RunServer::Mariadb(
-                mariadb::MariadbServer::start(&options).await,
-            ));
-        }
-        let start = move || match kind {
-            Kind::Postgres => Some(RunServer::Postgres(postgres::PgServer::start(settings))),
-            _ => mysql9::Mysql9::start_with(&[&[small, &id], settings].concat())
-                .map(RunServer::Mysql9),
+        let process = if kind == Kind::Postgres {
+            Process::Postgres(PgServer::start(settings))
+        } else {
+            let options = [&["--innodb-buffer-pool-size=64M"], settings].concat();
+            let id = SERVER_ID.fetch_add(1, Ordering::Relaxed);
+            let server = PairedServer::start(kind, id, &options).await;
+            Process::Mysql(server.expect("stories with a disabled engine are skipped"))
         };
-        let started = tokio::task::spawn_blocking(start).await;
-        started.expect("the server should start")
+        Server {
+            kind,
+            is_stock,
+            process,
+        }
     }
 
-    /// Drops the run's database and, if that succeeds, returns the server to the pool.
-    pub async fn release(&self, server: RunServer, database: &Database, is_stock: bool) {
-        if !matches!(server, RunServer::File) && drop_database(database).await {
-            let mut idle = self.0.lock().expect("the mutex is not poisoned");
-            idle.push(((database.kind, is_stock), server));
+    pub fn port(&self) -> u16 {
+        match &self.process {
+            Process::Mysql(server) => server.port(),
+            Process::Postgres(server) => server.port,
+        }
+    }
+
+    pub fn database(&self, name: &str) -> Database {
+        match &self.process {
+            Process::Mysql(server) => server.database(name),
+            Process::Postgres(server) => Database {
+                kind: self.kind,
+                url: server.url(name),
+                name: name.to_owned(),
+            },
+        }
+    }
+
+    pub async fn create_database(&self, name: &str) -> Database {
+        match &self.process {
+            Process::Mysql(server) => server.exec(&[&format!("CREATE DATABASE {name}")]).await,
+            Process::Postgres(server) => server.create(name),
+        }
+        self.database(name)
+    }
+
+    /// Returns a new replica of this server.
+    pub async fn replica(&self) -> Server {
+        match &self.process {
+            Process::Postgres(primary) => Server {
+                process: Process::Postgres(primary.standby()),
+                ..*self
+            },
+            // The binlog starts when the server was last emptied, so an empty server can replay it.
+            Process::Mysql(primary) => {
+                let replica = Server::acquire(self.kind, false).await;
+                if let Process::Mysql(server) = &replica.process {
+                    server.replicate_from(primary).await;
+                }
+                replica
+            }
+        }
+    }
+
+    /// Waits until this PostgreSQL standby has replayed all that `primary` has committed.
+    pub async fn catch_up_with(&self, primary: &Server) {
+        let (Process::Postgres(standby), Process::Postgres(primary)) =
+            (&self.process, &primary.process)
+        else {
+            panic!("only PostgreSQL has standbys");
+        };
+        // The checkpoint flushes asynchronous commits.
+        let lsn = primary.sql("postgres", "CHECKPOINT; SELECT pg_current_wal_flush_lsn()");
+        let query = format!("SELECT pg_last_wal_replay_lsn() >= '{lsn}'");
+        until("the standby to catch up", secs(60), || async {
+            (standby.sql("postgres", &query) == "t").then_some(())
+        })
+        .await;
+    }
+
+    /// Lets this replica catch up with `primary`, and makes it an independent, writable server.
+    pub async fn promote(&self, primary: &Server) {
+        match (&self.process, &primary.process) {
+            (Process::Mysql(replica), Process::Mysql(primary)) => {
+                replica.detach_from(primary).await;
+            }
+            (Process::Postgres(standby), _) => {
+                self.catch_up_with(primary).await;
+                standby.promote();
+            }
+            _ => panic!("a replica has the engine of its primary"),
+        }
+    }
+
+    /// Removes what a run created and, if that succeeds, returns the server to the pool.
+    pub async fn release(self) {
+        let is_reusable = match &self.process {
+            Process::Mysql(_) => empty_mysql(&self.database("")).await,
+            Process::Postgres(server) => {
+                // A standby, even if promoted, shares its system identifier with another server.
+                let list = "SELECT pg_is_in_recovery() OR EXISTS (SELECT FROM pg_ls_waldir() \
+                    WHERE name LIKE '%.history'); SELECT datname FROM pg_database \
+                    WHERE NOT datistemplate AND datname <> 'postgres'";
+                let Some(names) = server
+                    .sql("postgres", list)
+                    .strip_prefix('f')
+                    .map(String::from)
+                else {
+                    return;
+                };
+                for name in names.split_whitespace() {
+                    drop_postgres(&self.database(name), &self.database("postgres")).await;
+                }
+                let roles = "DROP ROLE IF EXISTS reader, dba_analyst, dba_anon";
+                server.try_sql("postgres", roles).is_ok()
+            }
+        };
+        if is_reusable {
+            IDLE.lock().expect("the mutex is not poisoned").push(self);
         }
     }
 }
 
-/// Creates an empty database.
-pub async fn create_database(server: &RunServer, name: &str, dir: &Path) -> Database {
-    let (kind, url) = match server {
-        RunServer::File => {
-            let path = dir.join(format!("{name}.db")).display().to_string();
-            std::fs::write(&path, "").expect("writable");
-            return Database {
-                kind: Kind::Sqlite,
-                url: format!("sqlite:{path}"),
-                name: path,
-            };
-        }
-        RunServer::Mariadb(server) => (Kind::Mariadb, server.url(name)),
-        RunServer::Mysql9(server) => {
-            let url = format!("mysql://root@127.0.0.1:{}/{name}", server.port);
-            (Kind::Mysql9, url)
-        }
-        RunServer::Postgres(server) => (Kind::Postgres, server.url(name)),
-    };
-    let name = name.to_owned();
-    let database = Database { kind, url, name };
-    let create = match kind {
-        Kind::Postgres => format!("CREATE DATABASE \"{}\" TEMPLATE template0", database.name),
-        _ => format!("CREATE DATABASE `{}`", database.name),
-    };
-    maintenance_database(&database).exec(&[create]).await;
-    database
-}
-
-/// Returns the maintenance database, from which other databases are created and dropped.
-fn maintenance_database(database: &Database) -> Database {
-    let (server, _) = database
-        .url
-        .rsplit_once('/')
-        .expect("a URL with a database");
-    let name = match database.kind {
-        Kind::Postgres => "postgres",
-        _ => "",
-    };
-    Database {
-        kind: database.kind,
-        url: format!("{server}/{name}"),
-        name: name.to_owned(),
-    }
-}
-
-/// Drops a database, along with anything that a failed job left behind. Returns false on failure.
-pub async fn drop_database(database: &Database) -> bool {
-    match database.kind {
-        Kind::Postgres => remove_postgres(database).await,
-        _ => remove_mysql(database).await,
-    }
-}
-
-async fn remove_postgres(database: &Database) -> bool {
-    let (name, server) = (&database.name, maintenance_database(database));
+/// Drops a database, along with the prepared transactions and slots that a job left behind.
+async fn drop_postgres(database: &Database, server: &Database) {
+    let name = &database.name;
     let mut conn = database.pg().await;
     let prepared = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()";
     let prepared: Vec<String> = sqlx::query_scalar(prepared)
@@ -196,11 +214,17 @@ async fn remove_postgres(database: &Database) -> bool {
     .await;
     let drop = format!("DROP DATABASE \"{name}\" WITH (FORCE)");
     server.exec(&[drop]).await;
-    true
 }
 
-async fn remove_mysql(database: &Database) -> bool {
-    let mut conn = connect_mysql(&maintenance_database(database).url).await;
+/// Removes all databases, the story's accounts and the binlog. Returns false on failure.
+async fn empty_mysql(server: &Database) -> bool {
+    let mut conn = connect_mysql(&server.url).await;
+    // A binlog reader of a killed job would prevent the reset of the binlog.
+    let sessions = "SELECT id FROM information_schema.processlist \
+        WHERE id <> CONNECTION_ID() AND command <> 'Daemon'";
+    for id in conn.query::<u64, _>(sessions).await.unwrap_or_default() {
+        let _ = conn.query_drop(format!("KILL {id}")).await;
+    }
     let prepared: Vec<mysql_async::Row> = conn.query("XA RECOVER").await.unwrap_or_default();
     for row in prepared {
         let (length, data): (Option<u64>, Option<Vec<u8>>) = (row.get(1), row.get(3));
@@ -210,11 +234,24 @@ async fn remove_mysql(database: &Database) -> bool {
         let end = format!("XA ROLLBACK X'{first}', X'{second}', {format}");
         let _ = conn.query_drop(end).await;
     }
-    let mut dropped = conn.query_drop("SET lock_wait_timeout = 5").await.is_ok();
-    for name in [database.name.as_str(), "sterna"] {
-        let drop = format!("DROP DATABASE IF EXISTS `{name}`");
-        dropped &= conn.query_drop(drop).await.is_ok();
+    let names = "SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT IN \
+        ('mysql', 'sys', 'information_schema', 'performance_schema')";
+    let mut script = vec!["SET lock_wait_timeout = 5, foreign_key_checks = 0".to_owned()];
+    for name in conn.query::<String, _>(names).await.unwrap_or_default() {
+        script.push(format!("DROP DATABASE `{name}`"));
+    }
+    script.push("DROP USER IF EXISTS reader, dba_analyst".to_owned());
+    if matches!(conn.query_first("SELECT @@log_bin").await, Ok(Some(true))) {
+        let reset: &[&str] = match server.kind {
+            Kind::Mariadb => &["RESET MASTER", "SET GLOBAL gtid_slave_pos = ''"],
+            _ => &["RESET BINARY LOGS AND GTIDS"],
+        };
+        script.extend(reset.iter().map(|sql| (*sql).to_owned()));
+    }
+    let mut is_empty = true;
+    for sql in script {
+        is_empty &= conn.query_drop(sql).await.is_ok();
     }
     let _ = conn.disconnect().await;
-    dropped
+    is_empty
 }

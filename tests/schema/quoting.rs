@@ -6,7 +6,7 @@ use test_support::data::sql_literal;
 use test_support::oracle::row_diff;
 use test_support::test_env::{Database, Kind, TestEnv};
 
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 /// Number of tables within one engine, giving 10,100 names. Cross-engine tests use a fifth of that.
 /// Tables are few and wide because each adds the fixed cost of a copy.

@@ -2,11 +2,11 @@
 
 use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-use super::random_values::ValueGenerator::{
+use super::{TypeColumn, column, round_trip};
+use test_support::data::random_values::ValueGenerator::{
     Bits, Bytes, Date, Decimal, Float32, Float64, Inet4, Inet6, Instant, Int, Json, Latin, Moment,
     One, Text, Time, Uuid,
 };
-use super::{TypeColumn, column, round_trip};
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
 

@@ -7,16 +7,15 @@ mod coercion;
 mod mariadb;
 mod mysql9;
 mod postgres;
-pub(crate) mod random_values;
 mod sqlite;
 
 use test_support::data::sql_literal;
 use test_support::oracle::row_diff::{self, CompareMode};
 use test_support::test_env::{Database, Kind, TestEnv};
 
-use self::random_values::{Random, ValueGenerator};
 use crate::backup::restore::round_trip::local_archive;
 use crate::verify::assertions;
+use test_support::data::random_values::{Random, ValueGenerator};
 
 /// A column of the wide table.
 struct TypeColumn {

@@ -4,10 +4,10 @@
 
 use test_support::test_env::Kind::{Mariadb, Mysql9, Postgres, Sqlite};
 
-use super::random_values::ValueGenerator::{
+use super::{TypeColumn, column, round_trip};
+use test_support::data::random_values::ValueGenerator::{
     Bytes, Date, Decimal, Float64, Int, Json, Moment, One, Text, Time,
 };
-use super::{TypeColumn, column, round_trip};
 
 const I64: (i128, i128) = (i64::MIN as i128, i64::MAX as i128);
 

@@ -3,7 +3,7 @@
 
 use test_support::test_env::Kind;
 
-use crate::types::random_values::ValueGenerator::{
+use test_support::data::random_values::ValueGenerator::{
     self, Bits, Bytes, Date, Decimal, Float64, Inet6, Instant, Int, Json, Latin, Moment, One, Text,
     Time, Uuid,
 };

@@ -7,8 +7,7 @@ use super::column_types::ColumnTypeSpec;
 use super::engine_specific_ddl;
 use super::table_model::{ModelColumn, ModelKey, ModelTable};
 use super::transactions::LabeledSql;
-use crate::random::known_bugs::KnownBugFilter;
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 /// The generator's model of the source schema.
 #[derive(Clone)]
@@ -18,7 +17,6 @@ pub struct SchemaModel {
     pub tables: Vec<ModelTable>,
     /// The number of names generated so far.
     pub name_count: u64,
-    pub exclusions: KnownBugFilter,
 }
 
 const TABLE_NAME_PREFIXES: [&str; 6] = ["item", "order", "tä", "Two Words", "x-1", "größe"];

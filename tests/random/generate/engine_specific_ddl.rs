@@ -6,7 +6,7 @@ use test_support::test_env::Kind;
 use super::common_ddl::{SchemaModel, labeled, random_column_index};
 use super::table_model::{ModelColumn, ModelTable};
 use super::transactions::LabeledSql;
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 pub fn engine_specific_change(
     world: &mut SchemaModel,

@@ -1,20 +1,22 @@
-//! Generates a complete randomized run from a seed: the engines, job mode, schema, initial rows and
-//! workload.
+//! Draws a story from a seed: the engines, the job's mode and set-up, the events, and the random
+//! tables with their statements. A part is left out if the story would become unsupported or would
+//! trigger a known bug.
 
 mod column_types;
 mod common_ddl;
 mod engine_specific_ddl;
+pub mod features;
 mod table_model;
-pub(super) mod transactions;
+mod transactions;
 
-use test_support::test_env::Kind;
+use test_support::data::random_values::Random;
+use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
 
 use self::common_ddl::{SchemaModel, labeled, random_schema_change};
+use self::features::{EVENTS, SETUPS, are_supported};
 use self::transactions::{LabeledSql, random_transaction};
-use super::environment::RunEnvironment;
-use super::known_bugs::KnownBugFilter;
-use super::script::{KINDS, RunMode, RunScript, ScriptStage, ScriptStep};
-use crate::types::random_values::Random;
+use crate::known_bugs::KnownBug;
+use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
 
 /// Fault points at which a job is paused while the source is modified. At the points in
 /// [`LATE_FAULT_POINTS`], a plain copy has already reached its final position, so only CDC jobs use
@@ -35,153 +37,256 @@ const LATE_FAULT_POINTS: [&str; 4] = [
     "follow-after-commit",
 ];
 
-/// Generates the script for a seed. Any 48 consecutive seeds cover every combination of engine pair
-/// and job mode, and any four cover every source engine.
-pub fn generate_script(seed: u64, known: &[(String, RunScript)]) -> RunScript {
-    let from = KINDS[(seed % 4) as usize];
-    let to = KINDS[((seed + seed / 4) % 4) as usize];
-    let mode = RunMode::ALL[(seed / 16 % 3) as usize];
-    let mut random = Random(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-    let mut world = SchemaModel {
-        kind: from,
-        types: column_types::types_for_pair(from, to),
-        tables: Vec::new(),
-        name_count: 0,
-        exclusions: KnownBugFilter::new(known, from, to, mode),
-    };
-    let mut steps = Vec::new();
-    generate_setup(&mut world, &mut steps, &mut random);
-    // The percentage of blocks that are schema changes.
-    let definitions = [0, 0, 8, 30][random.below(4) as usize];
-    let mut blocks = 2 + random.below(9);
-    for when in [ScriptStage::Copying, ScriptStage::Following] {
-        // SQLite has no change log, so a plain copy is consistent only if the source receives no
-        // writes.
-        if mode == RunMode::Copy && (when == ScriptStage::Following || from == Kind::Sqlite) {
-            break;
-        }
-        if when == ScriptStage::Following {
-            blocks = 3 + random.below(16);
-        }
-        generate_workload(
-            &mut world,
-            &mut steps,
-            when,
-            (blocks, definitions, seed),
-            &mut random,
-        );
-    }
-    let late = mode != RunMode::Copy && random.below(3) == 0;
-    let points: &[&str] = if late {
-        &LATE_FAULT_POINTS
-    } else {
-        &EARLY_FAULT_POINTS
-    };
-    RunScript {
-        seed,
-        from,
-        to,
-        mode,
-        known_bug: None,
-        environment: RunEnvironment::default(),
-        fault_point: points[random.below(points.len() as u64) as usize].to_owned(),
-        steps,
+/// Returns the engines of a seed. Any 24 consecutive seeds have every pair, and repeat the pairs
+/// with the most features.
+fn engines(seed: u64) -> (Kind, Kind) {
+    const KINDS: [Kind; 4] = [Mariadb, Mysql9, Postgres, Sqlite];
+    let pair = (seed - seed / 3) as usize;
+    match seed % 12 {
+        0 | 3 | 6 => (Postgres, Postgres),
+        9 => (Mariadb, Mariadb),
+        _ => (KINDS[pair % 4], KINDS[(pair + pair / 4) % 4]),
     }
 }
 
-fn push_steps(steps: &mut Vec<ScriptStep>, when: ScriptStage, session: u8, block: Vec<LabeledSql>) {
-    steps.extend(block.into_iter().map(|(what, sql)| ScriptStep {
-        when,
-        session,
-        what: what.to_owned(),
-        sql,
-    }));
+/// Draws the story of a seed, which triggers none of the `avoided` bugs.
+pub fn story(seed: u64, avoided: &[KnownBug]) -> Story {
+    let mut draft = Draft::with_events(seed, avoided);
+    if draft.story.has(Setup::RandomTables) {
+        draft.add_statements();
+    }
+    draft.story
 }
 
-/// Generates one block of statements. If the block would trigger a known bug, restores the model
-/// and returns no statements.
-fn generate_block(
-    world: &mut SchemaModel,
-    when: ScriptStage,
-    random: &mut Random,
-    generate: impl FnOnce(&mut SchemaModel, &mut Random) -> Vec<LabeledSql>,
-) -> Vec<LabeledSql> {
-    let before = world.clone();
-    let block = generate(world, random);
-    if world.exclusions.allows(when, &block) {
-        return block;
-    }
-    *world = before;
-    Vec::new()
+/// Draws a story like [`story`], but without statements, which take most of the time to generate.
+pub fn outline(seed: u64, avoided: &[KnownBug]) -> Story {
+    Draft::with_events(seed, avoided).story
 }
 
-/// Generates the tables, rows and changes that precede the job.
-fn generate_setup(world: &mut SchemaModel, steps: &mut Vec<ScriptStep>, random: &mut Random) {
-    let when = ScriptStage::Before;
-    if world.kind == Kind::Postgres {
-        let mood = "CREATE TYPE mood AS ENUM ('sad', 'ok', 'it''s')";
-        push_steps(steps, when, 0, vec![labeled("type-made", mood)]);
-    }
-    let count = 2 + random.below(4) as usize;
-    while world.tables.len() < count {
-        let create = generate_block(world, when, random, |world, random| {
-            world.create_table("table-at-first", random)
-        });
-        push_steps(steps, when, 0, create);
-    }
-    for _ in 0..random.below(4) {
-        let block = generate_block(world, when, random, |world, random| match random.below(3) {
-            0 => random_schema_change(world, random),
-            _ => random_transaction(world.kind, &mut world.tables, 0, random),
-        });
-        push_steps(steps, when, 0, block);
-    }
-    // Insert more rows than fit in one partition of the job.
-    if random.below(3) == 0 {
-        let i = random.below(world.tables.len() as u64) as usize;
-        for _ in 0..8 {
-            let insert = world.tables[i].insert(world.kind, 60, random);
-            push_steps(steps, when, 0, vec![labeled("rows-at-first", insert)]);
-        }
-    }
+struct Draft<'a> {
+    story: Story,
+    avoided: &'a [KnownBug],
+    random: Random,
 }
 
-/// Generates blocks of statements. Occasionally, two transactions are interleaved in two sessions.
-fn generate_workload(
-    world: &mut SchemaModel,
-    steps: &mut Vec<ScriptStep>,
-    when: ScriptStage,
-    (blocks, definitions, seed): (u64, u64, u64),
-    random: &mut Random,
-) {
-    for block in 0..blocks {
-        if random.below(100) < definitions {
-            let change = generate_block(world, when, random, random_schema_change);
-            push_steps(steps, when, 0, change);
-            continue;
-        }
-        let id = seed * 10_000 + (when as u64) * 1_000 + block * 2;
-        let transaction = |world: &mut SchemaModel, id: u64, random: &mut Random| {
-            generate_block(world, when, random, |world, random| {
-                random_transaction(world.kind, &mut world.tables, id, random)
-            })
+impl Draft<'_> {
+    fn with_events(seed: u64, avoided: &[KnownBug]) -> Draft<'_> {
+        use Mode::{Apply, Copy, Follow, Restore};
+        let mut random = Random(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
+        let mode = random.pick(&[Copy, Restore, Follow, Follow, Apply, Apply, Apply]);
+        let fault_point = if mode.uses_cdc() && random.below(3) == 0 {
+            random.pick(&LATE_FAULT_POINTS)
+        } else {
+            random.pick(&EARLY_FAULT_POINTS)
         };
-        let first = transaction(world, id, random);
-        // Statements run sequentially, so a session that waits for the other session's lock can
-        // only time out.
-        if random.below(12) > 0 || world.kind == Kind::Sqlite {
-            push_steps(steps, when, 1, first);
-            continue;
+        let (from, to) = engines(seed);
+        let story = Story {
+            seed,
+            from,
+            to,
+            mode,
+            fault_point: fault_point.to_owned(),
+            setup: Default::default(),
+            steps: Vec::new(),
+        };
+        let mut draft = Draft {
+            story,
+            avoided,
+            random,
+        };
+        for (setup, percent, _) in SETUPS {
+            if draft.random.below(100) < *percent {
+                draft.story.setup.insert(*setup);
+                if !draft.is_allowed() {
+                    draft.story.setup.remove(setup);
+                }
+            }
         }
-        let second = transaction(world, id + 1, random);
-        let (mut first, mut second) = (first.into_iter(), second.into_iter());
-        loop {
-            let (a, b) = (first.next(), second.next());
-            if a.is_none() && b.is_none() {
+        draft.add_events(Stage::Copying, 0..3);
+        if mode != Copy {
+            draft.add_events(Stage::Following, 2..6);
+        }
+        draft
+    }
+
+    fn is_allowed(&self) -> bool {
+        let labels = self.story.labels();
+        are_supported(&self.story, &labels)
+            && !self.avoided.iter().any(|bug| bug.is_triggered_by(&labels))
+    }
+
+    /// Inserts the steps at index `at` if the story allows them, and returns whether it did.
+    fn insert(&mut self, at: usize, stage: Stage, steps: Vec<Step>) -> bool {
+        let inserted = at..at + steps.len();
+        let steps = steps.into_iter().map(|step| (stage, step));
+        self.story.steps.splice(at..at, steps);
+        let is_allowed = self.is_allowed();
+        if !is_allowed {
+            self.story.steps.drain(inserted);
+        }
+        is_allowed
+    }
+
+    fn add_events(&mut self, stage: Stage, count: std::ops::Range<u64>) {
+        let weighted = |row: &(Event, u64, &str)| std::iter::repeat_n(row.0, row.1 as usize);
+        let events: Vec<Event> = EVENTS.iter().flat_map(weighted).collect();
+        let mut missing = count.start + self.random.below(count.end - count.start);
+        // The attempts are bounded, because some set-ups allow few events.
+        for _ in 0..40 {
+            let event = self.random.pick(&events);
+            if missing == 0 || !self.can_follow(stage, event) {
+                continue;
+            }
+            let mut steps = vec![Step::Event(event)];
+            if stage == Stage::Following && self.story.mode.uses_cdc() && self.random.below(2) == 0
+            {
+                steps.push(Step::Event(Event::CatchUp));
+            }
+            missing -= u64::from(self.insert(self.story.steps.len(), stage, steps));
+        }
+    }
+
+    /// Returns whether `event` has a meaning after the events so far.
+    fn can_follow(&self, stage: Stage, event: Event) -> bool {
+        let story = &self.story;
+        let is_switch = |event: &Event| matches!(event, Event::Cutover | Event::Failback);
+        let last_switch = story.events().filter(is_switch).last();
+        let is_target_active = last_switch == Some(Event::Cutover);
+        match event {
+            Event::Cutover | Event::Verify | Event::Repair => {
+                stage == Stage::Following && !is_target_active
+            }
+            Event::Failback => is_target_active,
+            Event::Adopt => stage == Stage::Following && last_switch.is_none(),
+            Event::Deploy(_) | Event::RestorePoint => !story.has_event(event),
+            _ => true,
+        }
+    }
+
+    /// Adds the random tables, and blocks of statements on them between the events.
+    fn add_statements(&mut self) {
+        let (from, mode) = (self.story.from, self.story.mode);
+        let mut schema = SchemaModel {
+            kind: from,
+            types: column_types::types_for_pair(from, self.story.to),
+            tables: Vec::new(),
+            name_count: 0,
+        };
+        let mut at = self.add_initial_tables(&mut schema);
+        let ddl_percent = if self.story.has(Setup::RandomDdl) {
+            self.random.pick(&[8, 30])
+        } else {
+            0
+        };
+        for (stage, blocks_max) in [(Stage::Copying, 9), (Stage::Following, 16)] {
+            // SQLite has no change log, so a plain copy needs a source without writes.
+            if mode == Mode::Copy && (stage == Stage::Following || from == Sqlite) {
                 break;
             }
-            push_steps(steps, when, 1, a.into_iter().collect());
-            push_steps(steps, when, 2, b.into_iter().collect());
+            let mut blocks = 2 + self.random.below(blocks_max);
+            let rest = self.story.steps[at..].iter();
+            let mut events = rest.filter(|step| step.0 == stage).count() as u64;
+            while blocks + events > 0 {
+                if self.random.below(blocks + events) < events {
+                    (events, at) = (events - 1, at + 1);
+                    continue;
+                }
+                blocks -= 1;
+                let id = self.story.seed * 10_000 + (stage as u64) * 1_000 + blocks * 2;
+                at += self.add_block(at, stage, &mut schema, |schema, random| {
+                    if random.below(100) < ddl_percent {
+                        in_session(0, random_schema_change(schema, random))
+                    } else {
+                        random_transactions(schema, id, random)
+                    }
+                });
+            }
         }
+    }
+
+    /// Adds the tables, rows and changes that precede the job. Returns the number of steps.
+    fn add_initial_tables(&mut self, schema: &mut SchemaModel) -> usize {
+        let mut at = self.add_block(0, Stage::Before, schema, |schema, random| {
+            let mut block = Vec::new();
+            if schema.kind == Postgres {
+                let mood = "CREATE TYPE mood AS ENUM ('sad', 'ok', 'it''s')";
+                block.push(labeled("type-made", mood));
+            }
+            for _ in 0..2 + random.below(4) {
+                block.extend(schema.create_table("table-at-first", random));
+            }
+            // Insert more rows than fit in one partition of the job.
+            for _ in 0..random.pick(&[0, 0, 8]) {
+                let insert = schema.tables[0].insert(schema.kind, 60, random);
+                block.push(labeled("rows-at-first", insert));
+            }
+            in_session(0, block)
+        });
+        for _ in 0..self.random.below(4) {
+            at += self.add_block(at, Stage::Before, schema, |schema, random| {
+                let block = match random.below(3) {
+                    0 => random_schema_change(schema, random),
+                    _ => random_transaction(schema.kind, &mut schema.tables, 0, random),
+                };
+                in_session(0, block)
+            });
+        }
+        at
+    }
+
+    /// Inserts one generated block and returns its length. If the story does not allow the block,
+    /// the schema model stays unchanged.
+    fn add_block(
+        &mut self,
+        at: usize,
+        stage: Stage,
+        schema: &mut SchemaModel,
+        generate: impl FnOnce(&mut SchemaModel, &mut Random) -> Vec<Step>,
+    ) -> usize {
+        let mut changed = schema.clone();
+        let block = generate(&mut changed, &mut self.random);
+        let length = block.len();
+        if !self.insert(at, stage, block) {
+            return 0;
+        }
+        *schema = changed;
+        length
+    }
+}
+
+fn in_session(session: u8, block: Vec<LabeledSql>) -> Vec<Step> {
+    let step = |(what, sql): LabeledSql| {
+        let what = what.to_owned();
+        Step::Sql(Statement { session, what, sql })
+    };
+    block.into_iter().map(step).collect()
+}
+
+/// Generates one transaction or, occasionally, two that are interleaved in two sessions.
+fn random_transactions(schema: &mut SchemaModel, id: u64, random: &mut Random) -> Vec<Step> {
+    let first = in_session(
+        1,
+        random_transaction(schema.kind, &mut schema.tables, id, random),
+    );
+    // Statements run sequentially, so a session that waits for the other's lock can only time out.
+    if random.below(12) > 0 || schema.kind == Sqlite {
+        return first;
+    }
+    let second = random_transaction(schema.kind, &mut schema.tables, id + 1, random);
+    let mut second = in_session(2, second).into_iter();
+    let mut steps = Vec::new();
+    for step in first {
+        steps.push(step);
+        steps.extend(second.next());
+    }
+    steps.extend(second);
+    steps
+}
+
+#[test]
+fn consecutive_seeds_have_every_engine_pair() {
+    for first in 0..24 {
+        let pairs: std::collections::BTreeSet<_> = (first..first + 24).map(engines).collect();
+        assert_eq!(pairs.len(), 16, "from seed {first}");
     }
 }

@@ -6,7 +6,7 @@ use test_support::data::sql_literal;
 use test_support::test_env::Kind;
 
 use super::column_types::ColumnTypeSpec;
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 /// The kind of key that identifies a table's rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 use test_support::test_env::Kind;
 
 use super::table_model::{ModelKey, ModelTable, key_text, random_value};
-use crate::types::random_values::Random;
+use test_support::data::random_values::Random;
 
 /// A label for the kind of statement, and its SQL.
 pub type LabeledSql = (&'static str, String);

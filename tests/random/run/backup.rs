@@ -1,73 +1,158 @@
-//! Runs that go through an archive: one full backup of the final state, or a chain with a backup after each stage.
+//! Backups of the source during a story, and their restore to a moment or to the final state.
 
-use test_support::processes::sterna_command::{CommandOutput, Sterna};
+use std::time::{Duration, SystemTime};
 
-use super::script_executor::ScriptExecutor;
-use super::{RandomRun, RunOutcome, first_error_code};
-use crate::random::run_summary::timed;
-use crate::random::script::ScriptStage;
+use test_support::test_env::Kind;
+use test_support::wait::pause;
 
-/// Errors by which Sterna asks for a full backup: changes or tables that the log does not cover, and DDL.
-const NEEDS_FULL_BACKUP: [&str; 3] = ["ST2005", "ST2012", "ST2015"];
+use super::Run;
+use super::job::{Job, error_code, run_command};
+use super::verdict::Comparison;
+use crate::oracle::application::last_transaction;
+use crate::oracle::dumps::Dump;
+use crate::oracle::{Checked, Oracle};
+use crate::site::{Side, Site};
+use crate::story::{Event, Setup, satisfies};
 
-impl RandomRun<'_> {
-    pub(super) async fn back_up_and_restore(
-        &mut self,
-        executor: &mut ScriptExecutor,
-    ) -> Result<RunOutcome, RunOutcome> {
-        let is_chain = self.script.environment.chain;
-        let mut has_parent = false;
-        for when in [ScriptStage::Copying, ScriptStage::Following] {
-            if is_chain {
-                executor.close_sessions().await;
-                has_parent = self.extend_chain(has_parent).await?;
-            }
-            timed("live", executor.run_stage(&self.script.steps, when)).await;
-        }
-        executor.close_sessions().await;
-        self.source_route.catch_up(&self.source).await;
-        if !(is_chain && self.extend_chain(has_parent).await?) {
-            let backup = self.back_up(&[]).await;
-            if backup.code != 0 {
-                return Err(RunOutcome::Wrong("backup".to_owned(), backup.stderr));
-            }
-        }
-        self.url = self.archive_url();
-        let job = self.command(false).spawn();
-        let output = self.run_to_completion(job).await?;
-        Ok(timed("judging", self.compare_with_source(&output)).await)
-    }
+/// Errors by which Sterna asks for a full backup: DDL, a lost or foreign log, and changes or tables
+/// that the log does not cover.
+const NEEDS_FULL_BACKUP: [&str; 5] = ["ST2005", "ST2012", "ST2013", "ST2014", "ST2015"];
+/// The stories in which the manual allows periods that cannot be restored.
+const HAS_GAPS: &str = "alter-table|add-table|random-ddl|source-failover|cutover";
 
-    /// Takes an incremental backup, or starts a new chain if that is not possible. Returns false if
-    /// Sterna rejects both.
-    async fn extend_chain(&mut self, has_parent: bool) -> Result<bool, RunOutcome> {
-        let attempts: [&[&str]; 2] = [&["--since", "latest"], &["--keep-log"]];
-        for options in attempts.into_iter().skip(usize::from(!has_parent)) {
-            let backup = self.back_up(options).await;
-            match first_error_code(&backup.stderr) {
-                _ if backup.code == 0 => return Ok(true),
-                Some(code) if NEEDS_FULL_BACKUP.contains(&code.as_str()) => {
-                    self.stops.push(format!("{code} {}", options[0]));
-                }
-                _ => return Err(RunOutcome::Wrong("chain".to_owned(), backup.stderr)),
-            }
-        }
-        Ok(false)
-    }
+#[derive(Default)]
+pub struct Backups {
+    has_chain: bool,
+    /// Whether a backup could not continue its chain.
+    has_gap: bool,
+    restore_point: Option<(SystemTime, SourceState)>,
+}
 
-    async fn back_up(&mut self, options: &[&str]) -> CommandOutput {
-        self.command_count += 1;
-        let name = format!("backup-{}", self.command_count);
-        let backup = Sterna::new(
-            &self.dir,
-            &["backup", "create", &self.url, &self.archive_url()],
-        )
-        .args(&["--state-dir", &name, "--partition-size", "16KiB"])
-        .args(options);
-        timed("copying", backup.named(&name).run()).await
-    }
+struct SourceState {
+    dump: Dump,
+    transactions: usize,
+}
 
+impl Run<'_> {
     fn archive_url(&self) -> String {
         format!("file://{}", self.dir.join("archive").display())
+    }
+
+    /// Continues the chain, or else starts one, or else takes a backup without a chain. A schedule
+    /// that has started must continue by itself.
+    pub(super) async fn back_up(&mut self) -> Checked {
+        let story = self.story;
+        let attempts: &[&[&str]] = match (story.has(Setup::ScheduledBackup), self.backups.has_chain)
+        {
+            _ if !story.has_log() || !story.has_event(Event::Backup) => &[&[]],
+            (true, true) => &[&["--full-every=7d"]],
+            (true, false) => &[&["--full-every=7d"], &[]],
+            (false, true) => &[&["--since=latest"], &["--keep-log"], &[]],
+            (false, false) => &[&["--keep-log"], &[]],
+        };
+        // SQLite can be backed up only while it is idle.
+        let _idle = match story.from {
+            Kind::Sqlite => Some(self.application.suspend().await),
+            _ => None,
+        };
+        let (archive, source) = (self.archive_url(), self.sites.site(Side::Source));
+        source.catch_up_standby().await;
+        let mut failure = String::new();
+        for options in attempts {
+            let mut create = vec!["backup", "create", &source.url, &archive];
+            create.extend(*options);
+            create.extend(
+                story
+                    .has(Setup::SmallPartitions)
+                    .then_some("--partition-size=16KiB"),
+            );
+            let backup = run_command(self.job.command(&create)).await?;
+            if backup.code == 0 {
+                self.backups.has_chain = !options.is_empty();
+                return Ok(());
+            }
+            failure = backup.stderr;
+            if !error_code(&failure).is_some_and(|code| NEEDS_FULL_BACKUP.contains(&code)) {
+                break;
+            }
+            self.backups.has_gap = true;
+        }
+        let code = error_code(&failure).unwrap_or_default();
+        Oracle::Remedies.reject(format!("backup {code}"), &failure)
+    }
+
+    async fn source_state(&self, file: &str) -> SourceState {
+        let transactions = last_transaction(self.sites.database(Side::Source)).await;
+        SourceState {
+            dump: self.dump_source(file).await,
+            transactions: transactions.expect("the source has a journal"),
+        }
+    }
+
+    /// Records the source's state at a whole second in which nothing is written, because the binlog
+    /// has no finer timestamps.
+    pub(super) async fn mark_restore_point(&mut self) -> Checked<bool> {
+        if !self.backups.has_chain || self.active != Side::Source {
+            return Ok(false);
+        }
+        let _idle = self.application.suspend().await;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let time = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs() + 1);
+        self.backups.restore_point = Some((time, self.source_state("moment.dump").await));
+        let end = time + Duration::from_millis(1_050);
+        pause(end.duration_since(SystemTime::now()).unwrap_or_default()).await;
+        Ok(true)
+    }
+
+    /// Takes a last backup, and restores the restore point and the final state.
+    pub(super) async fn restore_and_judge(&mut self) -> Checked {
+        self.back_up().await?;
+        if let Some((time, state)) = self.backups.restore_point.take() {
+            let url = format!(
+                "{}?to-time={}",
+                self.archive_url(),
+                humantime::format_rfc3339(time)
+            );
+            let may_refuse = self.backups.has_gap || satisfies(&self.story.labels(), HAS_GAPS);
+            match Box::pin(self.restore("moment", &url, &state)).await {
+                Err(refusal) if may_refuse && refusal.symptom == "ST5003 dead end" => {
+                    self.passed
+                        .events
+                        .retain(|event| *event != Event::RestorePoint);
+                }
+                result => result?,
+            }
+        }
+        let state = self.source_state("latest.dump").await;
+        Box::pin(self.restore("latest", &self.archive_url(), &state)).await
+    }
+
+    async fn restore(&mut self, name: &str, url: &str, expected: &SourceState) -> Checked {
+        let dir = self.dir.join(name);
+        std::fs::create_dir(&dir).expect("writable");
+        let site = Site::open(self.story, Side::Target, &dir.join("restored.db")).await;
+        let mut job = Job::new(self.story, &dir, [url, &site.url]);
+        let judged = async {
+            let output = job
+                .run_to_end([self.sites.database(Side::Source), &site.database])
+                .await?;
+            let writer = self.application.suspend().await;
+            writer.check(&site.database, expected.transactions).await?;
+            let restored = Dump::take(&site.database, self.story.from, &dir.join("dump")).await;
+            let mut comparison = Comparison::new(&expected.dump, &restored, &job);
+            // The restore has no `--grants`, and omits publications and keys to other databases.
+            comparison.ignore_definitions(&["GRANT ", "dba_feed", "dba_crm"]);
+            comparison.ignore_sterna_objects();
+            // A sequence's value is not in the log, so it need only be past its column's values.
+            if self.story.has_event(Event::Backup) {
+                comparison.ignore_definitions(&["SEQUENCE SET"]);
+            }
+            comparison.judge("restored ", &output, false)
+        };
+        let inconclusive = Box::pin(judged).await;
+        site.close().await;
+        self.passed.stops.extend(job.stops);
+        self.passed.inconclusive = self.passed.inconclusive.or(inconclusive?);
+        Ok(())
     }
 }

@@ -12,6 +12,10 @@ pub enum RemedyAction {
     With(Vec<String>),
     /// Add these options to the next run only.
     Once(Vec<String>),
+    /// Run this command against the running job, such as `reload -j shop -t orders`.
+    Control(Vec<String>),
+    /// Repeat the cutover with `--no-reverse`.
+    NoReverse,
     Again,
 }
 
@@ -22,7 +26,10 @@ impl RemedyAction {
             RemedyAction::AtSource(_) => "sql".to_owned(),
             RemedyAction::AtTarget(_) => "sql on the target".to_owned(),
             RemedyAction::Repair(_) => "repair".to_owned(),
-            RemedyAction::With(options) | RemedyAction::Once(options) => options.join(" "),
+            RemedyAction::With(options)
+            | RemedyAction::Once(options)
+            | RemedyAction::Control(options) => options.join(" "),
+            RemedyAction::NoReverse => "--no-reverse".to_owned(),
             RemedyAction::Again => "again".to_owned(),
         }
     }
@@ -54,7 +61,7 @@ fn remedy_lines(output: &str) -> Vec<String> {
     all
 }
 
-fn parse_remedy(line: &str) -> Option<RemedyAction> {
+pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     let options =
         |words: &[&str]| -> Vec<String> { words.iter().map(|word| (*word).to_owned()).collect() };
     let sql = [
@@ -72,11 +79,26 @@ fn parse_remedy(line: &str) -> Option<RemedyAction> {
         return None;
     }
     if let Some(tables) = option_value(line, "--reload ") {
-        return Some(RemedyAction::Once(options(&["--reload", &tables])));
+        return Some(RemedyAction::Once(vec![format!("--reload={tables}")]));
+    }
+    if line.contains("with --resync") {
+        return Some(RemedyAction::Once(options(&["--resync"])));
+    }
+    if line.contains("--no-reverse") {
+        return Some(RemedyAction::NoReverse);
+    }
+    for verb in ["reload", "resync", "verify", "resume"] {
+        if let Some(job) = option_value(line, &format!(" {verb} -j ")) {
+            let mut command = options(&[verb, "-j", &job]);
+            if let Some(tables) = option_value(line, " -t ") {
+                command.extend(options(&["-t", &tables]));
+            }
+            return Some(RemedyAction::Control(command));
+        }
     }
     match option_value(line, " -t ") {
         Some(tables) if line.contains("sterna clone ") => {
-            let again = ["-t", &tables, "--target-mode", "recreate"];
+            let again = [&format!("--table={tables}"), "--target-mode=recreate"];
             return Some(RemedyAction::Once(options(&again)));
         }
         Some(tables) if line.contains("sterna verify ") => {
@@ -85,9 +107,9 @@ fn parse_remedy(line: &str) -> Option<RemedyAction> {
         _ => {}
     }
     if let Some(accepted) = option_value(line, "--accept ") {
-        let mut more = options(&["--accept", &accepted]);
+        let mut more = vec![format!("--accept={accepted}")];
         if line.contains("--target-mode recreate") {
-            more.extend(options(&["--target-mode", "recreate"]));
+            more.extend(options(&["--target-mode=recreate"]));
         }
         return Some(RemedyAction::With(more));
     }
@@ -98,11 +120,10 @@ fn parse_remedy(line: &str) -> Option<RemedyAction> {
         "--set-replica-identity",
     ] {
         if line.contains(known) {
-            let words: Vec<&str> = known.split(' ').collect();
-            return Some(RemedyAction::With(options(&words)));
+            return Some(RemedyAction::With(vec![known.replace(' ', "=")]));
         }
     }
-    let again = ["the same command", "run again"];
+    let again = ["the same command", "run again", "resume the job"];
     again
         .iter()
         .any(|word| line.contains(word))
@@ -117,7 +138,7 @@ fn option_value(line: &str, option: &str) -> Option<String> {
         // A trailing colon is punctuation, but an inner colon is part of the value:
         // `number-range:t.c: such a value …`.
         None => {
-            let word = rest.split([' ', ',']).next();
+            let word = rest.split([' ', ',', '`']).next();
             word.map(|word| word.trim_end_matches(':'))
         }
     };
@@ -139,11 +160,11 @@ fn remedy_lines_are_parsed_into_actions() {
     assert_eq!(
         actions,
         [
-            RemedyAction::Once(options(&["--reload", "a b"])),
-            RemedyAction::With(options(&["--drift", "apply"])),
+            RemedyAction::Once(options(&["--reload=a b"])),
+            RemedyAction::With(options(&["--drift=apply"])),
             RemedyAction::AtTarget("DROP TABLE old".to_owned()),
             RemedyAction::Repair("t".to_owned()),
-            RemedyAction::With(options(&["--accept", "number-range:t.c"])),
+            RemedyAction::With(options(&["--accept=number-range:t.c"])),
         ]
     );
 }

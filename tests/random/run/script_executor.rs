@@ -1,4 +1,4 @@
-//! Executes a script's statements on the source sequentially, each in its assigned session. A
+//! Executes a story's statements on one database sequentially, each in its assigned session. A
 //! rejected statement is logged but does not fail the test, because the databases are compared in
 //! whatever state results.
 
@@ -9,7 +9,7 @@ use mysql_async::prelude::Queryable;
 use test_support::test_env::{Database, Kind, connect_mysql};
 use test_support::workload::connection::DbSession;
 
-use crate::random::script::{ScriptStage, ScriptStep};
+use crate::story::Statement;
 
 /// The statement timeout, which exceeds the lock timeouts of these sessions.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,8 +24,6 @@ enum ScriptSession {
 pub struct ScriptExecutor {
     database: Database,
     sessions: BTreeMap<u8, ScriptSession>,
-    /// Every executed statement, with its error message if it failed.
-    pub log: Vec<(ScriptStep, Option<String>)>,
 }
 
 impl ScriptExecutor {
@@ -33,7 +31,6 @@ impl ScriptExecutor {
         ScriptExecutor {
             database: database.clone(),
             sessions: BTreeMap::new(),
-            log: Vec::new(),
         }
     }
 
@@ -58,28 +55,17 @@ impl ScriptExecutor {
         ScriptSession::Other(link)
     }
 
-    pub async fn run_step(&mut self, step: &ScriptStep) {
+    pub async fn run(&mut self, step: &Statement) -> Result<(), String> {
         if !self.sessions.contains_key(&step.session) {
             let session = self.open().await;
             self.sessions.insert(step.session, session);
         }
         let session = self.sessions.get_mut(&step.session).expect("just opened");
         let ran = tokio::time::timeout(STATEMENT_TIMEOUT, session.run(&step.sql)).await;
-        let outcome = match ran {
-            Ok(outcome) => outcome.err(),
-            Err(_) => {
-                self.sessions.remove(&step.session);
-                Some("no answer".to_owned())
-            }
-        };
-        self.log.push((step.clone(), outcome));
-    }
-
-    /// Executes the steps of the given stage.
-    pub async fn run_stage(&mut self, steps: &[ScriptStep], when: ScriptStage) {
-        for step in steps.iter().filter(|step| step.when == when) {
-            self.run_step(step).await;
-        }
+        ran.unwrap_or_else(|_| {
+            self.sessions.remove(&step.session);
+            Err("no answer".to_owned())
+        })
     }
 
     /// Rolls back open transactions and closes all sessions.

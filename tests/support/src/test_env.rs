@@ -17,7 +17,10 @@ use crate::servers::mariadb::{self, PooledMariadb};
 use crate::servers::mysql9::Mysql9;
 use crate::servers::postgres;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
+#[serde(rename_all = "lowercase")]
 pub enum Kind {
     Sqlite,
     Mariadb,

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Kind, TestEnv};
 
-use crate::types::random_values::Random;
 use crate::verify::assertions;
+use test_support::data::random_values::Random;
 
 const ROWS: u64 = 4_000;
 const DAMAGED: usize = 1_000;

@@ -1,4 +1,5 @@
 //! Generated test data sets and SQL literals.
 
 pub mod dataset;
+pub mod random_values;
 pub mod sql_literal;

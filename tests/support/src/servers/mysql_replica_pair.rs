@@ -20,7 +20,7 @@ pub struct ReplicaPair {
 }
 
 impl PairedServer {
-    async fn start(kind: Kind, server_id: u32, options: &[&str]) -> Option<PairedServer> {
+    pub async fn start(kind: Kind, server_id: u32, options: &[&str]) -> Option<PairedServer> {
         let server_id = format!("--server-id={server_id}");
         let options = [&[&server_id, "--log-slave-updates"], options].concat();
         Some(PairedServer(match kind {
@@ -83,7 +83,20 @@ impl PairedServer {
         .await;
     }
 
-    async fn replicate_from(&self, primary: &PairedServer) {
+    /// Waits until this replica has applied what `primary` has committed so far.
+    async fn catch_up_with(&self, primary: &PairedServer) {
+        let function = self.either("MASTER_GTID_WAIT", "WAIT_FOR_EXECUTED_GTID_SET");
+        let wait = format!("SELECT {function}('{}', 120)", primary.gtids().await);
+        assert_eq!(self.query(&wait).await, "0", "{wait}");
+    }
+
+    /// Catches up with `primary` and ends replication.
+    pub async fn detach_from(&self, primary: &PairedServer) {
+        self.catch_up_with(primary).await;
+        self.exec(&["STOP REPLICA", "RESET REPLICA ALL"]).await;
+    }
+
+    pub async fn replicate_from(&self, primary: &PairedServer) {
         let port = primary.port();
         let mariadb = format!(
             "SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; CHANGE MASTER TO master_host = \
@@ -112,18 +125,12 @@ impl ReplicaPair {
 
     /// Waits until the replica has applied what the primary has committed so far.
     pub async fn until_replicated(&self) {
-        let function = self
-            .replica
-            .either("MASTER_GTID_WAIT", "WAIT_FOR_EXECUTED_GTID_SET");
-        let wait = format!("SELECT {function}('{}', 120)", self.primary.gtids().await);
-        assert_eq!(self.replica.query(&wait).await, "0", "{wait}");
+        self.replica.catch_up_with(&self.primary).await;
     }
 
     /// Lets the replica catch up and ends replication, so that both servers are independent.
     pub async fn detach_replica(&self) {
-        self.until_replicated().await;
-        let detach = ["STOP REPLICA", "RESET REPLICA ALL"];
-        self.replica.exec(&detach).await;
+        self.replica.detach_from(&self.primary).await;
     }
 
     /// Exchanges the roles without losing a commit. Nothing may write to the primary meanwhile.

@@ -1,15 +1,16 @@
-//! Compares the source and the target after a randomized run, without using Sterna's copy code.
-//! Databases of the same engine must have the same lines in the output of the engine's dump tool.
-//! Across engines, the test oracle compares the rows as each server renders them.
+//! The first oracle: the two databases agree. Databases of one engine must have the same lines in
+//! the output of the engine's dump tool, which covers rows, definitions and privileges. Across
+//! engines, rows are compared as each server renders them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use mysql_async::prelude::Queryable;
 use test_support::oracle::canonical_values::{LogicalType, RawValue, canonical};
-use test_support::oracle::row_diff::{self, Column, CompareMode, Table};
+use test_support::oracle::row_diff::{self, Column, CompareMode, Row, Table};
 use test_support::oracle::schema_dumps::without_charset;
 use test_support::servers::postgres;
-use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::test_env::{Database, Kind, TestEnv, connect_mysql};
 use tokio::process::Command;
 
 /// Row and schema differences between two databases.
@@ -22,37 +23,72 @@ pub struct DumpDifferences {
 /// The number of occurrences of each line. A line is a row or part of a definition.
 type LineCounts = BTreeMap<String, i64>;
 
-const SHOWN_MAX: usize = 12;
+type Tables = BTreeMap<String, (Table, Vec<Row>)>;
 
-/// Compares two databases and saves their dumps in `dir`. Across engines, dumps are saved only if
-/// rows differ or `KEEP_ALL` is set, and the columns in `accepted` (`table.column`), for which data
-/// loss was accepted, are ignored.
-pub async fn compare_databases(
-    source: &Database,
-    target: &Database,
-    accepted: &[String],
-    dir: &Path,
-) -> DumpDifferences {
-    let mut found = DumpDifferences::default();
-    let is_one_engine = source.kind == target.kind;
-    if !is_one_engine {
-        found.rows = compare_across_engines(source, target, accepted).await;
-        if found.rows.is_empty() && std::env::var_os("KEEP_ALL").is_none() {
-            return found;
+/// The content of a database at one moment.
+pub enum Dump {
+    Native(LineCounts),
+    Portable(Tables),
+}
+
+impl Dump {
+    /// Reads `database` for a comparison with one of kind `other`. A native dump is saved in `file`.
+    pub async fn take(database: &Database, other: Kind, file: &Path) -> Dump {
+        if database.kind != other {
+            return Dump::take_portable(database).await;
         }
+        let text = dump_database(database).await;
+        std::fs::write(file, &text).expect("writable");
+        let mut lines = count_dump_lines(other, &text);
+        if other.is_mysql() {
+            // The dump tools of MySQL and MariaDB omit privileges.
+            let mut conn = connect_mysql(&database.url).await;
+            let grants: Vec<String> = match conn.query("SHOW GRANTS FOR reader").await {
+                // The story has no such account.
+                Err(mysql_async::Error::Server(error)) if error.code == 1141 => Vec::new(),
+                grants => grants.expect("root can read all grants"),
+            };
+            lines.extend(grants.into_iter().map(|grant| (grant, 1)));
+            let _ = conn.disconnect().await;
+        }
+        Dump::Native(lines)
     }
-    let (left, right) = tokio::join!(dump_database(source), dump_database(target));
-    std::fs::write(dir.join("source.dump"), &left).expect("writable");
-    std::fs::write(dir.join("target.dump"), &right).expect("writable");
-    if !is_one_engine {
-        return found;
+
+    async fn take_portable(database: &Database) -> Dump {
+        let mut tables = Tables::new();
+        for table in row_diff::tables(database, CompareMode::Meaning).await {
+            let rows = row_diff::rows(database, &table, CompareMode::Meaning).await;
+            tables.insert(table.name.clone(), (table, rows));
+        }
+        Dump::Portable(tables)
     }
-    let (left, right) = (
-        count_dump_lines(source.kind, &left),
-        count_dump_lines(source.kind, &right),
-    );
-    diff_lines(&left, &right, &mut found);
-    found
+
+    /// Compares this dump of a source with one of a target. Across engines, the columns in
+    /// `accepted` (`table.column`), for which data loss was accepted, are ignored.
+    pub fn compare(&self, target: &Dump, accepted: &[String]) -> DumpDifferences {
+        let mut found = DumpDifferences::default();
+        match (self, target) {
+            (Dump::Native(left), Dump::Native(right)) => diff_lines(left, right, &mut found),
+            (Dump::Portable(left), Dump::Portable(right)) => {
+                compare_across_engines(left, right, accepted, &mut found);
+            }
+            _ => panic!("the dumps were taken for different comparisons"),
+        }
+        found
+    }
+
+    /// Returns whether a comparison can ignore this `table.column`. It cannot if the column was
+    /// renamed after its loss was accepted.
+    pub fn can_ignore(&self, column: &str) -> bool {
+        let (Dump::Portable(tables), Some((table, column))) = (self, column.rsplit_once('.'))
+        else {
+            return false;
+        };
+        let has_column = |table: &Table| table.columns.iter().any(|other| other.name == column);
+        tables
+            .get(table)
+            .is_some_and(|(table, _)| has_column(table))
+    }
 }
 
 fn diff_lines(left: &LineCounts, right: &LineCounts, found: &mut DumpDifferences) {
@@ -72,30 +108,25 @@ fn record_difference(found: &mut DumpDifferences, label: &str, line: &str, more:
     } else {
         &mut found.definitions
     };
-    if more > 0 && list.len() < SHOWN_MAX {
+    if more > 0 {
         let short: String = line.chars().take(300).collect();
         list.push(format!("{label}: {short}"));
     }
 }
 
 /// Compares rows by their normalized values, ignoring column order.
-async fn compare_across_engines(
-    source: &Database,
-    target: &Database,
+fn compare_across_engines(
+    source: &Tables,
+    target: &Tables,
     accepted: &[String],
-) -> Vec<String> {
-    let mut found = DumpDifferences::default();
-    let mut copies = BTreeMap::new();
-    for table in row_diff::tables(target, CompareMode::Meaning).await {
-        copies.insert(table.name.clone(), table);
-    }
-    for table in row_diff::tables(source, CompareMode::Meaning).await {
-        let name = &table.name;
-        let Some(copy) = copies.remove(name) else {
+    found: &mut DumpDifferences,
+) {
+    for (name, (table, rows)) in source {
+        let Some((copy, copied_rows)) = target.get(name) else {
             found.rows.push(format!("{name}: missing on the target"));
             continue;
         };
-        let (source_types, target_types) = (column_value_kinds(&table), column_value_kinds(&copy));
+        let (source_types, target_types) = (column_value_kinds(table), column_value_kinds(copy));
         if !source_types.keys().eq(target_types.keys()) {
             let (a, b) = (source_types.into_keys(), target_types.into_keys());
             let (a, b): (Vec<_>, Vec<_>) = (a.collect(), b.collect());
@@ -113,14 +144,14 @@ async fn compare_across_engines(
             .filter(is_compared)
             .map(common)
             .collect();
-        let left = normalized_rows(source, &table, &common).await;
-        let right = normalized_rows(target, &copy, &common).await;
-        diff_lines(&left, &right, &mut found);
+        let left = normalized_rows(rows, table, &common);
+        let right = normalized_rows(copied_rows, copy, &common);
+        diff_lines(&left, &right, found);
     }
-    let more = copies.into_keys();
-    let more = more.map(|name| format!("{name}: only on the target"));
-    found.rows.extend(more);
-    found.rows
+    let more = target.keys().filter(|name| !source.contains_key(*name));
+    found
+        .rows
+        .extend(more.map(|name| format!("{name}: only on the target")));
 }
 
 fn column_value_kinds(table: &Table) -> BTreeMap<String, LogicalType> {
@@ -139,14 +170,14 @@ fn common_value_kind(source: LogicalType, target: LogicalType) -> LogicalType {
     }
 }
 
-/// Reads the rows of a table and normalizes the columns in `common`.
-async fn normalized_rows(
-    database: &Database,
+/// Normalizes the columns in `common`.
+fn normalized_rows(
+    rows: &[Row],
     table: &Table,
     common: &BTreeMap<String, LogicalType>,
 ) -> LineCounts {
     let mut lines = LineCounts::new();
-    for row in row_diff::rows(database, table, CompareMode::Meaning).await {
+    for row in rows {
         let mut cells = BTreeMap::new();
         for (cell, column) in row.iter().zip(&table.columns) {
             let Some(&meaning) = common.get(&column.name) else {
@@ -272,11 +303,26 @@ fn normalize_mysql_dump(dump: &str) -> Vec<String> {
             let text = without_charset(text.trim_end_matches(" DEFAULT NULL"));
             all.push(format!("{table} column {position}: {text}"));
         } else if line.starts_with("  ") || line.starts_with(')') {
+            // MySQL prints a column's collation if it was declared, even if it is the table's.
+            if let Some(default) = text
+                .split([' ', ';'])
+                .find_map(|word| word.strip_prefix("COLLATE="))
+            {
+                for column in all
+                    .iter_mut()
+                    .rev()
+                    .take_while(|line| line.starts_with(&table))
+                {
+                    *column = column.replace(&format!(" COLLATE {default}"), "");
+                }
+            }
             // The next AUTO_INCREMENT value is not part of the definition.
             let words = text.trim_end_matches(';').split(' ');
             let words = words.filter(|word| !word.starts_with("AUTO_INCREMENT="));
             all.push(format!("{table}: {}", words.collect::<Vec<_>>().join(" ")));
-        } else if line.contains("TRIGGER") && !line.starts_with("/*!50003 SET") {
+        } else if line.starts_with("/*!50001 VIEW")
+            || line.contains("TRIGGER") && !line.starts_with("/*!50003 SET")
+        {
             all.push(line.to_owned());
         }
     }
@@ -320,6 +366,16 @@ fn normalize_postgres_dump(dump: &str) -> Vec<String> {
                 .filter(|_| children.contains(&head));
             names = listed.map(|listed| listed.split(", ").collect());
             all.extend(names.is_none().then(|| line.to_owned()));
+        } else if line.starts_with("SELECT pg_catalog.setval(") {
+            let mut arguments = line.rsplit(", ");
+            let is_called = arguments.next() == Some("true);");
+            let value = arguments
+                .next()
+                .and_then(|value| value.parse::<i128>().ok());
+            all.push(format!(
+                "{head}: next {:?}",
+                value.map(|value| value + i128::from(is_called))
+            ));
         } else if !line.is_empty() && !line.starts_with("--") && !line.starts_with('\\') {
             all.push(format!("{head}: {line}"));
         }
@@ -340,17 +396,11 @@ async fn accepted_loss_excludes_only_its_own_column() {
         .exec(&[table, "INSERT INTO t VALUES (1, 1, 5)"])
         .await;
     let accepted = ["t.a".to_owned()];
-    assert_eq!(compare_across_engines(&source, &target, &[]).await.len(), 2);
-    assert!(
-        compare_across_engines(&source, &target, &accepted)
-            .await
-            .is_empty()
-    );
+    let source = Dump::take_portable(&source).await;
+    let copy = Dump::take_portable(&target).await;
+    assert_eq!(source.compare(&copy, &[]).rows.len(), 2);
+    assert!(source.compare(&copy, &accepted).rows.is_empty());
     target.exec(&["UPDATE t SET b = 6"]).await;
-    assert_eq!(
-        compare_across_engines(&source, &target, &accepted)
-            .await
-            .len(),
-        2
-    );
+    let copy = Dump::take_portable(&target).await;
+    assert_eq!(source.compare(&copy, &accepted).rows.len(), 2);
 }

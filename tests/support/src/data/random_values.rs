@@ -1,14 +1,14 @@
 //! Seeded generation of random SQL literals for every column type. Tests print the seed so that
 //! failures can be replayed.
 
-use test_support::data::sql_literal;
-use test_support::test_env::Kind;
+use crate::data::sql_literal;
+use crate::test_env::Kind;
 
 /// A splitmix64 generator, which gives the same sequence on every platform.
 pub struct Random(pub u64);
 
 impl Random {
-    pub fn next(&mut self) -> u64 {
+    pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
         z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -18,15 +18,15 @@ impl Random {
 
     /// Returns a random number below `n`.
     pub fn below(&mut self, n: u64) -> u64 {
-        self.next() % n.max(1)
+        self.next_u64() % n.max(1)
     }
 
     fn between(&mut self, low: i128, high: i128) -> i128 {
-        let wide = (u128::from(self.next()) << 64) | u128::from(self.next());
+        let wide = (u128::from(self.next_u64()) << 64) | u128::from(self.next_u64());
         low + (wide % ((high - low) as u128 + 1)) as i128
     }
 
-    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+    pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         choices[self.below(choices.len() as u64) as usize]
     }
 
@@ -111,7 +111,7 @@ impl ValueGenerator {
                 let bytes: Vec<u8> = (0..length)
                     .map(|_| match random.below(3) {
                         0 => random.pick(&special),
-                        _ => random.next() as u8,
+                        _ => random.next_u64() as u8,
                     })
                     .collect();
                 sql_literal::bytes(kind, &bytes)
@@ -127,11 +127,11 @@ impl ValueGenerator {
             ValueGenerator::Json => sql_literal::text(kind, &json(random, 3)),
             ValueGenerator::Uuid => format!("'{}'", uuid(random)),
             ValueGenerator::Inet4 => {
-                let [a, b, c, d, ..] = random.next().to_be_bytes();
+                let [a, b, c, d, ..] = random.next_u64().to_be_bytes();
                 format!("'{a}.{b}.{c}.{d}'")
             }
             ValueGenerator::Inet6 => {
-                let part = |random: &mut Random| u128::from(random.next());
+                let part = |random: &mut Random| u128::from(random.next_u64());
                 let address = (part(random) << 64) | part(random);
                 let address = address >> (random.below(8) * 16);
                 format!("'{}'", std::net::Ipv6Addr::from(address))
@@ -179,8 +179,8 @@ fn decimal(random: &mut Random, whole: u64, scale: u64, unsigned: bool) -> Strin
 fn float64(random: &mut Random) -> String {
     loop {
         let value = match random.below(3) {
-            0 => f64::from_bits(random.next()),
-            1 => random.next() as i64 as f64 / 1000.0,
+            0 => f64::from_bits(random.next_u64()),
+            1 => random.next_u64() as i64 as f64 / 1000.0,
             _ => random.below(1000) as f64 / 8.0,
         };
         if value.is_finite() && !(value == 0.0 && value.is_sign_negative()) {
@@ -193,8 +193,8 @@ fn float64(random: &mut Random) -> String {
 fn float32(random: &mut Random) -> String {
     loop {
         let value = match random.below(2) {
-            0 => f32::from_bits(random.next() as u32),
-            _ => random.next() as i32 as f32 / 1000.0,
+            0 => f32::from_bits(random.next_u64() as u32),
+            _ => random.next_u64() as i32 as f32 / 1000.0,
         };
         if value.is_normal() {
             return format!("{value:e}");
@@ -246,7 +246,7 @@ fn time(random: &mut Random, hours: u64, digits: u32, signed: bool) -> String {
 
 /// Returns a version 4 UUID, because MariaDB accepts only standard UUIDs.
 fn uuid(random: &mut Random) -> String {
-    let hex = format!("{:016x}{:016x}", random.next(), random.next());
+    let hex = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
     let (a, b, c, d, e) = (
         &hex[..8],
         &hex[8..12],

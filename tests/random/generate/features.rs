@@ -1,0 +1,96 @@
+//! The set-ups and events that a story can draw, how often, and what each requires.
+//!
+//! A requirement is a condition on the story's labels. It excludes only what is meaningless or what
+//! the manual rules out. Combinations that should work but do not belong in `known_bugs`.
+
+use crate::story::Deployment::{
+    AddColumn, AddIndex, AddTable, DropColumn, RenameTable, WidenColumn,
+};
+use crate::story::{Event, Labels, Setup, Story, satisfies};
+
+/// Each set-up, its chance in percent, and its requirement. They are drawn in this order.
+#[rustfmt::skip]
+pub const SETUPS: &[(Setup, u64, &str)] = &[
+    (Setup::StockSource, 30, "copy|restore !from-sqlite"),
+    (Setup::StandbySource, 30, "copy|restore from-postgres !stock-source"),
+    (Setup::StockTarget, 12, "!to-sqlite"),
+    (Setup::Latency, 8, "!from-sqlite|!to-sqlite"),
+    (Setup::Superuser, 30, "!stock-source !standby-source"),
+    (Setup::Grants, 70, "superuser same-engine !from-sqlite !restore"),
+    (Setup::Append, 15, "!restore"),
+    (Setup::Truncate, 20, "!restore !append"),
+    (Setup::Recreate, 15, "!restore !append !truncate"),
+    (Setup::AutoResync, 35, "follow|apply !append"),
+    (Setup::LaggingReplica, 40, "follow|apply"),
+    (Setup::DropDropped, 50, "apply !append"),
+    (Setup::ScheduledBackup, 50, "!copy !from-sqlite !stock-source !standby-source"),
+    (Setup::RowFilter, 20, "!restore"),
+    (Setup::RenameRule, 12, "!restore"),
+    (Setup::MaskRule, 8, "!restore"),
+    (Setup::KeylessTable, 50, ""),
+    (Setup::SerialKey, 50, ""),
+    (Setup::SmallPartitions, 35, ""),
+    (Setup::Spool, 50, "follow|apply !to-sqlite !rules"),
+    (Setup::Cascade, 40, "!from-mariadb|!append !from-mariadb|!row-filter"),
+    (Setup::View, 40, ""),
+    (Setup::RowSecurity, 35, "from-postgres same-engine !stock-source !standby-source"),
+    (Setup::RandomTables, 45, "!append !truncate"),
+    (Setup::RandomDdl, 50, "random-tables"),
+    (Setup::TargetRows, 70, "append"),
+    (Setup::TargetColumn, 40, "append|truncate"),
+    (Setup::TargetIndex, 25, "follow|apply|append|truncate"),
+    (Setup::TargetGrant, 25, "follow|apply|append|truncate !to-sqlite !grants"),
+    (Setup::TargetChild, 20, "follow|apply"),
+    (Setup::TargetPublication, 20, "follow|apply|append|truncate to-postgres"),
+    (Setup::SourcePublication, 30, "from-postgres"),
+    (Setup::DefaultPrivileges, 30, "to-postgres grants|row-security !append !truncate !restore"),
+    (Setup::ExcludedParent, 15, "!from-sqlite !restore"),
+    (Setup::ExternalParent, 15, "from-mariadb|from-mysql9 !excluded-parent"),
+];
+
+/// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.
+const DDL: &str = "!copy|!from-sqlite !append";
+/// Only the final verification finds changes that bypass the binlog or WAL.
+const CDC: &str = "follow|apply !sql-not-logged";
+const RESYNC: &str = "follow|apply !append";
+
+/// Each event, its relative frequency, and its requirement.
+#[rustfmt::skip]
+pub const EVENTS: &[(Event, u64, &str)] = &[
+    (Event::Deploy(AddColumn), 3, DDL),
+    (Event::Deploy(DropColumn), 1, DDL),
+    (Event::Deploy(WidenColumn), 1, "!from-sqlite !append"),
+    (Event::Deploy(AddIndex), 1, DDL),
+    (Event::Deploy(AddTable), 2, "apply|restore !append"),
+    (Event::Deploy(RenameTable), 2, "apply|restore !append"),
+    (Event::Pause, 3, "follow|apply"),
+    (Event::Kill, 3, "!restore"),
+    (Event::Verify, 2, CDC),
+    (Event::Repair, 2, CDC),
+    (Event::Reload, 3, RESYNC),
+    (Event::Resync, 2, RESYNC),
+    (Event::Adopt, 2, "follow|apply !append !from-sqlite !random-ddl !add-table !rename-table"),
+    (Event::SourceFailover, 3, "follow|apply !append !from-sqlite !sql-not-logged"),
+    (Event::TargetFailover, 3, "follow|apply !append !to-sqlite !stock-target"),
+    (Event::Cutover, 7, CDC),
+    (Event::Failback, 12, "cutover !stock-target !row-filter !mask-rule"),
+    (Event::Backup, 3, "!copy !sql-not-logged"),
+    (Event::RestorePoint, 8, "backup !from-sqlite !stock-source !standby-source"),
+];
+
+/// Returns whether every part of a story with these labels has what it requires.
+pub fn are_supported(story: &Story, labels: &Labels) -> bool {
+    let setups = SETUPS.iter().filter(|row| story.has(row.0));
+    let events = EVENTS.iter().filter(|row| story.has_event(row.0));
+    let mut requirements = setups.map(|row| row.2).chain(events.map(|row| row.2));
+    requirements.all(|requirement| satisfies(labels, requirement))
+        && !(has_unlogged_data(story) && satisfies(labels, NEEDS_LOGGED_DATA))
+}
+
+/// Unlogged changes reach neither a replica nor an incremental backup.
+const NEEDS_LOGGED_DATA: &str = "standby-source|backup|source-failover|target-failover";
+
+fn has_unlogged_data(story: &Story) -> bool {
+    let mut statements = story.statements();
+    statements.any(|(_, sql)| sql.what == "not-logged" || sql.sql.contains("UNLOGGED"))
+}

@@ -1,0 +1,281 @@
+//! The schema and transactions of a small shop, and the rows that they must produce.
+//!
+//! Each transaction adds a row to `journal`, so a database's journal identifies the state that all
+//! other tables must be in. The SQL is the same on every engine, so the shop can follow a cutover.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use test_support::data::random_values::Random;
+use test_support::test_env::Kind;
+
+use crate::story::{Deployment, Setup, Story};
+
+/// Every table that the shop or a deployment creates.
+pub const TABLES: [&str; 7] = [
+    "customer", "orders", "tag", "label", "visit", "review", "journal",
+];
+const INITIAL_CUSTOMERS: i64 = 40;
+/// Customers up to this ID are never deleted, so that bystanders can refer to them. Customer 1 is
+/// never updated either.
+const PERMANENT_CUSTOMERS: i64 = 5;
+
+#[derive(Clone, Copy)]
+struct Customer {
+    code: i64,
+    balance: i64,
+}
+
+/// The shop's data after some transactions. A customer has one order and one tag with its own ID.
+#[derive(Clone)]
+pub struct Shop {
+    pub transactions: i64,
+    customers: BTreeMap<i64, Customer>,
+    /// The rows of the keyless table, if the story has it.
+    visits: Option<Vec<i64>>,
+    reviews: BTreeSet<i64>,
+    cascades: bool,
+    pub deployed: BTreeSet<Deployment>,
+}
+
+fn references_customer(table: &str, cascades: bool) -> String {
+    let action = if cascades { " ON DELETE CASCADE" } else { "" };
+    format!("CONSTRAINT {table}_customer FOREIGN KEY (customer) REFERENCES customer (id){action}")
+}
+
+/// Returns the statements that create the shop's empty tables.
+pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
+    let serial = match kind {
+        Kind::Postgres => "SERIAL PRIMARY KEY",
+        Kind::Sqlite => "INTEGER PRIMARY KEY",
+        _ => "INT AUTO_INCREMENT PRIMARY KEY",
+    };
+    let order_key = if story.has(Setup::SerialKey) {
+        serial
+    } else {
+        "INTEGER PRIMARY KEY"
+    };
+    let mut sql = vec![
+        "CREATE TABLE customer (id INTEGER PRIMARY KEY, code INT NOT NULL, balance INT NOT NULL, \
+         city VARCHAR(20), fax INT, CONSTRAINT customer_code UNIQUE (code))"
+            .to_owned(),
+        format!(
+            "CREATE TABLE orders (id {order_key}, tenant INT NOT NULL, customer INT, \
+             amount INT NOT NULL, note VARCHAR(20), address VARCHAR(7), {})",
+            references_customer("orders", story.has(Setup::Cascade))
+        ),
+        format!(
+            "CREATE TABLE tag (id INTEGER PRIMARY KEY, customer INT, {})",
+            references_customer("tag", false)
+        ),
+        format!("CREATE TABLE journal (id {serial}, number INT NOT NULL)"),
+    ];
+    if story.has(Setup::KeylessTable) {
+        sql.push("CREATE TABLE visit (page INT)".to_owned());
+        if kind == Kind::Postgres {
+            sql.push("ALTER TABLE visit REPLICA IDENTITY FULL".to_owned());
+        }
+    }
+    sql
+}
+
+/// Returns the statements that create the source's views, policies and privileges.
+pub fn objects(story: &Story) -> Vec<&'static str> {
+    let all: [(Setup, &[&str]); 3] = [
+        (
+            Setup::View,
+            &["CREATE VIEW debtor AS SELECT id, balance FROM customer WHERE balance < 0"],
+        ),
+        (
+            Setup::RowSecurity,
+            &[
+                "ALTER TABLE customer ENABLE ROW LEVEL SECURITY",
+                "CREATE POLICY nobody ON customer USING (id < 0)",
+            ],
+        ),
+        (
+            Setup::Grants,
+            &["CREATE USER reader", "GRANT SELECT ON customer TO reader"],
+        ),
+    ];
+    let drawn = all.into_iter().filter(|(setup, _)| story.has(*setup));
+    drawn.flat_map(|(_, sql)| sql.iter().copied()).collect()
+}
+
+impl Shop {
+    /// Returns the initial state and the statements that insert it.
+    pub fn initial(story: &Story) -> (Shop, Vec<String>) {
+        let mut shop = Shop {
+            transactions: 0,
+            customers: BTreeMap::new(),
+            visits: story.has(Setup::KeylessTable).then(|| vec![-1]),
+            reviews: BTreeSet::new(),
+            cascades: story.has(Setup::Cascade),
+            deployed: BTreeSet::new(),
+        };
+        let mut sql: Vec<_> = (1..=INITIAL_CUSTOMERS)
+            .flat_map(|id| shop.add_customer(id))
+            .collect();
+        sql.push("UPDATE customer SET city = 'Tromsø', fax = id".to_owned());
+        sql.push("UPDATE orders SET note = 'it''s paid', address = 'private'".to_owned());
+        sql.extend(
+            shop.visits
+                .iter()
+                .map(|_| "INSERT INTO visit VALUES (-1)".to_owned()),
+        );
+        (shop, sql)
+    }
+
+    fn tag_table(&self) -> &'static str {
+        if self.deployed.contains(&Deployment::RenameTable) {
+            "label"
+        } else {
+            "tag"
+        }
+    }
+
+    fn add_customer(&mut self, id: i64) -> Vec<String> {
+        self.customers.insert(
+            id,
+            Customer {
+                code: id,
+                balance: 0,
+            },
+        );
+        let mut sql = vec![
+            format!("INSERT INTO customer (id, code, balance) VALUES ({id}, {id}, 0)"),
+            format!("INSERT INTO orders (id, tenant, customer, amount) VALUES ({id}, 1, {id}, 0)"),
+            format!("INSERT INTO {} VALUES ({id}, {id})", self.tag_table()),
+        ];
+        if self.deployed.contains(&Deployment::AddTable) {
+            self.reviews.insert(id);
+            sql.push(format!("INSERT INTO review VALUES ({id}, {id})"));
+        }
+        sql
+    }
+
+    fn delete_customer(&mut self, id: i64) -> Vec<String> {
+        self.customers.remove(&id);
+        self.reviews.remove(&id);
+        let mut tables = vec![self.tag_table()];
+        tables.extend((!self.cascades).then_some("orders"));
+        tables.push("customer");
+        tables
+            .iter()
+            .map(|table| format!("DELETE FROM {table} WHERE id = {id}"))
+            .collect()
+    }
+
+    fn exchange_codes(&mut self, first: i64, second: i64) -> Vec<String> {
+        let (a, b) = (self.customers[&first].code, self.customers[&second].code);
+        let set = |(id, code): (i64, i64)| {
+            self.customers
+                .entry(id)
+                .and_modify(|customer| customer.code = code);
+            format!("UPDATE customer SET code = {code} WHERE id = {id}")
+        };
+        [(first, 0), (second, a), (first, b)].map(set).into()
+    }
+
+    /// Applies a random transaction and returns its statements.
+    pub fn transact(&mut self, random: &mut Random) -> Vec<String> {
+        self.transactions += 1;
+        let number = self.transactions;
+        let ids: Vec<i64> = self.customers.keys().copied().skip(1).collect();
+        let id = random.pick(&ids);
+        let mut sql = match random.below(5) {
+            0 => self.add_customer(INITIAL_CUSTOMERS + number),
+            1 if id > PERMANENT_CUSTOMERS => self.delete_customer(id),
+            2 => self.exchange_codes(id, random.pick(&ids)),
+            _ => Vec::new(),
+        };
+        let payer = 2 + number % (PERMANENT_CUSTOMERS - 1);
+        let amount = random.below(100) as i64;
+        self.customers
+            .entry(payer)
+            .and_modify(|customer| customer.balance -= amount);
+        sql.push(format!(
+            "UPDATE customer SET balance = balance - {amount} WHERE id = {payer}"
+        ));
+        sql.push(format!(
+            "UPDATE orders SET amount = amount + {amount} WHERE id = {payer}"
+        ));
+        if let Some(visits) = &mut self.visits {
+            let page = random.below(30) as i64;
+            if page % 2 == 0 && random.below(3) == 0 {
+                visits.retain(|other| *other != page);
+                sql.push(format!("DELETE FROM visit WHERE page = {page}"));
+            } else {
+                visits.push(page);
+                sql.push(format!("INSERT INTO visit VALUES ({page})"));
+            }
+        }
+        sql.push(format!("INSERT INTO journal (number) VALUES ({number})"));
+        sql
+    }
+
+    /// Returns queries, each with the rows that it must return in this state.
+    pub fn expected_rows(&self) -> Vec<(String, Vec<Vec<i64>>)> {
+        let per_customer = |row: fn(i64, Customer) -> Vec<i64>| {
+            self.customers
+                .iter()
+                .map(|(id, customer)| row(*id, *customer))
+                .collect()
+        };
+        let mut all: Vec<(String, Vec<Vec<i64>>)> = vec![
+            (
+                "SELECT number FROM journal".to_owned(),
+                (1..=self.transactions).map(|number| vec![number]).collect(),
+            ),
+            (
+                "SELECT id, code, balance FROM customer".to_owned(),
+                per_customer(|id, customer| vec![id, customer.code, customer.balance]),
+            ),
+            (
+                "SELECT id, customer, amount FROM orders WHERE tenant = 1".to_owned(),
+                per_customer(|id, customer| vec![id, id, -customer.balance]),
+            ),
+            (
+                format!("SELECT id, customer FROM {}", self.tag_table()),
+                per_customer(|id, _| vec![id, id]),
+            ),
+        ];
+        if let Some(visits) = &self.visits {
+            let rows = visits.iter().map(|page| vec![*page]);
+            all.push(("SELECT page FROM visit".to_owned(), rows.collect()));
+        }
+        if self.deployed.contains(&Deployment::AddTable) {
+            let rows = self.reviews.iter().map(|id| vec![*id]);
+            all.push(("SELECT id FROM review".to_owned(), rows.collect()));
+        }
+        all
+    }
+}
+
+pub fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
+    match deployment {
+        Deployment::AddColumn => "ALTER TABLE customer ADD tier VARCHAR(9) DEFAULT 'basic'".into(),
+        Deployment::DropColumn => "ALTER TABLE customer DROP COLUMN fax".into(),
+        Deployment::WidenColumn if kind == Kind::Postgres => {
+            "ALTER TABLE customer ALTER city TYPE VARCHAR(50)".into()
+        }
+        Deployment::WidenColumn => "ALTER TABLE customer MODIFY city VARCHAR(50)".into(),
+        Deployment::AddIndex => "CREATE INDEX orders_amount ON orders (amount)".into(),
+        Deployment::AddTable => format!(
+            "CREATE TABLE review (id INTEGER PRIMARY KEY, customer INT, {})",
+            references_customer("review", true)
+        ),
+        Deployment::RenameTable => "ALTER TABLE tag RENAME TO label".into(),
+    }
+}
+
+/// Returns names that occur in every line of a dump that the deployment changes.
+pub fn changed_names(deployment: Deployment) -> &'static [&'static str] {
+    match deployment {
+        Deployment::AddColumn | Deployment::DropColumn | Deployment::WidenColumn => {
+            &["city", "fax", "tier"]
+        }
+        Deployment::AddIndex => &["orders_amount"],
+        Deployment::AddTable => &["review"],
+        Deployment::RenameTable => &["tag", "label"],
+    }
+}

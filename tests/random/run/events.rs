@@ -1,0 +1,316 @@
+//! Performs a story's events with the commands that the manual describes.
+
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use test_support::test_env::Kind;
+use test_support::wait::pause;
+
+use super::Run;
+use super::job::{HANG_TIMEOUT, error_code, run_command};
+use super::remedy_parser::parse_remedy;
+use crate::oracle::application::last_transaction;
+use crate::oracle::{Checked, Oracle, query};
+use crate::site::Side;
+use crate::story::{Deployment, Event, Setup};
+
+/// The exit status of a command that the job's present state does not allow.
+const EXIT_WRONG_STATE: i32 = 7;
+/// Each poll starts processes and sessions, which compete with the job.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Run<'_> {
+    /// Performs an event, and returns whether it took effect.
+    pub(super) async fn perform(&mut self, event: Event) -> Checked<bool> {
+        match event {
+            Event::Backup => Box::pin(self.back_up()).await?,
+            Event::RestorePoint => return Box::pin(self.mark_restore_point()).await,
+            Event::Kill => self.job.kill().await,
+            // After a cutover without reverse replication, nothing is left to operate.
+            _ if !self.job.has_reverse => return Ok(false),
+            Event::Deploy(_) if !self.replicates_ddl() => return Ok(false),
+            Event::Deploy(deployment) => self.deploy(deployment).await?,
+            Event::CatchUp => self.catch_up().await?,
+            Event::Pause => {
+                self.is_paused |= self.request(&["pause"]).await?;
+                return Ok(self.is_paused);
+            }
+            Event::Reload => {
+                self.has_ddl_after_switch |= self.has_switched();
+                return self.request(&["reload", "-t", "customer"]).await;
+            }
+            Event::Resync => return self.request(&["resync"]).await,
+            Event::Verify | Event::Repair if self.has_switched() => {
+                // The write block protects the inactive side from damage.
+                self.catch_up().await?;
+                let verified = self.job.control(&["verify"]).await?;
+                return match verified {
+                    Some(output) if error_code(&output.stderr) == Some("ST6001") => {
+                        Oracle::Dumps.reject("ST6001", output.to_string())
+                    }
+                    _ => Ok(event == Event::Verify && verified.is_some_and(|it| it.code == 0)),
+                };
+            }
+            Event::Verify => self.damage_and_verify().await?,
+            Event::Repair => {
+                self.damage_and_verify().await?;
+                self.repair().await?;
+            }
+            Event::Adopt => self.adopt().await?,
+            Event::SourceFailover => Box::pin(self.fail_over(Side::Source)).await?,
+            Event::TargetFailover => Box::pin(self.fail_over(Side::Target)).await?,
+            Event::Cutover => return Box::pin(self.switch_to(Side::Target)).await,
+            Event::Failback => return Box::pin(self.switch_to(Side::Source)).await,
+        }
+        Ok(true)
+    }
+
+    /// Runs a command that the job may refuse with an error code. Returns whether it succeeded.
+    async fn request(&mut self, args: &[&str]) -> Checked<bool> {
+        self.job.keep_running(self.sites.databases()).await?;
+        Ok(self
+            .job
+            .control(args)
+            .await?
+            .is_some_and(|output| output.code == 0))
+    }
+
+    /// Repeats a command until it succeeds or the job exits, following the remedy of each refusal.
+    /// Returns whether it succeeded.
+    pub(super) async fn insist(&mut self, args: &[&str]) -> Checked<bool> {
+        let started = Instant::now();
+        loop {
+            let mut args = args.to_vec();
+            args.extend((args[0] == "cutover" && !self.job.has_reverse).then_some("--no-reverse"));
+            let Some(output) = self.job.control(&args).await? else {
+                return Ok(false);
+            };
+            match output.code {
+                0 => return Ok(true),
+                EXIT_WRONG_STATE if started.elapsed() < HANG_TIMEOUT => pause(POLL_INTERVAL).await,
+                _ => self.job.recover(&output, self.sites.databases()).await?,
+            }
+            Box::pin(self.wait_for_replication()).await?;
+        }
+    }
+
+    /// Lets the job run until the inactive side has the application's writes so far.
+    pub(super) async fn catch_up(&mut self) -> Checked {
+        self.job.hold = None;
+        if std::mem::take(&mut self.is_paused) {
+            self.request(&["resume"]).await?;
+        }
+        Box::pin(self.wait_for_replication()).await?;
+        self.job.record_in_sync();
+        self.check_bystanders().await
+    }
+
+    /// Waits until every table of the inactive side is current. After a switch, `complete` does not
+    /// wait for that, and a new table may not have been noticed yet.
+    pub(super) async fn drain_reverse_replication(&mut self) -> Checked {
+        let started = Instant::now();
+        loop {
+            let checked = self.check_application(!self.job.has_reverse).await;
+            if checked.is_ok() || started.elapsed() > HANG_TIMEOUT {
+                return checked;
+            }
+            pause(POLL_INTERVAL).await;
+            self.catch_up().await?;
+        }
+    }
+
+    async fn wait_for_replication(&mut self) -> Checked {
+        let started = Instant::now();
+        let written = self.application.suspend().await.acknowledged();
+        loop {
+            self.job.keep_running(self.sites.databases()).await?;
+            if self.active == Side::Target && !self.job.has_reverse {
+                return Ok(());
+            }
+            let mut status = self.job.status(None).await?;
+            // After a switch, a job of its own replicates to the inactive side.
+            let reverse = status["cutover"]["reverse"].clone();
+            if let Some(name) = reverse["job"].as_str() {
+                status = self.job.status(Some(name)).await?;
+            }
+            let inactive = self.sites.database(self.active.other());
+            if !reverse["failure"].is_null() {
+                self.recover_reverse_replication(&reverse["failure"])
+                    .await?;
+            } else if status["follow"]["in_sync"] == true
+                && last_transaction(inactive)
+                    .await
+                    .is_ok_and(|count| count >= written)
+                && !self.job.is_reloading(&status).await?
+            {
+                return Ok(());
+            }
+            if started.elapsed() > HANG_TIMEOUT {
+                return Oracle::Remedies.reject("never in sync", format!("{status:#}"));
+            }
+            pause(POLL_INTERVAL + started.elapsed() / 10).await;
+        }
+    }
+
+    /// Follows a remedy from the status, because `sterna clone` outlives its reverse replication.
+    async fn recover_reverse_replication(&mut self, failure: &Value) -> Checked {
+        let fixes = failure["fixes"].as_array().into_iter().flatten();
+        let remedies = fixes
+            .filter_map(Value::as_str)
+            .filter_map(|line| Some((line.to_owned(), parse_remedy(line)?)));
+        let code = format!("reverse {}", failure["code"].as_str().unwrap_or_default());
+        let databases = [self.active, self.active.other()].map(|side| self.sites.database(side));
+        self.job
+            .follow_remedy(&code, remedies.collect(), &failure.to_string(), databases)
+            .await
+    }
+
+    async fn deploy(&mut self, deployment: Deployment) -> Checked {
+        self.has_ddl_after_switch |= self.has_switched();
+        let mut writer = self.application.suspend().await;
+        let mut deployed = Box::pin(writer.deploy(deployment));
+        if let Ok(result) = tokio::time::timeout(Duration::from_secs(1), &mut deployed).await {
+            return result;
+        }
+        // DDL may wait for a read that the fault point has interrupted.
+        self.job.hold = None;
+        deployed.await
+    }
+
+    /// Damages target rows that the application never changes, and has `verify` plan their repair.
+    async fn damage_and_verify(&mut self) -> Checked {
+        if self.needs_repair {
+            return Ok(());
+        }
+        let was_paused = self.is_paused;
+        self.catch_up().await?;
+        let target = self.sites.database(Side::Target).clone();
+        let mut damage = vec!["UPDATE orders SET amount = 99 WHERE id = 1"];
+        if self.story.has(Setup::KeylessTable) {
+            damage.push("DELETE FROM visit WHERE page = -1");
+        }
+        target.exec(&damage).await;
+        self.needs_repair = true;
+        self.plan_repair().await?;
+        self.is_paused = was_paused && self.request(&["pause"]).await?;
+        self.keep_writing().await
+    }
+
+    async fn plan_repair(&mut self) -> Checked {
+        let _ = std::fs::remove_file(self.dir.join("repair.json"));
+        let verified = self
+            .job
+            .control(&["verify", "--plan", "repair.json"])
+            .await?;
+        match verified {
+            Some(output) if output.code == 0 && self.is_damaged().await => {
+                Oracle::Dumps.reject("damage not found", output.to_string())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn is_damaged(&self) -> bool {
+        let mut sql = "SELECT COUNT(*) FROM orders WHERE id = 1 AND amount = 0".to_owned();
+        if self.story.has(Setup::KeylessTable) {
+            sql += " AND -1 IN (SELECT page FROM visit)";
+        }
+        query(self.sites.database(Side::Target), &sql).await != Ok(vec![vec![1]])
+    }
+
+    /// Runs the pending repair plan. If later events have outdated it, `verify` writes a new one.
+    pub(super) async fn repair(&mut self) -> Checked {
+        if !std::mem::take(&mut self.needs_repair) {
+            return Ok(());
+        }
+        let mut output = String::new();
+        for _ in 0..3 {
+            let repair = self.job.command(&["repair", "--plan", "repair.json"]);
+            output = run_command(repair).await?.to_string();
+            if !self.is_damaged().await {
+                return self.check_bystanders().await;
+            }
+            self.catch_up().await?;
+            self.plan_repair().await?;
+        }
+        Oracle::Remedies.reject("repair fails", output)
+    }
+
+    async fn adopt(&mut self) -> Checked {
+        self.catch_up().await?;
+        self.job.kill().await;
+        std::fs::remove_dir_all(self.dir.join("state")).expect("the job has a state directory");
+        let drop_metadata = match self.story.to {
+            Kind::Postgres => "DROP SCHEMA sterna CASCADE",
+            Kind::Mariadb | Kind::Mysql9 => "DROP DATABASE sterna",
+            Kind::Sqlite => "",
+        };
+        self.sites
+            .database(Side::Target)
+            .exec(&[drop_metadata])
+            .await;
+        self.job
+            .options
+            .retain(|option| !option.starts_with("--target-mode"));
+        self.job.next_options = vec!["--resync".to_owned()];
+        self.job.start();
+        self.job.wait_for(&["to control this job"]).await.map(drop)
+    }
+
+    async fn fail_over(&mut self, side: Side) -> Checked {
+        let mut writer = self.application.suspend().await;
+        let kept = writer.acknowledged();
+        if self.story.has(Setup::LaggingReplica) {
+            self.sites.site(side).stop_replica().await;
+            writer.write(5).await?;
+        }
+        writer.disconnect().await;
+        let site = self.sites.site(side);
+        site.fail_over().await;
+        // What the failover itself loses is not Sterna's fault.
+        if side == self.active {
+            writer.move_to(&site.database, kept).await?;
+        }
+        for bystander in std::mem::take(&mut self.bystanders) {
+            let may_be_lost = bystander.side == side
+                && bystander.needs_copy
+                && self.story.has(Setup::LaggingReplica);
+            if !may_be_lost || bystander.check(&site.database).await.is_ok() {
+                self.bystanders.push(bystander);
+            }
+        }
+        site.reconnect();
+        // The new server's transactions must outnumber the lost ones, which the other side may have.
+        writer.write(6).await
+    }
+
+    /// Cuts over or fails back, and moves the application.
+    async fn switch_to(&mut self, side: Side) -> Checked<bool> {
+        if self.active == side {
+            return Ok(false);
+        }
+        self.repair().await?;
+        self.catch_up().await?;
+        self.sites.site(side).discard_replica().await;
+        self.application.suspend().await.is_switching = true;
+        let verb = if side == Side::Target {
+            "cutover"
+        } else {
+            "reverse"
+        };
+        while !self.insist(&[verb, "--wait"]).await? {
+            self.wait_for_replication().await?;
+        }
+        self.active = side;
+        self.has_ddl_after_switch = false;
+        let mut writer = self.application.suspend().await;
+        // If the old side still accepts this write, the new side lacks it.
+        writer.write(1).await?;
+        writer.is_switching = false;
+        let acknowledged = writer.acknowledged();
+        writer
+            .move_to(self.sites.database(side), acknowledged)
+            .await?;
+        Ok(true)
+    }
+}

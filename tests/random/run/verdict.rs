@@ -1,0 +1,260 @@
+//! Applies the oracles to the databases after a job has ended, and states every difference that the
+//! manual allows.
+
+use test_support::oracle::row_diff::{self, CompareMode};
+use test_support::test_env::Kind;
+
+use super::Run;
+use super::job::Job;
+use crate::oracle::application::last_transaction;
+use crate::oracle::dumps::{Dump, DumpDifferences};
+use crate::oracle::report_notes::{mentions_object, unmigrated_object_names};
+use crate::oracle::{Checked, Oracle, application_model, query};
+use crate::site::Side;
+use crate::story::{Event, Mode, Setup, Story};
+
+/// The differences between two dumps that are not yet explained.
+pub struct Comparison {
+    found: DumpDifferences,
+    ignores_all_losses: bool,
+}
+
+impl Comparison {
+    pub fn new(source: &Dump, target: &Dump, job: &Job) -> Comparison {
+        let accepted = job.accepted_columns();
+        Comparison {
+            found: source.compare(target, &accepted),
+            ignores_all_losses: accepted.iter().all(|column| source.can_ignore(column)),
+        }
+    }
+
+    pub fn ignore_definitions(&mut self, texts: &[&str]) {
+        self.found
+            .definitions
+            .retain(|line| !texts.iter().any(|text| line.contains(text)));
+    }
+
+    /// Ignores the objects of a backup chain or of a job that has not ended.
+    pub fn ignore_sterna_objects(&mut self) {
+        self.ignore_definitions(&["sterna", "REPLICA IDENTITY FULL"]);
+        self.found.rows.retain(|line| !line.contains("sterna"));
+    }
+
+    /// Ignores the application's rows, which its own oracle has checked for an earlier moment.
+    fn ignore_application(&mut self) {
+        let tables = [&application_model::TABLES[..], &["coupon", "dba_region"]].concat();
+        self.found
+            .rows
+            .retain(|line| !tables.iter().any(|table| mentions_object(line, table)));
+        self.ignore_definitions(&["journal_id_seq"]);
+    }
+
+    /// Ignores the definitions that the story's steps may have changed.
+    fn ignore_schema_changes(&mut self, story: &Story) {
+        if story.has(Setup::RandomTables) {
+            let is_shop = |line: &String| {
+                application_model::TABLES
+                    .iter()
+                    .any(|table| mentions_object(line, table))
+            };
+            self.found.definitions.retain(is_shop);
+        }
+        for event in story.events() {
+            if let Event::Deploy(deployment) = event {
+                self.ignore_definitions(application_model::changed_names(deployment));
+            }
+        }
+    }
+
+    /// Rejects the remaining differences, except in objects that the job's `output` reports. Returns
+    /// the reason if the comparison is inconclusive.
+    pub fn judge(
+        mut self,
+        prefix: &str,
+        output: &str,
+        applies_drift: bool,
+    ) -> Checked<Option<&'static str>> {
+        let reported = unmigrated_object_names(output, applies_drift);
+        let found = &mut self.found;
+        found
+            .definitions
+            .retain(|line| !reported.iter().any(|name| mentions_object(line, name)));
+        if !found.rows.is_empty() && !self.ignores_all_losses {
+            return Ok(Some("a column with an accepted loss was renamed"));
+        }
+        for (what, lines) in [
+            ("rows", &mut found.rows),
+            ("definitions", &mut found.definitions),
+        ] {
+            if !lines.is_empty() {
+                lines.truncate(12);
+                let details = format!("{}\n{output}", lines.join("\n"));
+                return Oracle::Dumps.reject(format!("{prefix}{what}"), details);
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl Run<'_> {
+    pub(super) async fn dump_source(&self, file: &str) -> Dump {
+        let source = self.sites.database(Side::Source);
+        Box::pin(Dump::take(source, self.story.to, &self.dir.join(file))).await
+    }
+
+    /// Judges the end of the migration. With `initial`, the source's dump from before the job, the
+    /// target may show any one moment since then.
+    pub(super) async fn judge(&mut self, output: &str, initial: Option<Dump>) -> Checked {
+        let story = self.story;
+        let may_be_behind = initial.is_some() || !self.job.has_reverse;
+        if self
+            .job
+            .stops
+            .last()
+            .is_some_and(|stop| stop.contains("--table"))
+        {
+            // This remedy copies single tables again, and tells the user to verify the others.
+            self.job.verify_and_repair("*").await?;
+        }
+        self.check_application(may_be_behind).await?;
+        self.check_bystanders().await?;
+        Box::pin(self.remove_expected_differences(output)).await?;
+        let target = self.sites.database(Side::Target);
+        let target = Dump::take(target, story.from, &self.dir.join("target.dump")).await;
+        let source = self.dump_source("source.dump").await;
+        let compare = |source: &Dump| {
+            let mut comparison = Comparison::new(source, &target, &self.job);
+            if may_be_behind {
+                comparison.ignore_application();
+            }
+            if story.has_event(Event::Backup) || story.has_event(Event::Adopt) {
+                comparison.ignore_sterna_objects();
+            }
+            // Sequences are advanced at a switch, but not on the inactive side at the end.
+            if self.has_switched() {
+                comparison.ignore_definitions(&["SEQUENCE SET"]);
+            }
+            // Indexes and other objects reach the inactive side only with the next switch.
+            if self.has_ddl_after_switch {
+                comparison.ignore_definitions(&["FK CONSTRAINT"]);
+                comparison.ignore_schema_changes(story);
+            }
+            comparison
+        };
+        let mut comparison = compare(&source);
+        if let Some(initial) = initial {
+            comparison.ignore_schema_changes(story);
+            if !comparison.found.rows.is_empty() {
+                comparison.found.rows = compare(&initial).found.rows;
+            }
+            if !comparison.found.rows.is_empty() && self.has_intermediate_states() {
+                comparison.found.rows.clear();
+                self.passed.inconclusive = Some("the snapshot's moment is unknown");
+            }
+        }
+        let inconclusive = comparison.judge("", output, story.mode == Mode::Apply)?;
+        self.passed.inconclusive = self.passed.inconclusive.or(inconclusive);
+        Ok(())
+    }
+
+    pub(super) async fn check_application(&self, may_be_behind: bool) -> Checked {
+        let writer = self.application.suspend().await;
+        let mut count = writer.acknowledged();
+        writer
+            .check(self.sites.database(self.active), count)
+            .await?;
+        // The dumps do not cover the application's text if one side is behind.
+        let note = if self.story.has(Setup::RenameRule) {
+            "remark"
+        } else {
+            "note"
+        };
+        let address = if self.story.has(Setup::MaskRule) {
+            "unknown"
+        } else {
+            "private"
+        };
+        let text = format!(
+            "SELECT id FROM orders WHERE id = 2 AND {note} = 'it''s paid' AND address = '{address}'"
+        );
+        if query(self.sites.database(Side::Target), &text).await != Ok(vec![vec![2]]) {
+            return Oracle::Application.reject("text", text);
+        }
+        let inactive = self.sites.database(self.active.other());
+        if may_be_behind {
+            count = last_transaction(inactive).await.unwrap_or(count);
+        }
+        writer.check(inactive, count).await
+    }
+
+    /// Returns whether a snapshot can fall between two steps: if it is taken while the target's
+    /// tables are created, on a standby, or after DDL has invalidated the first snapshot.
+    fn has_intermediate_states(&self) -> bool {
+        let story = self.story;
+        let is_late = story.fault_point.starts_with("create-") || story.has(Setup::StandbySource);
+        story
+            .events()
+            .any(|event| matches!(event, Event::Deploy(_)))
+            || story.has(Setup::RandomDdl)
+            || story.has(Setup::RandomTables) && (is_late || story.has_statement("truncate"))
+    }
+
+    /// Removes the bystanders, and applies the rules to the source with the server's own SQL.
+    async fn remove_expected_differences(&self, output: &str) -> Checked {
+        for bystander in self.bystanders.iter().rev() {
+            bystander
+                .remove(self.sites.database(bystander.side))
+                .await?;
+        }
+        let source = self.sites.database(Side::Source);
+        if self.story.has(Setup::RenameRule) {
+            source
+                .exec(&["ALTER TABLE orders RENAME COLUMN note TO remark"])
+                .await;
+        }
+        if self.story.has(Setup::MaskRule) {
+            source
+                .exec(&["UPDATE orders SET address = 'unknown' WHERE address IS NOT NULL"])
+                .await;
+        }
+        self.drop_retained_tables(Side::Target, output).await;
+        if self.has_switched() {
+            self.drop_retained_tables(Side::Source, output).await;
+        }
+        Ok(())
+    }
+
+    /// Drops the tables that Sterna has kept on `side` after they were dropped on the other side.
+    async fn drop_retained_tables(&self, side: Side, output: &str) {
+        let (database, stops) = (self.sites.database(side), &self.job.stops);
+        let others =
+            row_diff::tables(self.sites.database(side.other()), CompareMode::Meaning).await;
+        // A new job has no record of the tables that the previous job created.
+        let is_new_job = stops.iter().any(|stop| stop.contains("recreate"))
+            || self.story.has_event(Event::Adopt);
+        for table in row_diff::tables(database, CompareMode::Meaning).await {
+            let name = &table.name;
+            let may_stay = if self.has_switched() || is_new_job {
+                name == "tag" || self.story.has(Setup::RandomDdl)
+            } else if self.story.has(Setup::DropDropped) {
+                output.contains(&format!(
+                    "table {name} was dropped on the source but is kept"
+                ))
+            } else {
+                output.contains(name) || !stops.is_empty()
+            };
+            if may_stay && !others.iter().any(|other| other.name == *name) {
+                let drop = format!(
+                    "DROP TABLE IF EXISTS {}",
+                    table.from.trim_start_matches("ONLY ")
+                );
+                let drop = match database.kind {
+                    Kind::Postgres => format!("{drop} CASCADE"),
+                    Kind::Sqlite => drop,
+                    _ => format!("SET foreign_key_checks = 0; {drop}"),
+                };
+                database.exec(&[drop]).await;
+            }
+        }
+    }
+}

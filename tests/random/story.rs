@@ -1,0 +1,327 @@
+//! A story: the set-up of a migration and everything that happens during it. Apart from timing, a
+//! run depends only on its story.
+//!
+//! Every part of a story has a label, such as `from-postgres`, `row-filter` or `cutover`. Labels
+//! select stories, describe known bugs and measure coverage.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use test_support::test_env::Kind;
+
+/// The stage of the job during which a step runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Stage {
+    Before,
+    /// The job waits at the story's fault point, in any phase before it is first in sync.
+    Copying,
+    Following,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Mode {
+    /// `clone`: a consistent copy as of one point in time.
+    Copy,
+    /// `clone --follow`, then `complete`.
+    Follow,
+    /// `clone --follow --drift apply`, then `complete`.
+    Apply,
+    /// Only backups and a restore.
+    Restore,
+}
+
+impl Mode {
+    pub fn uses_cdc(self) -> bool {
+        matches!(self, Mode::Follow | Mode::Apply)
+    }
+}
+
+/// A property of the servers, the job or the databases that holds for the whole story.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Setup {
+    // Servers and accounts.
+    /// The source has default settings, and Sterna's account can only read.
+    StockSource,
+    /// Sterna reads a PostgreSQL hot standby, with an account that can only read.
+    StandbySource,
+    StockTarget,
+    Latency,
+    /// A failover promotes a replica that lacks the last commits.
+    LaggingReplica,
+    /// Without this, Sterna's accounts have the privileges that the manual lists.
+    Superuser,
+
+    // Job options. With a target mode, the application's tables already exist on the target.
+    SmallPartitions,
+    /// Changes are spooled from the start, as during a long copy.
+    Spool,
+    Grants,
+    AutoResync,
+    DropDropped,
+    /// Backups use `--full-every` instead of `--keep-log` and `--since`.
+    ScheduledBackup,
+    Recreate,
+    Truncate,
+    Append,
+    /// Another tenant's orders stay on the source, and that tenant keeps writing.
+    RowFilter,
+    RenameRule,
+    MaskRule,
+
+    // The source's schema.
+    KeylessTable,
+    /// The table that the rules apply to has a generated key.
+    SerialKey,
+    Cascade,
+    View,
+    RowSecurity,
+    /// Further tables with random keys, types, rows and transactions.
+    RandomTables,
+    RandomDdl,
+
+    // Bystanders, which `oracle::bystanders` defines.
+    TargetRows,
+    TargetColumn,
+    TargetIndex,
+    TargetGrant,
+    TargetChild,
+    TargetPublication,
+    SourcePublication,
+    DefaultPrivileges,
+    ExcludedParent,
+    ExternalParent,
+}
+
+/// Something that the application's team, an operator or the infrastructure does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Event {
+    /// Waits until replication has caught up. Without it, consecutive events overlap.
+    CatchUp,
+    /// Pauses the job until an event needs it to catch up.
+    Pause,
+    Kill,
+    /// Damages rows on the target and writes a repair plan with `verify`.
+    Verify,
+    /// Runs the plan of the last `Verify`, or of a new one.
+    Repair,
+    Reload,
+    Resync,
+    /// The state directory is lost, and a new job adopts the target.
+    Adopt,
+    SourceFailover,
+    TargetFailover,
+    Cutover,
+    Failback,
+    Backup,
+    /// The moment to which the backups are restored at the end.
+    RestorePoint,
+    #[serde(untagged)]
+    Deploy(Deployment),
+}
+
+/// A schema change of the application, on the active side.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Deployment {
+    AddColumn,
+    DropColumn,
+    WidenColumn,
+    AddIndex,
+    AddTable,
+    RenameTable,
+}
+
+/// A statement on the random tables.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Statement {
+    /// The number of the session that runs the statement. Sessions stay open until the next event.
+    pub session: u8,
+    /// The kind of statement, such as `truncate` or `unique-exchanged`.
+    pub what: String,
+    pub sql: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Step {
+    Event(Event),
+    Sql(Statement),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Story {
+    /// Also determines the application's transactions and the choice among remedies.
+    pub seed: u64,
+    pub from: Kind,
+    pub to: Kind,
+    pub mode: Mode,
+    pub fault_point: String,
+    pub setup: BTreeSet<Setup>,
+    pub steps: Vec<(Stage, Step)>,
+}
+
+pub type Labels = BTreeSet<String>;
+
+pub fn label(part: impl Serialize) -> String {
+    let name = serde_json::to_value(part).expect("plain data");
+    name.as_str().expect("a unit variant").to_owned()
+}
+
+fn parse_label<T: DeserializeOwned>(word: &str) -> Option<T> {
+    serde_json::from_value(word.into()).ok()
+}
+
+/// Returns whether `labels` satisfy every word of `condition`. A word is a label, `!label`, or
+/// alternatives such as `reload|add-column`.
+pub fn satisfies(labels: &Labels, condition: &str) -> bool {
+    let holds = |word: &str| match word.strip_prefix('!') {
+        Some(absent) => !labels.contains(absent),
+        None => labels.contains(word),
+    };
+    let mut words = condition.split_whitespace();
+    words.all(|word| word.split('|').any(holds))
+}
+
+impl Story {
+    pub fn has(&self, setup: Setup) -> bool {
+        self.setup.contains(&setup)
+    }
+
+    pub fn has_any(&self, setups: &[Setup]) -> bool {
+        setups.iter().any(|setup| self.has(*setup))
+    }
+
+    pub fn has_rules(&self) -> bool {
+        self.has_any(&[Setup::RowFilter, Setup::RenameRule, Setup::MaskRule])
+    }
+
+    pub fn keeps_target_tables(&self) -> bool {
+        self.has_any(&[Setup::Append, Setup::Truncate])
+    }
+
+    /// Returns whether Sterna can read a binlog or WAL of the source.
+    pub fn has_log(&self) -> bool {
+        self.from != Kind::Sqlite && !self.has_any(&[Setup::StockSource, Setup::StandbySource])
+    }
+
+    pub fn events(&self) -> impl Iterator<Item = Event> {
+        self.steps.iter().filter_map(|(_, step)| match step {
+            Step::Event(event) => Some(*event),
+            Step::Sql(_) => None,
+        })
+    }
+
+    pub fn has_event(&self, event: Event) -> bool {
+        self.events().any(|other| other == event)
+    }
+
+    pub fn statements(&self) -> impl Iterator<Item = (Stage, &Statement)> {
+        self.steps.iter().filter_map(|(stage, step)| match step {
+            Step::Sql(statement) => Some((*stage, statement)),
+            Step::Event(_) => None,
+        })
+    }
+
+    pub fn has_statement(&self, what: &str) -> bool {
+        self.statements().any(|(_, sql)| sql.what == what)
+    }
+
+    /// Returns the labels of the engines, the mode, the set-up and the given events.
+    pub fn features(&self, events: impl Iterator<Item = Event>) -> Labels {
+        let (from, to) = (label(self.from), label(self.to));
+        let mut all = Labels::from([format!("from-{from}"), format!("to-{to}"), label(self.mode)]);
+        all.extend(self.setup.iter().map(label));
+        all.extend(events.filter(|event| *event != Event::CatchUp).map(label));
+        all
+    }
+
+    /// Returns the features, and labels that only conditions use: `same-engine`, `rules`,
+    /// `alter-table` for a deployment that changes a table, and `sql-KIND` for each statement.
+    pub fn labels(&self) -> Labels {
+        let mut all = self.features(self.events());
+        let alters = satisfies(&all, "add-column|drop-column|widen-column|rename-table");
+        all.extend(alters.then(|| "alter-table".to_owned()));
+        all.extend((self.from == self.to).then(|| "same-engine".to_owned()));
+        all.extend(self.has_rules().then(|| "rules".to_owned()));
+        all.extend(
+            self.statements()
+                .map(|(_, sql)| format!("sql-{}", sql.what)),
+        );
+        all
+    }
+
+    /// Describes the story, without its statements, in the form that [`Story::from_outline`] reads.
+    pub fn outline(&self) -> String {
+        let mut words = vec![label(self.from), label(self.to), label(self.mode)];
+        words.extend(self.setup.iter().map(label));
+        words.push(format!("@{}", self.fault_point));
+        for (stage, step) in &self.steps {
+            match (stage, step) {
+                (Stage::Copying, Step::Event(event)) => {
+                    words.push(format!("copying:{}", label(event)));
+                }
+                (_, Step::Event(event)) => words.push(label(event)),
+                (_, Step::Sql(_)) => {}
+            }
+        }
+        words.join(" ")
+    }
+
+    /// Parses an outline such as `mariadb postgres apply truncate copying:kill reload cutover`.
+    pub fn from_outline(outline: &str) -> Story {
+        fn parse<T: DeserializeOwned>(word: Option<&str>) -> T {
+            let word = word.unwrap_or_default();
+            parse_label(word).unwrap_or_else(|| panic!("unexpected {word:?} in a story's outline"))
+        }
+        let mut words = outline.split_whitespace();
+        let mut story = Story {
+            seed: 0,
+            from: parse(words.next()),
+            to: parse(words.next()),
+            mode: parse(words.next()),
+            fault_point: "worker-after-commit".to_owned(),
+            setup: BTreeSet::new(),
+            steps: Vec::new(),
+        };
+        for word in words {
+            if let Some(point) = word.strip_prefix('@') {
+                story.fault_point = point.to_owned();
+            } else if let Some(setup) = parse_label(word) {
+                story.setup.insert(setup);
+            } else {
+                let (stage, event) = word.split_once(':').unwrap_or(("following", word));
+                story.steps.push((parse(Some(stage)), parse(Some(event))));
+            }
+        }
+        story
+    }
+
+    pub fn write(&self, path: &Path) {
+        let text = serde_json::to_string_pretty(self).expect("plain data");
+        std::fs::write(path, text).expect("writable");
+    }
+
+    pub fn read(path: &Path) -> Story {
+        let read = std::fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        read.unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+    }
+}
+
+#[test]
+fn saved_stories_and_outlines_replay_the_same_story() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for seed in 0..30 {
+        let mut story = crate::generate::story(seed, &[]);
+        story.write(file.path());
+        assert_eq!(Story::read(file.path()), story);
+        story.seed = 0;
+        story.steps.retain(|step| matches!(step.1, Step::Event(_)));
+        assert_eq!(Story::from_outline(&story.outline()), story);
+    }
+}
