@@ -66,6 +66,9 @@ async fn backup_sends_checksums_and_needs_no_permission_to_delete() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bucket_with_a_private_ca_is_trusted_through_aws_ca_bundle() {
+    if !test_support::skip::are_installed(&["socat"]) {
+        return;
+    }
     let mut fixture = BackupFixture::new().await;
     let Some(server) = S3::start(&fixture.dir.path().join("s3")) else {
         return;

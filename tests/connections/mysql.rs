@@ -130,6 +130,13 @@ async fn sha256_password_works_only_over_tls() {
 /// The PAM plugin stands in for IAM authentication, which also asks for the password in clear text.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_short_lived_password_is_sent_in_clear_text_only_over_tls() {
+    // The loader complains about a library that it cannot preload.
+    let loaded = std::process::Command::new("true")
+        .env("LD_PRELOAD", "libpam_wrapper.so")
+        .output();
+    if !loaded.is_ok_and(|output| output.stderr.is_empty()) {
+        return test_support::skip::report_skip("libpam-wrapper is not installed");
+    }
     let client = Client::new().await;
     // With pam_wrapper, the server reads this service, which accepts the password in the file `valid`.
     std::fs::create_dir(client.path("pam")).expect("writable");

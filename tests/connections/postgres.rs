@@ -173,6 +173,9 @@ async fn pghostaddr_applies_only_to_a_url_without_a_host() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cdc_uses_saslprep_channel_binding_keepalive_and_a_rotated_password() {
+    if !test_support::skip::are_installed(&["ss"]) {
+        return;
+    }
     let (client, (server, url)) = (Client::new().await, start());
     configure(
         &server,

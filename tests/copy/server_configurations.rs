@@ -185,6 +185,9 @@ async fn a_postgres_with_a_schema_for_its_extensions() {
 /// because the job's session settings would leak to other clients. A session-mode pooler works.
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_only_postgres_behind_a_pooler() {
+    if !test_support::skip::are_installed(&["pgbouncer"]) {
+        return;
+    }
     let server = postgres::PgServer::start(&[]);
     server.require_tls();
     server.create("shop");

@@ -111,6 +111,9 @@ fn dump(server: &PgServer) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn django_is_cut_over_migrated_reversed_and_cut_over_again() {
+    if !test_support::skip::are_installed(&["pgbouncer"]) {
+        return;
+    }
     let Some(python) = python_with("django", &["django>=5.2,<5.3", "psycopg[binary]"]) else {
         return report_skip("pip cannot install Django, so its cutover was not tested");
     };

@@ -147,6 +147,9 @@ fn longest_latencies_ms(starts_ms: &[u64], transactions: &[TransactionTiming]) -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cutover_and_failback_under_pgbench() {
+    if !test_support::skip::are_installed(&["pgbouncer"]) {
+        return;
+    }
     let (source, target, pooler) = start_servers();
     let (hook, settings) = pooler.hook();
     let hook = format!(

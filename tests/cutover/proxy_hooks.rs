@@ -74,6 +74,9 @@ impl WritingClient {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pgbouncer_switches_clients_without_errors_and_always_releases_them() {
+    if !test_support::skip::are_installed(&["pgbouncer"]) {
+        return;
+    }
     let server = shared_postgres();
     for database in ["switch_old", "switch_new"] {
         server.create(database);
@@ -159,6 +162,9 @@ impl Drop for KillOnDrop {
 
 #[tokio::test]
 async fn haproxy_switches_new_connections_and_closes_old_ones() {
+    if !test_support::skip::are_installed(&["haproxy", "socat"]) {
+        return;
+    }
     let (source, target) = (start_greeter("source"), start_greeter("target"));
     let (port, folder) = (free_port(), tempfile::tempdir().expect("a directory"));
     let socket = folder.path().join("admin.sock").display().to_string();

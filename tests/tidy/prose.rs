@@ -30,7 +30,7 @@ const NONSTANDARD_TERMS: &[(&str, &str)] = &[
 /// Files that quote text stored by released versions.
 const LEGACY_TEXT: [&str; 3] = [
     "common/src/base/legacy_messages.rs",
-    "common/tests/remedies.rs",
+    "common/tests/logic/remedies.rs",
     "tests/compat/golden/",
 ];
 

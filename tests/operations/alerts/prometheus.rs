@@ -11,7 +11,7 @@ use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
-use test_support::skip::report_skip;
+use test_support::skip::are_installed;
 use test_support::wait::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
@@ -44,16 +44,6 @@ fn children<'a>(values: impl IntoIterator<Item = &'a Value>, key: &str) -> Vec<&
 fn strings<'a>(values: Vec<&'a Value>, key: &str) -> BTreeSet<&'a str> {
     let strings = values.into_iter().map(|value| value[key].as_str());
     strings.map(|text| text.expect("a string")).collect()
-}
-
-fn is_installed(program: &str) -> bool {
-    let found = std::process::Command::new(program)
-        .arg("--version")
-        .output();
-    if found.is_err() {
-        report_skip(&format!("{program} is not installed"));
-    }
-    found.is_ok()
 }
 
 /// A Prometheus server with Sterna's rules, which is killed when dropped.
@@ -137,7 +127,7 @@ fn every_rule_has_a_test_that_fires_it() {
     for alert in alerts {
         assert!(manual.contains(alert), "monitoring.md lacks {alert}");
     }
-    if !is_installed("promtool") {
+    if !are_installed(&["promtool"]) {
         return;
     }
     let mut promtool = std::process::Command::new("promtool");
@@ -152,7 +142,7 @@ fn every_rule_has_a_test_that_fires_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prometheus_evaluates_every_rule_and_panel_on_a_running_cluster() {
-    if !is_installed("prometheus") {
+    if !are_installed(&["prometheus"]) {
         return;
     }
     let mut cluster = Cluster::start(1, 0).await;

@@ -41,8 +41,9 @@ impl DataDirTemplate {
 /// `init`.
 pub fn copy(template: &OnceLock<DataDirTemplate>, init: impl FnOnce(&Path), dir: &Path) {
     let source = template.get_or_init(|| DataDirTemplate::new(init));
+    // Most of a new data directory is preallocated log space.
     let copied = Command::new("cp")
-        .arg("-a")
+        .args(["-a", "--sparse=always"])
         .arg(source.dir.join("."))
         .arg(dir)
         .status();

@@ -95,7 +95,7 @@ pid=$(head -n 1 "$DIR/data/postmaster.pid") || exit 1
 kill -STOP "$pid"
 children=$(ps -o pid= --ppid "$pid")
 kill -KILL "$pid" $children
-for gone in "$pid" $children; do timeout 120 tail --pid="$gone" -f /dev/null; done
+for gone in "$pid" $children; do timeout 120 tail -s 0.02 --pid="$gone" -f /dev/null; done
 rm -f "$DIR/data/postmaster.pid"
 "#;
 
@@ -103,7 +103,7 @@ rm -f "$DIR/data/postmaster.pid"
 const REQUIRE_TLS: &str = r#"
 set -e
 cd "$DIR/data"
-$AS openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost -keyout server.key -out server.crt
+$AS openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=localhost -keyout server.key -out server.crt
 $AS chmod 600 server.key
 printf 'host%s all 127.0.0.1/32 trust\n' 'ssl all' 'ssl replication' >pg_hba.conf
 echo 'ssl = on' >>postgresql.conf
@@ -146,7 +146,7 @@ read -r _
 for pool in "$DIR"/*.pid; do [ ! -s "$pool" ] || kill -KILL "$(cat "$pool")"; done
 if [ -s "$DIR/data/postmaster.pid" ]; then
   pid=$(head -n 1 "$DIR/data/postmaster.pid")
-  kill -QUIT "$pid" && timeout 120 tail --pid="$pid" -f /dev/null
+  kill -QUIT "$pid" && timeout 120 tail -s 0.02 --pid="$pid" -f /dev/null
 fi
 rm -rf "$DIR"
 "#;
