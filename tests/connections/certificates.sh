@@ -1,5 +1,7 @@
 # Creates test certificates in the current directory. All except the CAs share server.key.
 set -e
+# Loading the system's trust store would take most of each command's time.
+export SSL_CERT_FILE=/dev/null
 for name in ca other intermediate constrained server; do
   openssl genpkey -algorithm ec -pkeyopt ec_paramgen_curve:P-256 -out $name.key
 done
