@@ -170,14 +170,21 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
     KnownBug {
         summary: "a rule changes the types and constraint names of a SQLite table",
         trigger: "from-sqlite same-engine rules",
-        example: "sqlite sqlite copy row-filter",
+        example: "sqlite sqlite copy rename-rule mask-rule",
         symptoms: "definitions",
     },
     KnownBug {
         summary: "after a cutover and a failover, the next switch is refused for good",
         trigger: "cutover failback target-failover|source-failover",
-        example: "mariadb mariadb follow cutover target-failover failback",
+        example: "mariadb mariadb follow auto-resync rename-rule cutover catch-up target-failover catch-up failback",
         symptoms: "ST7002 dead end",
+    },
+    KnownBug {
+        summary: "after a failover that lost commits, exchanged unique values can stop the job",
+        trigger: "lagging-replica source-failover",
+        example: "mariadb postgres apply lagging-replica small-partitions truncate \
+                  source-failover catch-up source-failover catch-up source-failover",
+        symptoms: "ST3003 dead end",
     },
 ];
 

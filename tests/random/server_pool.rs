@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use mysql_async::prelude::Queryable;
 use sqlx::Connection;
+use test_support::accounts::{self, Account};
 use test_support::oracle::hex;
 use test_support::servers::mysql_replica_pair::PairedServer;
 use test_support::servers::postgres::PgServer;
@@ -38,6 +39,7 @@ fn stock_settings(kind: Kind) -> &'static [&'static str] {
     }
 }
 
+static SERVER_ID: AtomicU32 = AtomicU32::new(10);
 /// The idle servers, which stop when the process exits.
 static IDLE: Mutex<Vec<Server>> = Mutex::new(Vec::new());
 
@@ -56,7 +58,6 @@ enum Process {
 impl Server {
     /// Takes an idle server or starts a new one.
     pub async fn acquire(kind: Kind, is_stock: bool) -> Server {
-        static SERVER_ID: AtomicU32 = AtomicU32::new(10);
         {
             let mut idle = IDLE.lock().expect("the mutex is not poisoned");
             let fits = |server: &Server| (server.kind, server.is_stock) == (kind, is_stock);
@@ -117,6 +118,15 @@ impl Server {
             Process::Mysql(primary) => {
                 let replica = Server::acquire(self.kind, false).await;
                 if let Process::Mysql(server) = &replica.process {
+                    // A former primary would skip the events that carry its old server ID.
+                    let id = SERVER_ID.fetch_add(1, Ordering::Relaxed);
+                    server
+                        .exec(&[&format!("SET GLOBAL server_id = {id}")])
+                        .await;
+                    // The test accounts are not in the binlog, but statements there may name them.
+                    for account in [Account::Source, Account::Target, Account::Cutover] {
+                        accounts::mysql::provision(server.port(), "shop", account);
+                    }
                     server.replicate_from(primary).await;
                 }
                 replica

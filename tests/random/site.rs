@@ -4,7 +4,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use test_support::accounts::{self, Account};
 use test_support::network::fault_proxy::Proxy;
 use test_support::test_env::{Database, Kind};
 
@@ -92,12 +91,6 @@ impl Site {
         };
         let replica = primary.replica().await;
         replica.promote(primary).await;
-        if self.database.kind.is_mysql() {
-            // The test accounts are not in the binlog.
-            for account in [Account::Source, Account::Target, Account::Cutover] {
-                accounts::mysql::provision(replica.port(), &self.database.name, account);
-            }
-        }
         self.successor = Some(replica);
     }
 
