@@ -180,10 +180,10 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "ST7002 dead end",
     },
     KnownBug {
-        summary: "after a failover that lost commits, exchanged unique values can stop the job",
-        trigger: "lagging-replica source-failover",
-        example: "mariadb postgres apply lagging-replica small-partitions truncate \
-                  source-failover catch-up source-failover catch-up source-failover",
+        summary: "a unique value that moves during a copy into an existing table stops the job",
+        trigger: "small-partitions truncate|append",
+        example: "mariadb postgres follow small-partitions truncate \
+                  copying:reload copying:reload copying:reload copying:reload",
         symptoms: "ST3003 dead end",
     },
 ];
