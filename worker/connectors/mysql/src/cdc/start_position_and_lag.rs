@@ -48,6 +48,8 @@ pub async fn establish_start_position(
         end_position(host, &mut session).await?
     };
     start.generation = gtid_lookup::generation(host);
+    let now = session.query_value("SELECT UNIX_TIMESTAMP()").await?;
+    start.at = now.and_then(|now| now.parse().ok()).unwrap_or(0);
     let mut open = list_prepared(&mut session).await?;
     if !session.info.mariadb {
         open.extend(write_transactions(

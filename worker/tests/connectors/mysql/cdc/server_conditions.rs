@@ -185,6 +185,33 @@ async fn purged_or_reset_binlog_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reset_binlog_with_the_same_offsets_and_gtids_is_reported() {
+    let server = private_server("").await;
+    let (fixture, _) = BinlogFixture::begin(server.port, "reset", &TABLES).await;
+    let insert = |id: u32| format!("INSERT INTO a VALUES ({id}, 'row')");
+    fixture.run(&["RESET MASTER"]).await;
+    let empty = fixture.establish_start().await.position;
+    fixture.run(&[&insert(1)]).await;
+    let start = fixture.establish_start().await.position;
+    // As on a lagging replica, the transaction is older than its file.
+    fixture
+        .run(&["SET timestamp = 1000000000", &insert(2)])
+        .await;
+    let (_, end) = fixture.read_from(&start).await;
+    assert_eq!(fixture.read_from(&end).await.0, transactions_of(&[]));
+
+    let later = "SET timestamp = UNIX_TIMESTAMP() + 60";
+    let ddl = "ALTER TABLE a ADD c INT";
+    fixture
+        .run(&[later, "RESET MASTER", &insert(3), &insert(4), ddl])
+        .await;
+    for position in [empty, start, end] {
+        let error = fixture.first_drift(&position).await.expect_err("refused");
+        assert_eq!(error.failure.code, Code::LogLost, "{error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn idle_positions_fall_on_transaction_boundaries() {
     for port in shared_ports() {
         let (fixture, start) = BinlogFixture::begin(port, "beside", &TABLES).await;

@@ -11,6 +11,7 @@ pub mod position;
 pub(crate) mod position_validation;
 pub mod query_event;
 pub(super) mod range_scan;
+pub(super) mod reset_detection;
 pub mod retention;
 pub(crate) mod server_status;
 pub(super) mod sql_lexer;

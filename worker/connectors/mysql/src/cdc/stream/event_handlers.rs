@@ -11,6 +11,7 @@ use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::binlog::gtid_event::{MARIADB_GTID, is_gtid_event, parse_gtid_event};
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::binlog::query_event::BinlogStatement;
+use crate::cdc::binlog::reset_detection::require_original_file;
 use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
 use crate::cdc::prerequisites::binlog_unusable_error;
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
@@ -80,6 +81,7 @@ impl BinlogChangeStream {
         }
         match number {
             _ if is_gtid_event(number) => self.handle_gtid(before, event),
+            15 => self.handle_file_start(event).await,
             16 => {
                 self.end_group(GroupOutcome::Commit, header.timestamp())
                     .await
@@ -114,6 +116,26 @@ impl BinlogChangeStream {
             offset += 1 << 32;
         }
         self.cursor.offset = self.cursor.offset.max(offset);
+    }
+
+    /// Handles the format description event. After a restart, the server has rolled back any
+    /// unfinished transaction.
+    async fn handle_file_start(&mut self, event: &Raw) -> Result<()> {
+        if self.cursor.file == self.resume_after.point.file {
+            let created = event.header().timestamp();
+            Box::pin(require_original_file(
+                &self.host,
+                &self.resume_after,
+                created,
+            ))
+            .await?;
+        }
+        let parsed = event.read_event::<FormatDescriptionEvent<'_>>();
+        let parsed = parsed.map_err(|_| malformed_event("a format description event"))?;
+        self.fde = Some(parsed.into_owned().with_footer(event.footer()));
+        self.table_ids.forget();
+        self.group = None;
+        Ok(())
     }
 
     fn handle_gtid(&mut self, start: BinlogCoordinates, event: &Raw) -> Result<()> {
@@ -234,16 +256,6 @@ impl BinlogChangeStream {
     fn handle_other_event(&mut self, event: &Raw) -> Result<()> {
         let header = event.header();
         match header.event_type_raw() {
-            // A new binlog file starts. After a restart, the server has rolled back any unfinished
-            // transaction.
-            15 => {
-                let parsed = event.read_event::<FormatDescriptionEvent<'_>>();
-                let parsed = parsed.map_err(|_| malformed_event("a format description event"))?;
-                self.fde = Some(parsed.into_owned().with_footer(event.footer()));
-                self.table_ids.forget();
-                self.group = None;
-                Ok(())
-            }
             4 => self.handle_rotate(event),
             26 => {
                 let what = format!(
