@@ -114,4 +114,13 @@ async fn replica_and_its_primary_are_rejected() {
         .run()
         .await;
     assert_eq!(copied.code, 0, "{copied}");
+
+    replica.exec("", &["STOP SLAVE IO_THREAD"]).await;
+    until("the primary to notice the disconnect", secs(60), || async {
+        primary.exec("", &["FLUSH BINARY LOGS"]).await;
+        let senders = "information_schema.processlist WHERE command = 'Binlog Dump'";
+        (primary.count(senders).await == 0).then_some(())
+    })
+    .await;
+    assert_pair_rejected(&dir, &source, &shop).await;
 }

@@ -25,6 +25,7 @@ pub enum IdentityMarker {
     /// wrote.
     Server(String),
     /// A binlog position and the GTIDs up to it. Identifies a MariaDB server, which has no UUID.
+    /// If `file` is empty, only the GTIDs are compared.
     Logged {
         file: String,
         offset: String,

@@ -41,7 +41,11 @@ pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity>
     }
     own.extend(cluster_id(&mut session).await?.map(IdentityMarker::Cluster));
     let upstream = if session.info.mariadb {
-        mariadb_upstream_positions(&mut session).await?
+        let mut markers = mariadb_upstream_positions(&mut session).await?;
+        if !markers.is_empty() {
+            markers.extend(disconnected_primary(&mut session).await?);
+        }
+        markers
     } else {
         mysql_upstream_servers(&mut session).await?
     };
@@ -67,7 +71,10 @@ pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) 
         IdentityMarker::Server(uuid) if !session.info.mariadb => {
             session.query_value("SELECT @@server_uuid").await?.as_ref() == Some(uuid)
         }
-        IdentityMarker::Server(gtids) => is_origin(&mut session, gtids).await?,
+        IdentityMarker::Server(gtids) => is_connected_origin(&mut session, gtids).await?,
+        IdentityMarker::Logged { file, gtids, .. } if session.info.mariadb && file.is_empty() => {
+            is_origin(&mut session, &gtids.join(",")).await?
+        }
         IdentityMarker::Logged {
             file,
             offset,
@@ -76,7 +83,7 @@ pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) 
             let point = BinlogCoordinates::new(file, offset.parse().unwrap_or(0));
             let local = match gtids_at(&mut session, &point).await {
                 Err(error) if error.class == ErrorClass::Permanent => {
-                    return is_origin(&mut session, &gtids.join(",")).await;
+                    return is_connected_origin(&mut session, &gtids.join(",")).await;
                 }
                 local => local?.unwrap_or_default().latest(),
             };
@@ -161,6 +168,21 @@ async fn mariadb_upstream_positions(session: &mut MysqlSession) -> Result<Vec<Id
     Ok(rows.iter().filter(runs).map(marker).collect())
 }
 
+/// Returns a marker without coordinates if a MariaDB replica runs but has lost its primary. That
+/// primary has no connected replica, and may have purged the replica's position.
+async fn disconnected_primary(session: &mut MysqlSession) -> Result<Option<IdentityMarker>> {
+    // The last two variables describe the default connection.
+    let sql = "SELECT @@gtid_slave_pos FROM information_schema.global_status WHERE CASE variable_name \
+        WHEN 'SLAVES_RUNNING' THEN variable_value > 0 WHEN 'SLAVE_HEARTBEAT_PERIOD' THEN variable_value > 0 \
+        WHEN 'SLAVE_RUNNING' THEN variable_value = 'OFF' END HAVING COUNT(*) = 3";
+    let applied = session.query_value(sql).await?;
+    Ok(applied.map(|gtids| IdentityMarker::Logged {
+        file: String::new(),
+        offset: String::new(),
+        gtids: gtids.split(',').map(str::to_owned).collect(),
+    }))
+}
+
 /// Returns UUIDs or GTID sets of a MySQL server's primaries when `performance_schema` is
 /// unavailable.
 async fn sources_without_performance_schema(session: &mut MysqlSession) -> Result<Vec<TextRow>> {
@@ -180,16 +202,17 @@ async fn sources_without_performance_schema(session: &mut MysqlSession) -> Resul
     })
 }
 
-/// Returns whether this is a MariaDB server that has connected replicas and originated one of the
-/// comma-separated `gtids`.
+/// Like [`is_origin`], but also requires a connected replica, because server IDs need not be unique.
+async fn is_connected_origin(session: &mut MysqlSession, gtids: &str) -> Result<bool> {
+    Ok(status_is_nonzero(session, "Slaves_connected").await? && is_origin(session, gtids).await?)
+}
+
+/// Returns whether this MariaDB server originated one of the comma-separated `gtids`.
 async fn is_origin(session: &mut MysqlSession, gtids: &str) -> Result<bool> {
     /// Splits a GTID into `domain-server` and the sequence number.
     fn parse(gtid: &str) -> Option<(&str, u64)> {
         let (origin, sequence) = gtid.trim().rsplit_once('-')?;
         Some((origin, sequence.parse().ok()?))
-    }
-    if !session.info.mariadb || !status_is_nonzero(session, "Slaves_connected").await? {
-        return Ok(false);
     }
     let row = session
         .query_row("SELECT CONCAT('-', @@server_id), @@gtid_binlog_state")
