@@ -112,7 +112,11 @@ async fn create_all(
     // the permanent database.
     let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
     create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
-    let mode = work.spec.target_mode;
+    let mut mode = work.spec.target_mode;
+    if mode == TargetMode::Recreate {
+        drop_existing(ddl, database, &work.tables).await?;
+        mode = TargetMode::RequireEmpty;
+    }
     for tables in work.tables.chunks(BATCH_TABLES_MAX) {
         let created = if work.tables.len() >= BATCH_TABLES_MIN {
             create_tables_together(ddl, database, tables, mode).await?
@@ -131,7 +135,27 @@ async fn create_all(
     Ok(())
 }
 
-/// Creates absent tables and recreates or truncates existing ones in one round trip. Returns for
+/// Drops all tables before any is created, because the foreign key of an old table would reject a
+/// new parent with another key type. A source table may have been a view during an earlier copy.
+async fn drop_existing(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
+    plans: &[TablePlan],
+) -> Result<()> {
+    for plans in plans.chunks(BATCH_TABLES_MAX) {
+        let tables = Vec::from_iter(plans.iter().map(|plan| &plan.target));
+        let found = look_up(&mut ddl.session, database, &tables, RELATION_KIND).await?;
+        let mut statements = Vec::new();
+        for (table, kinds) in tables.iter().zip(found) {
+            let name = table_name(database, table);
+            statements.extend(kinds.iter().map(|kind| format!("DROP {kind} {name}")));
+        }
+        ddl.run_ddl_together(&statements).await?;
+    }
+    Ok(())
+}
+
+/// Creates absent tables and truncates existing ones in one round trip. Returns for
 /// each table whether it is ready. A rejected statement is left for [`create_table`] to repeat and
 /// report.
 async fn create_tables_together(
@@ -145,16 +169,13 @@ async fn create_tables_together(
     let (mut statements, mut created) = (Vec::new(), Vec::new());
     let mut truncated: Vec<&TableSchema> = Vec::new();
     for (table, kinds) in tables.iter().zip(&before) {
-        let is_due = kinds.is_empty() || mode == TargetMode::Recreate;
-        if is_due {
-            let name = table_name(database, table);
-            statements.extend(kinds.iter().map(|kind| format!("DROP {kind} {name}")));
+        if kinds.is_empty() {
             statements.push(sql_builder::create_table_sql(database, table));
         } else if mode == TargetMode::Truncate {
             statements.push(format!("TRUNCATE TABLE {}", table_name(database, table)));
             truncated.push(*table);
         }
-        created.push(is_due || mode == TargetMode::Truncate);
+        created.push(kinds.is_empty() || mode == TargetMode::Truncate);
     }
     validate_existing_tables(&mut ddl.session, database, &truncated).await?;
     match ddl.run_ddl_together(&statements).await {
@@ -199,7 +220,7 @@ pub(super) async fn register_session(
     recovery::register_ddl_session(&mut ddl.session, &metadata, work).await
 }
 
-/// Creates a table, or validates, truncates or recreates an existing one according to `mode`.
+/// Creates a table, or validates or truncates an existing one according to `mode`.
 pub async fn create_table(
     ddl: &mut MysqlDdlSession,
     database: &str,
@@ -209,18 +230,7 @@ pub async fn create_table(
     let table = &plan.target;
     let name = table_name(database, table);
     let schema = database_of(database, table);
-    let found = if mode == TargetMode::Recreate {
-        // A source table may have been a view during an earlier copy.
-        for kind in look_up(&mut ddl.session, database, &[table], RELATION_KIND)
-            .await?
-            .concat()
-        {
-            ddl.run_ddl(&format!("DROP {kind} {name}")).await?;
-        }
-        TargetTableState::Absent
-    } else {
-        table_state(&mut ddl.session, schema, &table.name).await?
-    };
+    let found = table_state(&mut ddl.session, schema, &table.name).await?;
     if found == TargetTableState::Absent {
         let created = ddl
             .run_ddl(&sql_builder::create_table_sql(database, table))
