@@ -10,6 +10,8 @@ use test_support::skip::report_skip;
 const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
     CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
     CREATE TABLE page (id int PRIMARY KEY, body xml CHECK (body IS DOCUMENT));
+    CREATE TRIGGER whole BEFORE UPDATE ON page FOR EACH ROW WHEN (new.body IS DOCUMENT)
+      EXECUTE FUNCTION suppress_redundant_updates_trigger();
     CREATE VIEW fragment AS SELECT NOT body IS DOCUMENT AS yes FROM page;
     CREATE RULE purge AS ON DELETE TO fragment DO INSTEAD DELETE FROM page p WHERE p.id = 0;
     CREATE VIEW few AS SELECT id FROM system_user WHERE id < 5;
@@ -93,14 +95,19 @@ async fn not_null_no_inherit_is_preserved() {
     server.create("shop");
     server.create("copy");
     let shop = "CREATE TABLE item (price int NOT NULL NO INHERIT);
-        CREATE TABLE draft () INHERITS (item); INSERT INTO draft VALUES (NULL)";
+        CREATE TABLE draft () INHERITS (item); INSERT INTO draft VALUES (NULL);
+        CREATE TABLE offer (CONSTRAINT priced NOT NULL price NO INHERIT) INHERITS (item);
+        CREATE TABLE old_offer () INHERITS (offer); INSERT INTO old_offer VALUES (NULL);
+        CREATE TABLE sale (CONSTRAINT sold NOT NULL price) INHERITS (item);
+        CREATE TABLE old_sale () INHERITS (sale)";
     server.sql("shop", shop);
     clone(&TestDir::new(), &server.url("shop"), &server.url("copy"))
         .ok()
         .await;
-    assert!(
-        server
-            .try_sql("copy", "INSERT INTO item VALUES (NULL)")
-            .is_err()
+    let constraints = "SELECT conrelid::regclass::text, conname, connoinherit, conislocal
+        FROM pg_constraint WHERE connamespace = 'public'::regnamespace ORDER BY 1";
+    assert_eq!(
+        server.sql("shop", constraints),
+        server.sql("copy", constraints)
     );
 }

@@ -12,13 +12,20 @@ SELECT format('CREATE TABLE t%s (id int PRIMARY KEY WITH (fillfactor = 60), v te
 ALTER TABLE t0 ALTER v SET (n_distinct = 7), ADD CONSTRAINT one_v EXCLUDE (lower(v) WITH =);
 ALTER INDEX one_v ALTER 1 SET STATISTICS 50;
 CREATE VIEW guarded WITH (security_barrier) AS TABLE t0;
+CREATE MATERIALIZED VIEW report WITH (toast.autovacuum_enabled = false) AS TABLE t0;
+ALTER MATERIALIZED VIEW report ALTER v SET (n_distinct = 7), ALTER v SET STATISTICS 55,
+  ALTER v SET STORAGE MAIN, ALTER v SET COMPRESSION pglz;
+CREATE INDEX report_v ON report (lower(v));
+ALTER INDEX report_v ALTER 1 SET STATISTICS 60;
 UPDATE pg_attribute SET attoptions = attoptions || '{pg_attver=8}'
   WHERE attrelid = 't0'::regclass AND attnum > 0 AND concat(attoptions) !~ 'pg_attver'";
 
 const USER_OPTIONS: &str = "
-SELECT c.relname, c.reloptions, t.reloptions, attname, attstattarget, 'n_distinct=7' = ANY (attoptions)
+SELECT c.relname, c.reloptions, t.reloptions, attname, attstattarget, 'n_distinct=7' = ANY (attoptions),
+  attstorage, attcompression
 FROM pg_class c JOIN pg_attribute ON attrelid = c.oid LEFT JOIN pg_class t ON t.oid = c.reltoastrelid
-WHERE (c.relname, attnum) IN (('t0', 2), ('t0_pkey', 1), ('one_v', 1), ('guarded', 1)) ORDER BY 1";
+WHERE (c.relname, attnum) IN (('t0', 2), ('t0_pkey', 1), ('one_v', 1), ('guarded', 1), ('report', 2),
+  ('report_v', 1)) ORDER BY 1";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_user_options_count_for_verification_and_cutover() {

@@ -15,7 +15,7 @@ pub fn normalize_ddl(text: &str) -> String {
         let rest = all.get(at..).unwrap_or_default();
         if let Some((length, new)) = distribute_array_cast(rest)
             .or_else(|| flatten_first_operand(rest))
-            .or_else(|| unwrap_is_document(rest))
+            .or_else(|| unwrap_is_document(&all[..at], rest))
         {
             all.splice(at..at + length, new);
         }
@@ -61,15 +61,24 @@ fn flatten_first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>
     is_uniform.then(|| (end + 1, all[1..end].to_vec()))
 }
 
-/// Removes the parentheses of `(x IS DOCUMENT)`, which PostgreSQL prints only since 15.20.
-fn unwrap_is_document<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
-    let [OPEN, ..] = all else {
+/// Removes the parentheses of `(x IS DOCUMENT)` and `(x) IS DOCUMENT`, which differ between minor
+/// releases. Those of a function call, an AND or an OR carry meaning.
+fn unwrap_is_document<'a>(
+    before: &[Token<'a>],
+    all: &[Token<'a>],
+) -> Option<(usize, Vec<Token<'a>>)> {
+    if all.first() != Some(&OPEN) || matches!(before.last(), Some(Token::Name(_))) {
         return None;
-    };
-    let (end, _) = scan_brackets(all, 0, |_| false)?;
+    }
+    let (end, operators) =
+        scan_brackets(all, 0, |token| matches!(token, Token::Name("AND" | "OR")))?;
     let inner = &all[1..end];
-    matches!(inner, [.., Token::Name("IS"), _, Token::Name("DOCUMENT")])
-        .then(|| (end + 1, inner.to_vec()))
+    let is_test = matches!(inner, [.., Token::Name("IS"), _, Token::Name("DOCUMENT")]);
+    let is_operand = matches!(
+        all[end + 1..],
+        [_, Token::Name("IS"), _, Token::Name("DOCUMENT"), ..]
+    );
+    (operators.is_empty() && (is_test || is_operand)).then(|| (end + 1, inner.to_vec()))
 }
 
 /// Returns the index of the bracket that closes the one at `start`, and the indexes of the matching
@@ -103,6 +112,8 @@ mod tests {
             "(ARRAY[a, b])::text",
             "((a AND b",
             "(ARRAY[a",
+            "NOT (a OR x IS DOCUMENT)",
+            "f(x) IS DOCUMENT",
         ] {
             assert_eq!(super::normalize_ddl(text), text);
         }

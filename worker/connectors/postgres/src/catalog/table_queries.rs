@@ -152,6 +152,13 @@ pub fn tables_query() -> String {
     )
 }
 
+/// SQL expressions for the storage mode and compression method of column `a`, which has type `t`.
+/// They are NULL for the defaults.
+pub(super) const COLUMN_STORAGE: &str = "CASE a.attstorage WHEN t.typstorage THEN NULL WHEN 'p' THEN \
+    'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN 'MAIN' ELSE 'EXTENDED' END";
+pub(super) const COLUMN_COMPRESSION: &str =
+    "CASE a.attcompression WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' END";
+
 /// Returns the query for the columns of a list of table OIDs. Since PostgreSQL 18, NOT NULL is
 /// a named constraint; one that is not validated is ignored here, because existing rows may violate
 /// it.
@@ -166,10 +173,8 @@ pub fn columns_query(oids: &str) -> String {
          a.attgenerated AS generated, CASE WHEN \
          a.attcollation <> t.typcollation AND a.attcollation <> 0 THEN \
          regcollation(a.attcollation)::text END AS collation, a.attislocal AS local, \
-         col_description(a.attrelid, a.attnum) AS comment, CASE WHEN a.attstorage <> t.typstorage \
-         THEN CASE a.attstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN \
-         'MAIN' ELSE 'EXTENDED' END END AS storage, CASE a.attcompression WHEN 'p' THEN 'pglz' \
-         WHEN 'l' THEN 'lz4' END AS compression, nullif(a.attstattarget, -1)::int8 AS statistics, \
+         col_description(a.attrelid, a.attnum) AS comment, {COLUMN_STORAGE} AS storage, \
+         {COLUMN_COMPRESSION} AS compression, nullif(a.attstattarget, -1)::int8 AS statistics, \
          {} AS options, b.oid::int8 AS base, b.typname AS base_name, b.typtype AS base_type, \
          b.typnamespace = 'pg_catalog'::regnamespace AS builtin, coalesce(bases.typmod, \
          a.atttypmod)::int8 AS typmod, s.seqrelid::int8 AS sequence, \
@@ -237,7 +242,7 @@ pub fn index_definition(i: &str, x: &str, t: &str, n: &str) -> String {
 }
 
 /// SQL expression for the statements that set the statistics targets of an index's expressions.
-const INDEX_STATISTICS: &str = "CASE WHEN i.indexprs IS NULL THEN '' ELSE coalesce((SELECT \
+pub(super) const INDEX_STATISTICS: &str = "CASE WHEN i.indexprs IS NULL THEN '' ELSE coalesce((SELECT \
     string_agg(format(E';\\nALTER INDEX %s ALTER COLUMN %s SET STATISTICS %s', ic.oid::regclass, \
     s.attnum, s.attstattarget), '') FROM pg_attribute s WHERE s.attrelid = ic.oid AND \
     s.attstattarget >= 0), '') END";

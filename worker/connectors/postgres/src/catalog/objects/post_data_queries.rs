@@ -7,7 +7,9 @@ use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use super::pre_data_queries::{
     FIRST_USER_OID, ObjectQuery, comment_sql, select_list, strip_default_schema, user_object_filter,
 };
-use crate::catalog::table_queries::{index_definition, options_sql};
+use crate::catalog::table_queries::{
+    COLUMN_COMPRESSION, COLUMN_STORAGE, INDEX_STATISTICS, index_definition, options_sql,
+};
 
 /// Returns the queries for objects that are created after the copy, in approximate dependency
 /// order.
@@ -49,10 +51,15 @@ fn views_query() -> String {
     let word = "CASE c.relkind WHEN 'm' THEN 'MATERIALIZED VIEW' ELSE 'VIEW' END";
     let create = format!(
         "format('CREATE %s %s%s%s AS %s%s', {word}, {name}, CASE WHEN am.amname <> 'heap' THEN ' \
-         USING ' || quote_ident(am.amname) ELSE '' END, ' WITH (' || {} || ')', E'\\n' || \
+         USING ' || quote_ident(am.amname) ELSE '' END, ' WITH (' || nullif(concat_ws(', ', {}, {}), '') \
+         || ')', E'\\n' || \
          rtrim(pg_get_viewdef(c.oid), ';'), CASE c.relkind WHEN 'm' THEN E'\\nWITH NO DATA' ELSE \
          '' END)",
-        options_sql("c.reloptions", "")
+        options_sql("c.reloptions", ""),
+        options_sql(
+            "(SELECT t.reloptions FROM pg_class t WHERE t.oid = c.reltoastrelid)",
+            "toast."
+        )
     );
     let comment = format!(
         "CASE WHEN obj_description(c.oid, 'pg_class') IS NOT NULL THEN format('COMMENT ON %s %s \
@@ -68,14 +75,23 @@ fn views_query() -> String {
          col_description(c.oid, a.attnum)) END)) x(n, sql) WHERE a.attrelid = c.oid AND a.attnum > \
          0 AND x.sql IS NOT NULL)"
     );
+    let settings = format!(
+        "(SELECT array_agg(format('ALTER MATERIALIZED VIEW %s ALTER COLUMN %I SET %s', {name}, \
+         a.attname, x.setting) ORDER BY a.attnum, x.n) FROM pg_attribute a JOIN pg_type t ON t.oid = \
+         a.atttypid CROSS JOIN LATERAL unnest(ARRAY['STORAGE ' || {COLUMN_STORAGE}, 'COMPRESSION ' || \
+         {COLUMN_COMPRESSION}, 'STATISTICS ' || nullif(a.attstattarget, -1)::text, '(' || {} || ')']) \
+         WITH ORDINALITY x(setting, n) WHERE c.relkind = 'm' AND a.attrelid = c.oid AND a.attnum > 0 \
+         AND x.setting IS NOT NULL)",
+        options_sql("a.attoptions", "")
+    );
     let indexes = format!(
-        "(SELECT array_agg({} ORDER BY i.indexrelid) FROM pg_index i JOIN pg_class x ON x.oid = \
-         i.indexrelid WHERE i.indrelid = c.oid)",
-        index_definition("i", "x", "c", "n")
+        "(SELECT array_agg({} || {INDEX_STATISTICS} ORDER BY i.indexrelid) FROM pg_index i JOIN \
+         pg_class ic ON ic.oid = i.indexrelid WHERE i.indrelid = c.oid)",
+        index_definition("i", "ic", "c", "n")
     );
     format!(
         "SELECT lower({word}) AS kind, {name} AS name, c.oid::int8 AS own, array_remove(ARRAY[\
-         {create}, {comment}], NULL) || {columns} || {indexes} AS statements, ARRAY[{undo}] AS \
+         {create}, {comment}], NULL) || {columns} || {settings} || {indexes} AS statements, ARRAY[{undo}] AS \
          undo, (SELECT array_agg(DISTINCT d.refobjid::int8) FROM pg_rewrite r JOIN pg_depend d ON \
          d.classid = 'pg_rewrite'::regclass AND d.objid = r.oid AND d.refclassid = \
          'pg_class'::regclass WHERE r.ev_class = c.oid AND d.refobjid <> c.oid) AS needs \

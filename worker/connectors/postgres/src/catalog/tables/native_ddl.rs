@@ -138,13 +138,8 @@ fn column_definition(column: &ColumnRow, parts: &TableCatalogRows<'_>) -> String
     // A child table must not repeat an inherited NOT NULL, which would then outlive the parent's. A
     // table partition needs it, because it is created standalone.
     if column.not_null && (parts.relation.partition || !column.not_null_inherited) {
-        if let Some(name) = &column.not_null_name {
-            sql.push_str(&format!(" CONSTRAINT {}", ident(name)));
-        }
-        sql.push_str(" NOT NULL");
-        if column.not_null_no_inherit {
-            sql.push_str(" NO INHERIT");
-        }
+        let (constraint, no_inherit) = not_null_clauses(column);
+        sql.push_str(&format!("{constraint} NOT NULL{no_inherit}"));
     }
     sql
 }
@@ -168,6 +163,39 @@ fn identity_options(column: &ColumnRow) -> String {
     options.join(" ")
 }
 
+/// Returns the ALTER TABLE actions for a column that the table has only from its parent.
+fn inherited_column_changes(column: &ColumnRow) -> Vec<String> {
+    let name = ident(&column.name);
+    let mut actions = Vec::new();
+    if !column.generated.is_empty() {
+        return actions;
+    }
+    if let Some(expression) = &column.expression {
+        actions.push(format!("ALTER COLUMN {name} SET DEFAULT {expression}"));
+    }
+    if column.not_null && !column.not_null_inherited {
+        actions.push(match not_null_clauses(column) {
+            (constraint, "") if constraint.is_empty() => {
+                format!("ALTER COLUMN {name} SET NOT NULL")
+            }
+            (constraint, no_inherit) => format!("ADD{constraint} NOT NULL {name}{no_inherit}"),
+        });
+    }
+    actions
+}
+
+/// Returns the clauses before and after `NOT NULL`, which are empty before PostgreSQL 18.
+fn not_null_clauses(column: &ColumnRow) -> (String, &'static str) {
+    let name = column.not_null_name.as_deref();
+    let constraint = name.map(|name| format!(" CONSTRAINT {}", ident(name)));
+    let no_inherit = if column.not_null_no_inherit {
+        " NO INHERIT"
+    } else {
+        ""
+    };
+    (constraint.unwrap_or_default(), no_inherit)
+}
+
 /// Returns the statements for table properties that CREATE TABLE cannot express.
 fn post_create_statements(parts: &TableCatalogRows<'_>, inherits: bool) -> Vec<String> {
     let relation = parts.relation;
@@ -179,15 +207,10 @@ fn post_create_statements(parts: &TableCatalogRows<'_>, inherits: bool) -> Vec<S
     }
     for column in parts.columns {
         let name = ident(&column.name);
-        let mut set = |what: String| statements.push(alter(format!("ALTER COLUMN {name} {what}")));
-        if inherits && !column.local && column.generated.is_empty() {
-            if let Some(expression) = &column.expression {
-                set(format!("SET DEFAULT {expression}"));
-            }
-            if column.not_null && !column.not_null_inherited {
-                set("SET NOT NULL".to_owned());
-            }
+        if inherits && !column.local {
+            statements.extend(inherited_column_changes(column).into_iter().map(alter));
         }
+        let mut set = |what: String| statements.push(alter(format!("ALTER COLUMN {name} {what}")));
         if let Some(storage) = &column.storage {
             set(format!("SET STORAGE {storage}"));
         }
