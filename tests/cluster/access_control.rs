@@ -13,7 +13,7 @@ use serde_json::Value;
 use test_support::processes::certificates::{TestAuthority, tomorrow};
 use test_support::processes::cluster::{Cluster, http_get};
 use test_support::processes::sterna_command::{Sterna, short_wait};
-use test_support::wait::{secs, until};
+use test_support::wait::{MIN_TIMEOUT, secs, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
@@ -58,35 +58,46 @@ async fn create_token(cluster: &Cluster, name: &str, role: Role, expires: &str) 
 
 /// Returns the response with its headers.
 async fn curl(cluster: &Cluster, url: &str, credentials: &[String], more: &[&str]) -> String {
-    let mut curl = Command::new("curl");
-    curl.args([
-        "-si",
-        "--noproxy",
-        "*",
-        "--max-time",
-        "120",
-        "--cacert",
-        &format!("{}/ca.crt", cluster.authority().dir),
-        url,
-    ]);
-    curl.args(credentials).args(more);
-    // If a refusal overtakes the request body, curl discards the response and reports a stream error.
-    const HTTP2_STREAM_ERROR: i32 = 92;
-    let output = until("a response", short_wait(), || {
-        let running = curl.output();
-        async {
-            running
-                .await
-                .ok()
-                .filter(|output| output.status.code() != Some(HTTP2_STREAM_ERROR))
+    curl_all(cluster, &[url.to_owned()], credentials, more)
+        .await
+        .remove(0)
+}
+
+/// Requests the URLs with one process, because starting curl costs far more than a request.
+async fn curl_all(
+    cluster: &Cluster,
+    urls: &[String],
+    credentials: &[String],
+    more: &[&str],
+) -> Vec<String> {
+    let authority = format!("{}/ca.crt", cluster.authority().dir);
+    let mut responses: Vec<Option<String>> = vec![None; urls.len()];
+    let started = Instant::now();
+    // If a refusal overtakes the request body, curl discards the response and reports an error.
+    while responses.contains(&None) {
+        let pending = Vec::from_iter((0..urls.len()).filter(|at| responses[*at].is_none()));
+        let mut curl = Command::new("curl");
+        curl.args([
+            "-si",
+            "--noproxy",
+            "*",
+            "--max-time",
+            "120",
+            "--cacert",
+            &authority,
+        ]);
+        curl.args(["--write-out", "<exit>%{exitcode}</exit>"]);
+        curl.args(credentials)
+            .args(more)
+            .args(pending.iter().map(|at| &urls[*at]));
+        let output = curl.output().await.expect("curl runs");
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(started.elapsed() < MIN_TIMEOUT, "{credentials:?}: {text}");
+        for (at, transfer) in pending.into_iter().zip(text.split("</exit>")) {
+            responses[at] = transfer.strip_suffix("<exit>0").map(str::to_owned);
         }
-    })
-    .await;
-    assert!(
-        !output.stdout.is_empty(),
-        "{url} {credentials:?}: {output:?}"
-    );
-    String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+    responses.into_iter().flatten().collect()
 }
 
 async fn http_status(cluster: &Cluster, path: &str, credentials: &[String]) -> String {
@@ -104,8 +115,8 @@ async fn http_status(cluster: &Cluster, path: &str, credentials: &[String]) -> S
         .to_owned()
 }
 
-/// Calls a gRPC method with an empty message.
-async fn call(cluster: &Cluster, path: &str, credentials: &[String]) -> String {
+/// Calls every gRPC method with an empty message.
+async fn call_all(cluster: &Cluster, credentials: &[String]) -> Vec<String> {
     let message = cluster.dir.file("empty-message");
     std::fs::write(&message, [0; 5]).expect("writable");
     let grpc = [
@@ -115,13 +126,9 @@ async fn call(cluster: &Cluster, path: &str, credentials: &[String]) -> String {
         "--data-binary",
         &format!("@{message}"),
     ];
-    curl(
-        cluster,
-        &format!("https://{}{path}", cluster.coordinators[0].address),
-        credentials,
-        &grpc,
-    )
-    .await
+    let url = |path| format!("https://{}{path}", cluster.coordinators[0].address);
+    let urls = Vec::from_iter(proto::METHOD_PATHS.iter().map(url));
+    curl_all(cluster, &urls, credentials, &grpc).await
 }
 
 async fn audit_log(cluster: &Cluster) -> Vec<Value> {
@@ -187,9 +194,9 @@ async fn every_grpc_call_checks_the_role_and_every_change_is_audited() {
     let mut expected_audit = BTreeSet::new();
     let before = audit_log(&cluster).await.len();
     for (role, credentials) in &clients {
-        for path in proto::METHOD_PATHS {
+        let responses = call_all(&cluster, credentials).await;
+        for (path, response) in proto::METHOD_PATHS.iter().zip(responses) {
             let (allowed, is_audited) = expected_access(path);
-            let response = call(&cluster, path, credentials).await;
             let refusal = [UNAUTHENTICATED, PERMISSION_DENIED]
                 .into_iter()
                 .find(|status| response.contains(status));

@@ -108,11 +108,10 @@ impl CutoverFixture {
         let started = std::time::Instant::now();
         until("the dry run to pass", secs(120), || async {
             let dry_run = self.run(&[verb, "--dry-run"]).await;
-            let status = self.run(&["status"]).await;
-            assert!(
-                dry_run.code == 0 || started.elapsed() < secs(200),
-                "{dry_run}\n{status}"
-            );
+            if dry_run.code != 0 && started.elapsed() > secs(200) {
+                let status = self.run(&["status"]).await;
+                panic!("{dry_run}\n{status}");
+            }
             (dry_run.code == 0).then_some(())
         })
         .await;

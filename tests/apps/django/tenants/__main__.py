@@ -42,7 +42,7 @@ def serve(seed):
     # The first release keeps running while later migrations are deployed.
     apps = MigrationLoader(None).project_state(("tenants", "0001_notes")).apps
     chance = random.Random(seed)
-    while not select.select([sys.stdin], [], [], 0.05)[0]:
+    while not select.select([sys.stdin], [], [], 0.2)[0]:
         has_tags = "tenants_tag" in connection.introspection.table_names()
         print(handle_request(apps, chance, has_tags), flush=True)
 
