@@ -114,12 +114,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "ST7003 dead end|external-parent rejected",
     },
     KnownBug {
-        summary: "recreate fails on MySQL if it changes the type of a referenced key",
-        trigger: "recreate from-sqlite to-mysql9",
-        example: "sqlite mysql9 copy recreate",
-        symptoms: "ST3003 dead end",
-    },
-    KnownBug {
         summary: "a resync does not restore the keys and tables that a target failover lost",
         trigger: "lagging-replica target-failover",
         example: "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",

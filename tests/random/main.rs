@@ -205,6 +205,8 @@ fn random_stories_satisfy_the_oracles() {
         };
         verdict.map(covered).map_err(|_| name.to_owned())
     });
+    let is_inconclusive = |result: &&Result<Labels, _>| result.as_ref().is_ok_and(Labels::is_empty);
+    let inconclusive = results.iter().filter(is_inconclusive).count();
     let (mut pairs, mut failed, count) = (Pairs::default(), Vec::new(), results.len());
     for result in results {
         match result {
@@ -219,6 +221,10 @@ fn random_stories_satisfy_the_oracles() {
     assert!(
         failed.is_empty(),
         "{failed:?} failed; replay one with `STORY={dir}/NAME/story.json scripts/test random_stories`"
+    );
+    assert!(
+        inconclusive <= 1 + count / 4,
+        "{inconclusive} stories were inconclusive"
     );
 }
 
@@ -255,21 +261,25 @@ fn known_bugs_still_occur() {
     assert_bugs_occur(KNOWN_BUGS.iter().collect());
 }
 
+/// The application oracle has its own tests, because its known bugs depend on timing.
 #[test]
-fn every_oracle_detects_a_known_bug() {
+fn the_oracles_detect_known_bugs() {
     let first = |symptom: &str| {
         KNOWN_BUGS
             .iter()
             .find(|bug| bug.symptoms.ends_with(symptom))
     };
-    let symptoms = ["definitions", "changed", "write rejected", "dead end"];
+    let symptoms = ["definitions", "changed", "dead end"];
     assert_bugs_occur(symptoms.into_iter().filter_map(first).collect());
 }
 
 /// Stories that showed a bug which is now fixed.
 #[test]
 fn fixed_bugs_stay_fixed() {
-    let outlines = ["sqlite mariadb follow stock-target cutover"];
+    let outlines = [
+        "sqlite mariadb follow stock-target cutover",
+        "sqlite mysql9 copy recreate",
+    ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
     for verdict in run_all(stories.into(), run_one) {
         verdict.unwrap();

@@ -233,3 +233,28 @@ async fn lost_and_repeated_writes_are_detected() {
         assert!(writer.check(&database, 20).await.is_err(), "{damage}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blocked_and_rejected_writes_are_detected() {
+    let story = crate::story::Story::from_outline("postgres postgres copy");
+    let env = test_support::test_env::TestEnv::new(&[Kind::Postgres])
+        .await
+        .unwrap();
+    let symptom = async |obstacle: &str| {
+        let database = env.database(Kind::Postgres, "shop").await;
+        database
+            .exec(&super::application_model::schema(&story, Kind::Postgres))
+            .await;
+        let mut other = DbSession::open(&database).await.unwrap();
+        other.run(obstacle).await.unwrap();
+        let mut writer = Application::new(&database, Shop::initial(&story).0, 1)
+            .suspend()
+            .await;
+        writer.write(1).await.unwrap_err().symptom
+    };
+    let (blocked, rejected) = tokio::join!(
+        symptom("BEGIN; LOCK journal"),
+        symptom("ALTER TABLE journal ADD CHECK (false)")
+    );
+    assert_eq!([blocked, rejected], ["write blocked", "write rejected"]);
+}

@@ -182,9 +182,11 @@ impl Shop {
         let number = self.transactions;
         let ids: Vec<i64> = self.customers.keys().copied().skip(1).collect();
         let id = random.pick(&ids);
-        let mut sql = match random.below(5) {
+        let deletable = &ids[ids.partition_point(|id| *id <= PERMANENT_CUSTOMERS)..];
+        // The kinds take turns, so that the five writes after each event include all of them.
+        let mut sql = match number % 5 {
             0 => self.add_customer(INITIAL_CUSTOMERS + number),
-            1 if id > PERMANENT_CUSTOMERS => self.delete_customer(id),
+            1 => self.delete_customer(random.pick(deletable)),
             2 => self.exchange_codes(id, random.pick(&ids)),
             _ => Vec::new(),
         };

@@ -163,7 +163,12 @@ impl<'a> Job<'a> {
             command = command.env("STERNA_TIMER_SPOOL_DELAY_MS", "0");
         }
         if let Some(hold) = &self.hold {
-            command = command.env("STERNA_FAULT", &hold.at_each(&self.story.fault_point));
+            // `POINT@N` holds only the Nth hit, while the rest of the job proceeds.
+            let fault = match self.story.fault_point.split_once('@') {
+                Some((point, hit)) => format!("{}@{hit}", hold.at(point)),
+                None => hold.at_each(&self.story.fault_point),
+            };
+            command = command.env("STERNA_FAULT", &fault);
         }
         self.process = Some(command.spawn());
     }
