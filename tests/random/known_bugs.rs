@@ -176,7 +176,7 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
     KnownBug {
         summary: "a unique value that moves during a copy into an existing table stops the job",
         trigger: "small-partitions truncate|append",
-        example: "mariadb postgres follow small-partitions truncate \
+        example: "mariadb postgres follow small-partitions truncate @worker-before-begin@1 \
                   copying:reload copying:reload copying:reload copying:reload",
         symptoms: "ST3003 dead end",
     },
