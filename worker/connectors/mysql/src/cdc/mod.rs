@@ -29,6 +29,7 @@ use self::binlog::gtid_lookup::{self, generation};
 use self::binlog::gtid_set::GtidSet;
 use self::binlog::position::BinlogPosition;
 use self::binlog::position_validation;
+use self::binlog::reset_detection::FileCreationTimes;
 use self::binlog::server_status;
 use self::decode::transaction_decoder::ChangeBatchDecoder;
 use self::snapshot_visibility::TransactionIds;
@@ -172,6 +173,7 @@ pub async fn open_change_stream(
     let identity = request.identity;
     let mut stream =
         BinlogChangeStream::new(host, identity, names, source, rows, after, request.since);
+    stream.file_times = FileCreationTimes::from_position(&request.after)?;
     stream.transaction_ids = committed.as_ref().map(TransactionIds::new);
     Ok(Box::new(stream))
 }

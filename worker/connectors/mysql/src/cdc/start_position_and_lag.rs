@@ -20,6 +20,7 @@ use super::binlog::event_receiver::BinlogReceiver;
 use super::binlog::gtid_lookup;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::position_validation;
+use super::binlog::reset_detection::stamp_start_position;
 use super::binlog::server_status::{self, replica_id};
 use crate::connection::open_transactions::{self, InnodbTransaction};
 use crate::connection::server_variables::global_variable;
@@ -48,8 +49,6 @@ pub async fn establish_start_position(
         end_position(host, &mut session).await?
     };
     start.generation = gtid_lookup::generation(host);
-    let now = session.query_value("SELECT UNIX_TIMESTAMP()").await?;
-    start.at = now.and_then(|now| now.parse().ok()).unwrap_or(0);
     let mut open = list_prepared(&mut session).await?;
     if !session.info.mariadb {
         open.extend(write_transactions(
@@ -58,7 +57,7 @@ pub async fn establish_start_position(
     }
     wait_for_transactions(&mut session, open).await?;
     Ok(StartPosition {
-        position: start.position(),
+        position: stamp_start_position(host, session, &start).await?,
         identity,
     })
 }

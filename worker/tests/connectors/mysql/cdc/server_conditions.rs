@@ -199,13 +199,16 @@ async fn a_reset_binlog_with_the_same_offsets_and_gtids_is_reported() {
         .await;
     let (_, end) = fixture.read_from(&start).await;
     assert_eq!(fixture.read_from(&end).await.0, transactions_of(&[]));
+    fixture.run(&["FLUSH BINARY LOGS"]).await;
+    let rotated = fixture.establish_start().await.position;
 
     let later = "SET timestamp = UNIX_TIMESTAMP() + 60";
     let ddl = "ALTER TABLE a ADD c INT";
     fixture
-        .run(&[later, "RESET MASTER", &insert(3), &insert(4), ddl])
+        .run(&[later, "RESET MASTER", &insert(3), &insert(4)])
         .await;
-    for position in [empty, start, end] {
+    fixture.run(&[later, "FLUSH BINARY LOGS", ddl]).await;
+    for position in [empty, start, end, rotated] {
         let error = fixture.first_drift(&position).await.expect_err("refused");
         assert_eq!(error.failure.code, Code::LogLost, "{error}");
     }

@@ -7,12 +7,13 @@
 //! - `from bin.000002:88`: the start of the oldest unresolved prepared XA transaction, where
 //!   reading must begin.
 //! - `xa 0-1-7`: the GTIDs of those XA transactions, which locate them on another server.
-//! - `at 1763851234`: the Unix time of the last transaction, or at which a start position was taken.
+//! - `at 1763851234`: the Unix time of the last transaction.
 //! - `gtid 0-1-18`: exactly the transactions before the position, or `none`.
 //! - `skip 0-1-18`: those of them that this server logged after the coordinates.
 //! - `given`: the user supplied the position.
 //! - `committed 0-1-18`, after a tab: the transactions that were visible when the end of the binlog
 //!   was queried. They need not match the coordinates.
+//! - The creation time of the file, after a tab; see `reset_detection`.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -43,7 +44,7 @@ pub struct BinlogPosition {
     /// The start of the oldest unresolved prepared XA transaction, or `None` if reading resumes at
     /// `point`.
     pub from: Option<BinlogCoordinates>,
-    /// The time of the last transaction or of the start, in Unix seconds, or 0 if unknown.
+    /// The time of the last transaction, in Unix seconds, or 0 if unknown.
     pub at: u64,
     /// The executed GTID set, or `None` if the server does not use GTIDs.
     pub executed: Option<GtidSet>,

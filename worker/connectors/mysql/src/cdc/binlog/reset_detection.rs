@@ -1,46 +1,79 @@
 //! Detects a binlog that was reset and then grew past a saved position. File names, offsets and
-//! GTIDs all repeat after a reset, but timestamps do not.
+//! GTIDs all repeat after a reset, so a position also records when its file was created.
+//!
+//! The time is stored as the hidden suffix `at CREATED at TIME`. Earlier versions reject an unknown
+//! key, but take the last value of a repeated one.
+
+use std::collections::BTreeMap;
 
 use common::base::error_code::Code;
-use connector_base::{Error, Result, Role};
+use common::base::id::JobUid;
+use common::cdc::Position;
+use connector_base::{Error, Result};
+use mysql_common::binlog::consts::EventType;
+use uuid::Uuid;
 
-use super::gtid_event::is_gtid_event;
-use super::position::{BinlogCoordinates, BinlogPosition, FIRST_EVENT_OFFSET, file_number};
-use super::range_scan::BinlogRangeScan;
-use crate::connection::session::{MysqlHost, SessionUse};
+use super::event_receiver::BinlogReceiver;
+use super::position::BinlogPosition;
+use crate::connection::session::{MysqlHost, MysqlSession};
 
-/// Fails if the file of `position`, which was created at the Unix time `created`, is newer than the
-/// position, and so are all its transactions before the position.
-///
-/// A newer file alone proves nothing: the binlog may have been rotated after the last transaction,
-/// and a replica logs the timestamps of its primary.
-pub async fn require_original_file(
-    host: &MysqlHost,
-    position: &BinlogPosition,
-    created: u32,
-) -> Result<()> {
-    let is_newer = |seconds: u32| u64::from(seconds) > position.at;
-    // After a failover, the time may be that of a transaction on the previous server.
-    if position.at == 0 || position.generation > 0 || !is_newer(created) {
-        return Ok(());
+const SUFFIX: &str = "\tat ";
+
+/// The Unix times at which binlog files were created, by generation and file name.
+#[derive(Default)]
+pub struct FileCreationTimes(BTreeMap<(u32, String), u32>);
+
+impl FileCreationTimes {
+    /// Returns the time that `saved` records, if any.
+    pub fn from_position(saved: &Position) -> Result<FileCreationTimes> {
+        let parsed = BinlogPosition::parse(&saved.text)?;
+        let suffix = saved.text.split_once(SUFFIX);
+        let created = suffix.and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+        let entry = created.map(|created| ((parsed.generation, parsed.point.file), created));
+        Ok(FileCreationTimes(entry.into_iter().collect()))
     }
-    let start = BinlogCoordinates::new(&position.point.file, FIRST_EVENT_OFFSET);
-    let reader = host.open(Role::Source, SessionUse::Read).await?;
-    let mut events = BinlogRangeScan::open(host, reader, &start, &position.point).await?;
-    let mut has_transactions = false;
-    while let Some(event) = events.next().await? {
-        has_transactions |= is_gtid_event(event.header().event_type_raw());
-        if has_transactions && !is_newer(event.header().timestamp()) {
+
+    /// Records the creation time of `file`, and forgets all other files but that of `current`.
+    /// Fails if a different time is already known.
+    pub fn record(&mut self, current: &BinlogPosition, file: &str, created: u32) -> Result<()> {
+        self.0.retain(|(_, name), _| *name == current.point.file);
+        let key = (current.generation, file.to_owned());
+        if *self.0.entry(key).or_insert(created) == created {
             return Ok(());
         }
+        let what = format!(
+            "the binlog was reset: {file} is not the file in which position {} was saved",
+            current.point
+        );
+        Err(Error::permanent(Code::LogLost, what))
     }
-    // No rotation leads to the first file.
-    if !has_transactions && file_number(&start.file) != Some(1) {
-        return Ok(());
+
+    /// Returns the stored form of `position`, with the creation time of its file.
+    pub fn stamp(&self, position: &BinlogPosition) -> Position {
+        let mut stored = position.position();
+        let key = (position.generation, position.point.file.clone());
+        if let Some(created) = self.0.get(&key) {
+            stored.text += &format!("{SUFFIX}{created} at {}", position.at);
+        }
+        stored
     }
-    let what = format!(
-        "the binlog was reset: its events before {} are newer than that saved position",
-        position.point
-    );
-    Err(Error::permanent(Code::LogLost, what))
+}
+
+/// Returns the stored form of `position`, after reading the creation time of its file.
+pub async fn stamp_start_position(
+    host: &MysqlHost,
+    session: MysqlSession,
+    position: &BinlogPosition,
+) -> Result<Position> {
+    // The server would terminate another session with the same replica ID.
+    let reader = JobUid(Uuid::now_v7().simple().to_string());
+    let mut events = BinlogReceiver::open(host, session, &reader, &position.point).await?;
+    loop {
+        let header = events.next().await?.header();
+        if header.event_type_raw() == EventType::FORMAT_DESCRIPTION_EVENT as u8 {
+            let mut times = FileCreationTimes::default();
+            times.record(position, &position.point.file, header.timestamp())?;
+            return Ok(times.stamp(position));
+        }
+    }
 }

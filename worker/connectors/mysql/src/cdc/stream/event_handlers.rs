@@ -11,7 +11,6 @@ use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::binlog::gtid_event::{MARIADB_GTID, is_gtid_event, parse_gtid_event};
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::binlog::query_event::BinlogStatement;
-use crate::cdc::binlog::reset_detection::require_original_file;
 use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
 use crate::cdc::prerequisites::binlog_unusable_error;
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
@@ -81,7 +80,7 @@ impl BinlogChangeStream {
         }
         match number {
             _ if is_gtid_event(number) => self.handle_gtid(before, event),
-            15 => self.handle_file_start(event).await,
+            15 => self.handle_file_start(event),
             16 => {
                 self.end_group(GroupOutcome::Commit, header.timestamp())
                     .await
@@ -120,16 +119,10 @@ impl BinlogChangeStream {
 
     /// Handles the format description event. After a restart, the server has rolled back any
     /// unfinished transaction.
-    async fn handle_file_start(&mut self, event: &Raw) -> Result<()> {
-        if self.cursor.file == self.resume_after.point.file {
-            let created = event.header().timestamp();
-            Box::pin(require_original_file(
-                &self.host,
-                &self.resume_after,
-                created,
-            ))
-            .await?;
-        }
+    fn handle_file_start(&mut self, event: &Raw) -> Result<()> {
+        let created = event.header().timestamp();
+        self.file_times
+            .record(&self.progress, &self.cursor.file, created)?;
         let parsed = event.read_event::<FormatDescriptionEvent<'_>>();
         let parsed = parsed.map_err(|_| malformed_event("a format description event"))?;
         self.fde = Some(parsed.into_owned().with_footer(event.footer()));

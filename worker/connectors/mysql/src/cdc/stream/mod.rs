@@ -29,6 +29,7 @@ use super::binlog::gtid_lookup::pass_transaction;
 use super::binlog::gtid_set::GtidSet;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::position_validation;
+use super::binlog::reset_detection::FileCreationTimes;
 use super::decode::transaction_decoder::{ChangeBatchDecoder, TableIdCache};
 use super::indirect_writes::StoredPrograms;
 use super::snapshot_visibility::{TransactionIds, UNKNOWN_ID};
@@ -56,6 +57,7 @@ pub struct BinlogChangeStream {
     resume_after: BinlogPosition,
     /// The position after the last transaction that was read.
     pub(super) progress: BinlogPosition,
+    pub(super) file_times: FileCreationTimes,
     /// The value of `progress.skip` after the current transaction, if that one is skipped.
     skip_after: Option<GtidSet>,
     /// Set after a failover, when snapshots can be compared with transactions only by GTID.
@@ -106,6 +108,7 @@ impl BinlogChangeStream {
             cursor: after.start().clone(),
             progress: after.clone(),
             resume_after: after,
+            file_times: FileCreationTimes::default(),
             skip_after: None,
             transaction_ids: None,
             since,
@@ -127,6 +130,11 @@ impl BinlogChangeStream {
     /// Returns the sort key of the position just after the current event.
     pub(super) fn order(&self) -> LogOrder {
         self.cursor.order_in(self.progress.generation)
+    }
+
+    /// Returns the position after the last transaction that was read.
+    fn position(&self) -> Position {
+        self.file_times.stamp(&self.progress)
     }
 
     fn is_rereading(&self) -> bool {
@@ -181,7 +189,7 @@ impl BinlogChangeStream {
             );
             return Err(Error::permanent(Code::SourceFailed, what));
         };
-        let before = self.progress.position();
+        let before = self.position();
         self.record_transaction(group.gtid.as_ref(), seconds);
         match outcome {
             GroupOutcome::Commit => self.commit(group, before, seconds).await,
@@ -287,7 +295,7 @@ impl BinlogChangeStream {
         let at = Millis(group.at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
         self.out.push_back(self.begin_event(group.gtid.as_ref()));
         let commit = ChangeEvent::Commit {
-            position: self.progress.position(),
+            position: self.position(),
             at,
         };
         self.reported_order = self.order();
@@ -330,7 +338,7 @@ impl BinlogChangeStream {
         let mut batch = self.decoder.empty(table);
         batch.ops.push(ChangeOp::Truncate);
         self.out.push_back(ChangeEvent::Rows(batch));
-        let position = self.progress.position();
+        let position = self.position();
         self.out.push_back(ChangeEvent::Commit { position, at });
     }
 
@@ -357,7 +365,7 @@ impl BinlogChangeStream {
         self.progress.point = at.clone();
         self.reported_at = Instant::now();
         self.reported_order = order;
-        let position = self.progress.position();
+        let position = self.position();
         self.out.push_back(ChangeEvent::Idle { position });
     }
 

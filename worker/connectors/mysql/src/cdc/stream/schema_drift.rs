@@ -46,7 +46,7 @@ impl BinlogChangeStream {
         if self.is_already_applied() {
             Ok(())
         } else {
-            self.report_drift(notice, self.progress.position(), at_ms)
+            self.report_drift(notice, self.position(), at_ms)
                 .await
                 .map(drop)
         }
@@ -135,7 +135,7 @@ impl BinlogChangeStream {
                 continue;
             }
             let position = if notice.touched.tables.is_empty() {
-                self.progress.position()
+                self.position()
             } else {
                 before.clone()
             };
