@@ -9,6 +9,8 @@ use test_support::skip::report_skip;
 /// Definitions that PostgreSQL 18 prints or parses differently from versions 14 and 15.
 const SHOP: &str = "CREATE TABLE system_user (id int PRIMARY KEY, system_user text CHECK (system_user <> 'a'));
     CREATE ROLE reader; CREATE POLICY own ON system_user TO reader USING (true);
+    CREATE TABLE note (id int PRIMARY KEY, twice int GENERATED ALWAYS AS (id * 2) STORED);
+    CREATE TABLE old_note (PRIMARY KEY (id)) INHERITS (note); ALTER TABLE old_note ALTER twice SET NOT NULL;
     CREATE TABLE page (id int PRIMARY KEY, body xml CHECK (body IS DOCUMENT));
     CREATE TRIGGER whole BEFORE UPDATE ON page FOR EACH ROW WHEN (new.body IS DOCUMENT)
       EXECUTE FUNCTION suppress_redundant_updates_trigger();

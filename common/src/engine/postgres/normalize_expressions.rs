@@ -15,6 +15,7 @@ pub fn normalize_ddl(text: &str) -> String {
         let rest = all.get(at..).unwrap_or_default();
         if let Some((length, new)) = distribute_array_cast(rest)
             .or_else(|| flatten_first_operand(rest))
+            .or_else(|| respell_not_null(rest))
             .or_else(|| unwrap_is_document(&all[..at], rest))
         {
             all.splice(at..at + length, new);
@@ -59,6 +60,25 @@ fn flatten_first_operand<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>
     let next = all.get(end + 2)?;
     let is_uniform = !operators.is_empty() && operators.iter().all(|at| all[*at] == *next);
     is_uniform.then(|| (end + 1, all[1..end].to_vec()))
+}
+
+/// Rewrites `ADD [CONSTRAINT n] NOT NULL c` in the form of servers before version 18.
+fn respell_not_null<'a>(all: &[Token<'a>]) -> Option<(usize, Vec<Token<'a>>)> {
+    use Token::Name;
+    let ([Name("ADD"), _, Name("CONSTRAINT"), _, _, _, rest @ ..] | [Name("ADD"), _, rest @ ..]) =
+        all
+    else {
+        return None;
+    };
+    let [Name("NOT"), _, Name("NULL"), _, column, after @ ..] = rest else {
+        return None;
+    };
+    let new = [
+        tokenize_ddl("ALTER COLUMN "),
+        vec![*column],
+        tokenize_ddl(" SET NOT NULL"),
+    ];
+    Some((all.len() - after.len(), new.concat()))
 }
 
 /// Removes the parentheses of `(x IS DOCUMENT)` and `(x) IS DOCUMENT`, which differ between minor

@@ -167,10 +167,9 @@ fn identity_options(column: &ColumnRow) -> String {
 fn inherited_column_changes(column: &ColumnRow) -> Vec<String> {
     let name = ident(&column.name);
     let mut actions = Vec::new();
-    if !column.generated.is_empty() {
-        return actions;
-    }
-    if let Some(expression) = &column.expression {
+    if let Some(expression) = &column.expression
+        && column.generated.is_empty()
+    {
         actions.push(format!("ALTER COLUMN {name} SET DEFAULT {expression}"));
     }
     if column.not_null && !column.not_null_inherited {
