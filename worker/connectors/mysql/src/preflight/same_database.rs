@@ -41,11 +41,7 @@ pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity>
     }
     own.extend(cluster_id(&mut session).await?.map(IdentityMarker::Cluster));
     let upstream = if session.info.mariadb {
-        let mut markers = mariadb_upstream_positions(&mut session).await?;
-        if !markers.is_empty() {
-            markers.extend(disconnected_primary(&mut session).await?);
-        }
-        markers
+        mariadb_upstream_positions(&mut session).await?
     } else {
         mysql_upstream_servers(&mut session).await?
     };
@@ -147,7 +143,8 @@ async fn mariadb_upstream_positions(session: &mut MysqlSession) -> Result<Vec<Id
         Probed::Known(rows) => rows,
         Probed::Unknown(_) if status_is_nonzero(session, "Slaves_running").await? => {
             let applied = session.query_value("SELECT @@gtid_slave_pos").await?;
-            return Ok(Vec::from_iter(applied.map(IdentityMarker::Server)));
+            let lost = disconnected_primary(session).await?;
+            return Ok(Vec::from_iter(lost.or(applied.map(IdentityMarker::Server))));
         }
         // No replication thread runs.
         Probed::Unknown(_) => Vec::new(),
@@ -165,7 +162,21 @@ async fn mariadb_upstream_positions(session: &mut MysqlSession) -> Result<Vec<Id
         offset: cell(row, LOG_OFFSET_COLUMN),
         gtids: gtids.clone(),
     };
-    Ok(rows.iter().filter(runs).map(marker).collect())
+    let mut markers = Vec::from_iter(rows.iter().filter(runs).map(marker));
+    let is_disconnected = |row: &TextRow| cell(row, THREAD_STATE_COLUMNS[0]) != "Yes";
+    if rows.iter().filter(runs).any(is_disconnected) {
+        markers.push(origin_marker(gtids));
+    }
+    Ok(markers)
+}
+
+/// Returns a marker without coordinates, which matches the server that originated `gtids`.
+fn origin_marker(gtids: Vec<String>) -> IdentityMarker {
+    IdentityMarker::Logged {
+        file: String::new(),
+        offset: String::new(),
+        gtids,
+    }
 }
 
 /// Returns a marker without coordinates if a MariaDB replica runs but has lost its primary. That
@@ -176,11 +187,7 @@ async fn disconnected_primary(session: &mut MysqlSession) -> Result<Option<Ident
         WHEN 'SLAVES_RUNNING' THEN variable_value > 0 WHEN 'SLAVE_HEARTBEAT_PERIOD' THEN variable_value > 0 \
         WHEN 'SLAVE_RUNNING' THEN variable_value = 'OFF' END HAVING COUNT(*) = 3";
     let applied = session.query_value(sql).await?;
-    Ok(applied.map(|gtids| IdentityMarker::Logged {
-        file: String::new(),
-        offset: String::new(),
-        gtids: gtids.split(',').map(str::to_owned).collect(),
-    }))
+    Ok(applied.map(|gtids| origin_marker(gtids.split(',').map(str::to_owned).collect())))
 }
 
 /// Returns UUIDs or GTID sets of a MySQL server's primaries when `performance_schema` is
