@@ -112,10 +112,9 @@ async fn create_all(
     // the permanent database.
     let objects_db = work.spec.reload.as_ref().map_or(objects_db, |_| database);
     create_objects::create_objects(ddl, objects_db, work, ObjectStage::BeforeTables).await?;
-    let mut mode = work.spec.target_mode;
+    let mode = work.spec.target_mode;
     if mode == TargetMode::Recreate {
         drop_existing(ddl, database, &work.tables).await?;
-        mode = TargetMode::RequireEmpty;
     }
     for tables in work.tables.chunks(BATCH_TABLES_MAX) {
         let created = if work.tables.len() >= BATCH_TABLES_MIN {
@@ -241,7 +240,7 @@ pub async fn create_table(
     match mode {
         // An empty table with matching columns is accepted, because an earlier attempt may have
         // created it.
-        TargetMode::RequireEmpty if found == TargetTableState::HoldsRows => {
+        TargetMode::RequireEmpty | TargetMode::Recreate if found == TargetTableState::HoldsRows => {
             let what = format!("target table {} is not empty", table.name);
             return Err(Error::permanent(Code::TargetNotEmpty, what));
         }
