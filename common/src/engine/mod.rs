@@ -13,6 +13,7 @@ pub mod mapping;
 mod mysql;
 pub mod object_syntax;
 mod postgres;
+pub(crate) mod predicate_syntax;
 pub mod server_url;
 pub mod split_syntax;
 pub(crate) mod sql_dialect;
@@ -62,6 +63,15 @@ impl Engine {
             Engine::Sqlite => &sqlite::sql_dialect::SqliteSql,
             Engine::Mysql => &mysql::sql_dialect::MysqlSql,
             Engine::Postgres => &postgres::sql_dialect::PostgresSql,
+        }
+    }
+
+    /// Returns the engine's notation for row predicates.
+    pub(crate) fn predicate_syntax(self) -> &'static dyn predicate_syntax::PredicateSyntax {
+        match self {
+            Engine::Sqlite => &sqlite::SqliteDialect,
+            Engine::Mysql => &mysql::MysqlDialect,
+            Engine::Postgres => &postgres::PostgresDialect,
         }
     }
 

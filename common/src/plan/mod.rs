@@ -14,6 +14,7 @@ pub mod pagination;
 mod partitioned_targets;
 pub mod partitioner;
 pub mod preflight_result;
+pub mod scope;
 pub mod split_and_loss_summary;
 pub mod strategy;
 mod table_groups;

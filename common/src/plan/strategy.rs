@@ -1,5 +1,7 @@
 //! The planner's choices on how a job's work is divided and scheduled.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
@@ -34,6 +36,10 @@ pub struct PlanStrategy {
     /// Whether the job creates the plan's ported objects, and updates their list during CDC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ports_objects: bool,
+    /// The source names of the shared tables in which the job owns every row that matches its filter,
+    /// because the target had no such row when the job was planned.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub claimed_tables: BTreeSet<String>,
 }
 
 impl PlanStrategy {
@@ -46,6 +52,7 @@ impl PlanStrategy {
             retains_log: false,
             ports_objects: false,
             table_groups: Vec::new(),
+            claimed_tables: BTreeSet::new(),
         }
     }
 

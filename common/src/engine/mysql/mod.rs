@@ -4,6 +4,7 @@ mod flavor;
 mod innodb_key_restrictions;
 mod normalize_definitions;
 mod object_syntax;
+mod predicate_syntax;
 mod split_syntax;
 pub mod sql_dialect;
 mod target_table_mapping;

@@ -5,6 +5,7 @@ mod ddl_tokens;
 pub(super) mod internal_options;
 mod normalize_expressions;
 mod object_syntax;
+mod predicate_syntax;
 mod schema_rename;
 mod split_syntax;
 pub mod sql_dialect;

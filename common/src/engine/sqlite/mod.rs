@@ -2,6 +2,7 @@
 //! typed.
 
 mod object_syntax;
+mod predicate_syntax;
 mod random_defaults;
 mod split_syntax;
 pub mod sql_dialect;

@@ -13,7 +13,7 @@ use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, Value, extensions};
 
 use crate::base::did_you_mean::closest_match;
-use crate::schema::{CanonicalType, TableSchema};
+use crate::schema::{CanonicalType, Column, TableSchema};
 
 /// Maximum length of an expression, which bounds the parser's work.
 const EXPRESSION_BYTES_MAX: usize = 8 << 10;
@@ -218,6 +218,32 @@ pub fn check_bounds(text: &str) -> Result<(), String> {
         Err(ParseError::TooLarge(what)) => Err(what),
         Ok(_) | Err(ParseError::Syntax(_)) => Ok(()),
     }
+}
+
+/// Parses an expression, or returns `None` if it is invalid.
+pub(crate) fn syntax_tree(text: &str) -> Option<IdedExpr> {
+    parse(text).ok()
+}
+
+/// Returns the column that `node` names, outside any macro.
+pub(crate) fn referenced_column<'a>(
+    node: &IdedExpr,
+    source: &'a TableSchema,
+) -> Option<&'a Column> {
+    let name = match &node.expr {
+        Expr::Ident(name) => name.as_str(),
+        Expr::Select(select) if !select.test && is_row(&select.operand, &[], source) => {
+            select.field.as_str()
+        }
+        Expr::Call(call) if call.func_name == "_[_]" && is_row(call.args.first()?, &[], source) => {
+            match &call.args.get(1)?.expr {
+                Expr::Literal(LiteralValue::String(name)) => name.inner(),
+                _ => return None,
+            }
+        }
+        _ => return None,
+    };
+    source.copied_columns().find(|column| column.name == name)
 }
 
 fn parse(text: &str) -> Result<IdedExpr, ParseError> {

@@ -1,0 +1,54 @@
+//! PostgreSQL's notation for the tests of a row predicate.
+
+use super::PostgresDialect;
+use crate::engine::Dialect;
+use crate::engine::mapping::indexes_and_keys::type_name;
+use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
+use crate::engine::split_syntax::encode_hex;
+use crate::schema::{CanonicalType, Column};
+
+impl PredicateSyntax for PostgresDialect {
+    fn can_test(&self, column: &Column, _: bool) -> bool {
+        !self.is_own_kind(column) && type_name(column) != "oid"
+    }
+
+    fn text_in_sql(&self, column: &Column, name: &str, values: &[String]) -> String {
+        let literals = || values.iter().map(|value| literal(value));
+        if column.canonical == CanonicalType::Uuid {
+            let valid = values.iter().filter(|value| is_canonical_uuid(value));
+            return in_list_sql(name, valid.map(|value| literal(value)));
+        }
+        // The database's encoding may lack a character, which would be an error in a literal.
+        if !values.iter().all(|value| value.is_ascii()) {
+            let bytes =
+                |value: &String| format!("decode('{}', 'hex')", encode_hex(value.as_bytes()));
+            let operand = format!("convert_to({name}::text, 'UTF8')");
+            return in_list_sql(&operand, values.iter().map(bytes));
+        }
+        let exact = in_list_sql(&format!("{name}::text COLLATE \"C\""), literals());
+        match &column.canonical {
+            CanonicalType::Enum { values: labels }
+                if !values.iter().all(|it| labels.contains(it)) =>
+            {
+                exact
+            }
+            // Only the comparison in the column's own type and collation can use an index.
+            _ => format!("{} AND {exact}", in_list_sql(name, literals())),
+        }
+    }
+
+    fn boolean_literal(&self, value: bool) -> &'static str {
+        if value { "true" } else { "false" }
+    }
+}
+
+/// Quotes ASCII text. Punctuation is escaped, so that it cannot end a function body either.
+fn literal(text: &str) -> String {
+    let escape = |byte: u8| match byte {
+        b' ' | b'-' | b'_' | b'.' | b'0'..=b'9' | b'a'..=b'z' | b'A'..=b'Z' => {
+            char::from(byte).to_string()
+        }
+        _ => format!("\\x{byte:02x}"),
+    };
+    format!("E'{}'", String::from_iter(text.bytes().map(escape)))
+}

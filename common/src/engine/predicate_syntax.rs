@@ -1,0 +1,39 @@
+//! The SQL with which an engine tests a value exactly as a row filter does.
+//!
+//! Literals must mean the same under any session setting, because triggers contain them too.
+
+use crate::schema::Column;
+
+/// An engine's notation for the tests of a row predicate. `name` is the quoted column.
+pub(crate) trait PredicateSyntax {
+    /// Returns whether the server compares the column's values as those of its canonical type.
+    fn can_test(&self, column: &Column, takes_remainder: bool) -> bool;
+
+    /// Returns a condition that holds if the canonical text of a non-NULL value is byte for byte
+    /// one of `values`.
+    fn text_in_sql(&self, column: &Column, name: &str, values: &[String]) -> String;
+
+    fn boolean_literal(&self, value: bool) -> &'static str {
+        if value { "1" } else { "0" }
+    }
+
+    /// Returns a condition for values that do not have the column's type, if there can be any.
+    fn mistyped_sql(&self, _name: &str, _is_text: bool) -> Option<String> {
+        None
+    }
+}
+
+/// Formats `operand IN (…)`.
+pub(crate) fn in_list_sql(operand: &str, literals: impl Iterator<Item = String>) -> String {
+    match Vec::from_iter(literals).as_slice() {
+        [] => "1 = 0".to_owned(),
+        [literal] => format!("{operand} = {literal}"),
+        literals => format!("{operand} IN ({})", literals.join(", ")),
+    }
+}
+
+/// Returns whether `text` is a UUID as servers print it.
+pub(crate) fn is_canonical_uuid(text: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f' | b'-');
+    text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.bytes().all(is_digit)
+}
