@@ -30,18 +30,6 @@ impl KnownBug {
 
 pub const KNOWN_BUGS: &[KnownBug] = &[
     KnownBug {
-        summary: "the target's default privileges open copied tables despite --grants",
-        trigger: "default-privileges !row-security",
-        example: "postgres postgres copy superuser grants default-privileges",
-        symptoms: "default-privileges changed",
-    },
-    KnownBug {
-        summary: "row-level security is off on the target during CDC",
-        trigger: "default-privileges row-security follow|apply",
-        example: "postgres postgres follow row-security default-privileges",
-        symptoms: "default-privileges changed",
-    },
-    KnownBug {
         summary: "the old copy of a renamed table keeps its foreign key, which rejects deletes",
         trigger: "rename-table cutover",
         example: "sqlite sqlite apply rename-table cutover",

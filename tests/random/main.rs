@@ -277,6 +277,8 @@ fn the_oracles_detect_known_bugs() {
 #[test]
 fn fixed_bugs_stay_fixed() {
     let outlines = [
+        "postgres postgres copy superuser grants default-privileges",
+        "postgres postgres follow row-security default-privileges",
         "sqlite mariadb follow stock-target cutover",
         "sqlite mysql9 copy recreate",
     ];

@@ -14,3 +14,4 @@ mod quoting;
 mod sequences;
 mod sql_translation;
 mod table_definitions;
+mod target_exposure;

@@ -72,6 +72,12 @@ pub fn is_alteration(object: &SchemaObject) -> bool {
     object.kind.starts_with(&alteration_kind(""))
 }
 
+/// Returns the kind of the object that the entry defines or alters.
+pub fn altered_kind(object: &SchemaObject) -> &str {
+    let kind = object.kind.strip_prefix(alteration_kind("").as_str());
+    kind.unwrap_or(&object.kind)
+}
+
 /// Returns whether two objects have the same definition. Sequence values are ignored, because they
 /// are read again when they are set.
 fn is_same(left: &SchemaObject, right: &SchemaObject) -> bool {

@@ -2,7 +2,8 @@
 //! non-table objects, after an earlier cutover has created them on both sides.
 //!
 //! An object is altered in place where possible, which keeps its privileges and dependents. Objects
-//! that only ever existed on the inactive side are left alone.
+//! that only ever existed on the inactive side are left alone, and so are those that the active side
+//! has not changed since the last switch.
 
 use std::collections::BTreeMap;
 
@@ -57,6 +58,41 @@ pub fn object_changes(
         changes.extend(statements.map(|statements| always_run(object, statements)));
     }
     changes
+}
+
+/// Makes the `existing` objects count as current if the active side has not changed them since the
+/// last switch, when `plan` was created.
+///
+/// A reload mirrors definitions without recording them, and the active side may have reverted one
+/// since. With `has_reloaded`, only differences in the definer are therefore accepted.
+pub fn accept_unchanged(
+    plan: &Plan,
+    wanted: &[SchemaObject],
+    existing: &mut [SchemaObject],
+    has_reloaded: bool,
+) {
+    let (wanted, dialect) = (by_name(wanted), plan.target.engine.dialect());
+    let text = |object: &SchemaObject| object.statements.join(";\n");
+    let mut is_unchanged = BTreeMap::new();
+    // The former objects include the definitions that aborted attempts have mirrored.
+    for former in refresh_planned_objects::former_objects(plan) {
+        let key = (former.kind.as_str(), former.name.as_str());
+        let is_same = wanted.get(&key).is_some_and(|now| {
+            now.statements == former.statements || dialect.is_respelled(&text(now), &text(former))
+        });
+        *is_unchanged.entry(key).or_insert(true) &= is_same;
+    }
+    let body = |object: &SchemaObject| dialect.without_definer(text(object));
+    for object in existing {
+        let key = (object.kind.as_str(), object.name.as_str());
+        let may_be_mirrored = has_reloaded && object.kind != "event";
+        if is_unchanged.get(&key) == Some(&true)
+            && (!may_be_mirrored || dialect.is_respelled(&body(object), &body(wanted[&key])))
+        {
+            let statements = wanted[&key].statements.clone();
+            object.statements = statements;
+        }
+    }
 }
 
 fn by_name(objects: &[SchemaObject]) -> BTreeMap<(&str, &str), &SchemaObject> {

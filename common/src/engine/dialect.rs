@@ -330,6 +330,12 @@ pub trait Dialect: Sync {
         text
     }
 
+    /// Returns a definition without its definer, which Sterna cannot always set. The result serves
+    /// only for comparisons.
+    fn without_definer(&self, definition: String) -> String {
+        definition
+    }
+
     /// Returns whether two texts are the same definition or name as printed by different server
     /// versions.
     fn is_respelled(&self, one: &str, two: &str) -> bool {

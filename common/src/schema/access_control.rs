@@ -119,7 +119,7 @@ impl AccessRule {
 }
 
 /// Server versions differ in the identifiers that they quote.
-fn unquoted(sql: &str) -> String {
+pub(super) fn unquoted(sql: &str) -> String {
     sql.replace('"', "")
 }
 

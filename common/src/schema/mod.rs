@@ -2,6 +2,7 @@
 //! and the canonical types used between engines.
 
 pub mod access_control;
+pub mod access_limits;
 pub mod object_dependencies;
 mod omission;
 pub mod partition_definitions;

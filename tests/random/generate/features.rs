@@ -43,7 +43,7 @@ pub const SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::TargetChild, 20, "follow|apply"),
     (Setup::TargetPublication, 20, "follow|apply|append|truncate to-postgres"),
     (Setup::SourcePublication, 30, "from-postgres"),
-    (Setup::DefaultPrivileges, 30, "to-postgres grants|row-security !append !truncate !restore"),
+    (Setup::DefaultPrivileges, 30, "to-postgres !append !truncate !restore"),
     (Setup::ExcludedParent, 15, "!from-sqlite !restore"),
     (Setup::ExternalParent, 15, "from-mariadb|from-mysql9 !excluded-parent"),
 ];

@@ -14,6 +14,7 @@ mod overwritten_tables;
 pub mod plan_preview;
 pub mod same_database;
 pub(crate) mod table_limit;
+pub(crate) mod target_exposure;
 mod text_encoding;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
@@ -57,12 +58,10 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         }
         _ => spec.clone(),
     };
-    let objects = match (&at_source, &at_target) {
-        (Ok(from), Ok(to)) => {
-            objects_to_create(spec, &tables, &from.objects, (&from.facts, &to.facts))
-        }
-        _ => Vec::new(),
-    };
+    let mut objects = Vec::new();
+    if let (Ok(from), Ok(to)) = (&at_source, &at_target) {
+        objects = objects_to_create(spec, &tables, &from.objects, (&from.facts, &to.facts));
+    }
     let facts = |end: &Result<Inspection>| end.as_ref().ok().map(|found| found.facts.clone());
     let request = |role, other_end| CheckRequest {
         objects: objects.clone(),
@@ -89,18 +88,19 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         );
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
+        let tests_ddl = ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects);
+        let objects = (&from.objects[..], &objects[..]);
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
         checks
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
-    }
-    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target)
-        && ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects)
-        && blocking_error(&checks).is_none()
-    {
-        checks.extend(Box::pin(check_planned_ddl(&**source, &**target, spec)).await);
+        checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
+        checks.extend(target_exposure::check_database_grants(from.0, to.0, spec).await);
+        if tests_ddl && blocking_error(&checks).is_none() {
+            checks.extend(Box::pin(check_planned_ddl(from.0, to.0, spec)).await);
+        }
     }
     checks
 }
@@ -135,6 +135,8 @@ pub async fn before_job(
         objects: at_target.objects.clone(),
         ..build_check_request(spec, Role::Source, tables, Some(to.clone()))
     };
+    let exposure =
+        target_exposure::check(target, spec, tables, (objects, &at_target.objects)).await;
     let (mut checks, at_target, (host_checks, visibility)) =
         tokio::join!(source.check(at_source), target.check(at_target), async {
             let host_checks = check_hosts(source, target, spec, tables).await;
@@ -146,6 +148,7 @@ pub async fn before_job(
     checks.extend(visibility);
     checks.extend(at_target);
     checks.extend(host_checks);
+    checks.extend(exposure);
     checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
     checks.extend(
@@ -420,7 +423,11 @@ pub fn warning_notes(checks: &[Check]) -> Vec<String> {
         )
     });
     let hidden = checks.iter().filter_map(visibility_note);
-    left.chain(hidden).chain(warning_summary(checks)).collect()
+    let exposure = checks.iter().filter_map(target_exposure::note);
+    left.chain(hidden)
+        .chain(exposure)
+        .chain(warning_summary(checks))
+        .collect()
 }
 
 /// Returns one line that names the checks with warnings, except those that have their own note.

@@ -312,6 +312,14 @@ impl Dialect for MysqlDialect {
         normalize_definitions::normalize_ddl(&text)
     }
 
+    fn without_definer(&self, definition: String) -> String {
+        let words = definition.split_whitespace();
+        Vec::from_iter(words.filter(|word| !word.starts_with("DEFINER=")))
+            .join(" ")
+            .replacen(" SQL SECURITY DEFINER", "", 1)
+            .replacen(" SQL SECURITY INVOKER", "", 1)
+    }
+
     fn is_respelled(&self, left: &str, right: &str) -> bool {
         normalize_definitions::is_same_object(left, right)
     }

@@ -76,6 +76,10 @@ pub fn is_same_object(left: &str, right: &str) -> bool {
     const NEW_COLLATION: &str = "collation_connection = _utf8mb4 X'757466386D62335F";
     let words = |text: &str| -> Vec<String> {
         let text = normalize_ddl(&text.replace(OLD_COLLATION, NEW_COLLATION));
+        // A cutover stops the enabled events of the inactive side in this way.
+        let text = text
+            .replacen(" PRESERVE DISABLE ON SLAVE ", " PRESERVE ENABLE ", 1)
+            .replacen(" PRESERVE DISABLE ON REPLICA ", " PRESERVE ENABLE ", 1);
         let mut is_header = Engine::Mysql
             .syntax()
             .tokens(&text)

@@ -16,6 +16,7 @@ pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
             let name = key.replace("keepalives", "keepalives_");
             OptionTranslation::As(format!("{}={value}", name.trim_end_matches('_')))
         }
+        ("trustedroles", roles) => OptionTranslation::As(format!("trusted_roles={roles}")),
         ("channelbinding", policy) => OptionTranslation::As(format!("channel_binding={policy}")),
         ("sslaccept", "strict") => OptionTranslation::As("sslmode=verify-full".to_owned()),
         ("gssencmode", "disable" | "prefer") | ("sslaccept", "accept_invalid_certs") => {

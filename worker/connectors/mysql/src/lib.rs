@@ -30,6 +30,7 @@ use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
 use common::spec::job::{Endpoint, JobSpec};
+use common::verify::SchemaDifference;
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::native_value_conversion::ArchiveSupport;
@@ -226,6 +227,11 @@ impl Connector for MysqlConnector {
         cdc::refresh_sequences(&self.host, objects).await
     }
 
+    async fn automatic_grantees(&self, role: Role) -> Result<Vec<String>> {
+        let mut session = self.host.open(role, SessionUse::Read).await?;
+        roles_and_grants::database_grantees(&mut session, &self.host.database).await
+    }
+
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
         let scope = if spec.target.is_archive() {
@@ -307,6 +313,10 @@ impl TargetConnector for MysqlConnector {
 
     async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {
         dry_run::dry_run_ddl(&self.host, plan).await.map(Some)
+    }
+
+    async fn check_replacements(&self, changes: &[SchemaDifference]) -> Result<Option<Check>> {
+        ddl::routine_grants::check(&self.host, changes).await
     }
 
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {

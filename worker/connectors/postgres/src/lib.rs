@@ -26,6 +26,7 @@ use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
+use common::schema::access_limits::AccessLimits;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -214,6 +215,12 @@ impl Connector for Postgres {
         large_objects::read_chunks(&mut session, read).await
     }
 
+    async fn automatic_grantees(&self, role: Role) -> Result<Vec<String>> {
+        let mut session = self.host.open(role, PgPurpose::Read).await?;
+        let trusted = &self.host.trusted_roles;
+        Ok(catalog::default_privileges::default_grantees(&mut session, trusted).await?)
+    }
+
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
         let mut session = self.host.open_new(Role::Source, PgPurpose::Read).await?;
         let scope = if spec.target.is_archive() {
@@ -319,7 +326,15 @@ impl TargetConnector for Postgres {
     }
 
     async fn define(&self, work: DdlRequest) -> Result<()> {
-        ddl::run_ddl_task(&self.host, work).await
+        self.define_restricted(work, AccessLimits::default()).await
+    }
+
+    fn enforces_access_limits(&self) -> bool {
+        true
+    }
+
+    async fn define_restricted(&self, work: DdlRequest, limits: AccessLimits) -> Result<()> {
+        ddl::run_ddl_task(&self.host, work, limits).await
     }
 
     async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {

@@ -16,6 +16,7 @@ mod load;
 mod preflight;
 mod read;
 
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -82,6 +83,20 @@ impl SqliteConnector {
                 format!("cannot resolve path {path}: {error}"),
             )),
         }
+    }
+
+    /// Creates the database file unless it exists. The file is as readable as a `source` that is a
+    /// file too, and otherwise private. SQLite gives its journals the same mode.
+    fn create_file(&self, source: &Endpoint) {
+        let source = SqliteConnector::new(source).ok();
+        let metadata = source.and_then(|source| source.path.metadata().ok());
+        let mode = 0o600 | metadata.map_or(0, |metadata| metadata.mode() & 0o044);
+        // Opening the database reports any error that matters.
+        let _ = std::fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&self.path);
     }
 
     fn path_error(&self, code: Code, why: &str) -> Error {
@@ -446,6 +461,7 @@ impl TargetConnector for SqliteConnector {
         }
         // Check the lease first, because opening the database creates the file.
         work.current.still_ours().await?;
+        self.create_file(&work.spec.source);
         let mut session = self.open(Role::Target, OpenMode::Create).await?;
         let defined = schema_tasks::run_ddl_task(&mut session, &work).await;
         session.close().await;

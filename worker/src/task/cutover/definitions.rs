@@ -9,7 +9,7 @@ use common::schema::{ObjectStage, TableRef, TableSchema};
 use connector_base::Result;
 
 use super::endpoint::CutoverEndpoint;
-use crate::preflight::{self, access_control::AccessMigration};
+use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
@@ -20,14 +20,15 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
     let mut checks = Vec::new();
     if plan.surveyed {
         let found = check_schema_changes(ctx, step).await;
-        checks.push(
-            found.unwrap_or_else(|error| schema_changes::unreadable_catalog_warning(error.failure)),
-        );
-    }
-    if plan.source.engine != plan.target.engine {
-        return Ok(checks);
+        checks = found.unwrap_or_else(|error| {
+            vec![schema_changes::unreadable_catalog_warning(error.failure)]
+        });
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
+    if plan.source.engine != plan.target.engine {
+        checks.extend(target_exposure::check_default_privileges(&*target, spec).await);
+        return Ok(checks);
+    }
     let migration = AccessMigration {
         source: &*source,
         target: &*target,
@@ -56,14 +57,19 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
     Ok(checks)
 }
 
-async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Check> {
+async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let (plan, changed) = (ctx.plan()?, schema_check::find_schema_changes(ctx).await?);
     let changed = schema_changes::adjust_for_dropped_tables(changed, plan, &step.dropped);
-    Ok(schema_changes::check_schema_changes(
+    let mut checks = vec![schema_changes::check_schema_changes(
         &changed,
         plan,
         &ctx.job.spec,
-    ))
+    )];
+    if ctx.job.spec.mirrors_schema() {
+        let target = ctx.target()?;
+        checks.extend(target.writable()?.check_replacements(&changed).await?);
+    }
+    Ok(checks)
 }
 
 /// Fails if a table or column was added on the old side after the pre-cutover checks, because its
@@ -87,5 +93,5 @@ pub async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Result<()
         return Ok(());
     }
     let found = check_schema_changes(ctx, step).await?;
-    preflight::blocking_error(&[found]).map_or(Ok(()), Err)
+    preflight::blocking_error(&found).map_or(Ok(()), Err)
 }

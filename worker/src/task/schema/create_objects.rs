@@ -12,7 +12,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
 
-use super::{mirror_objects, port_objects};
+use super::{mirror_objects, port_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -68,7 +68,7 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
         _ => refresh(ctx, &mut objects).await?,
     }
     let tables = plan.tables.iter().map(TablePlan::definitions).collect();
-    ctx.run_ddl_with(TaskKind::Objects, tables, objects).await
+    restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await
 }
 
 async fn refresh(ctx: &TaskContext, objects: &mut Vec<SchemaObject>) -> Result<()> {

@@ -9,6 +9,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::CellForm;
 use connector_base::{Error, Result};
 
+use super::restricted_ddl;
 use crate::preflight::access_control::AccessMigration;
 use crate::preflight::{self, overwrite_after_cutover};
 use crate::runtime::progress_meter::WaitOn;
@@ -36,7 +37,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // The active side is not changed before the commit point, and has these objects anyway.
         objects.clear();
     }
-    let result = ctx.run_ddl_with(TaskKind::Create, tables, objects).await;
+    let result = restricted_ddl::run(ctx, TaskKind::Create, tables, objects).await;
     let result = result.map_err(|error| add_remedies(ctx, error))?;
     if plan.target.archive.is_some() {
         Box::pin(back_up_accounts(ctx)).await?;

@@ -1,18 +1,24 @@
 //! Updates the inactive side of a job that was cut over: its views, routines and other objects at a
 //! cutover, and also after a table reload, which may have dropped some of them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use common::base::error_code::Code;
 use common::cdc::refresh_planned_objects::is_alteration;
-use common::cutover::mirrored_objects::{ObjectUpdate, object_changes, restricts_rows};
+use common::cutover::mirrored_objects::{
+    ObjectUpdate, accept_unchanged, object_changes, restricts_rows,
+};
 use common::cutover::schema_changes;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::SchemaObject;
+use common::schema::access_control::{AccessKind, AccessRule};
 use common::verify::schema_drift_and_failures::summarize_differences;
+use connector_base::api::access_control::{AccessMode, AccessRequest};
 use connector_base::{Error, Result, Role};
 
+use super::restricted_ddl;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::schema_check;
 
@@ -20,7 +26,9 @@ use crate::task::verify::schema_check;
 pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     let mut wanted = ctx.plan()?.objects.clone();
     wanted.retain(|object| !is_alteration(object));
-    sync(ctx, &wanted).await?;
+    let checkpoint = schema_check::load_checkpoint(ctx).await?;
+    let has_reloaded = checkpoint.joining.is_some() || !checkpoint.since.is_empty();
+    sync(ctx, &wanted, has_reloaded).await?;
     wanted.retain(|object| object.is_state() && !object.is_value());
     run_ddl(ctx, wanted).await?;
     let mut unsafe_differences = schema_check::find_schema_changes(ctx).await?;
@@ -48,8 +56,43 @@ pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> 
     Ok(Some(views.map(|view| view.name.clone()).collect()))
 }
 
-/// Restores the objects of reloaded tables, except those that would act on replicated changes.
-pub async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
+/// Reads the owners and privileges of the inactive side's objects that a table swap may drop.
+pub async fn read_object_access(ctx: &TaskContext) -> Result<Vec<AccessRule>> {
+    let target = ctx.target()?;
+    // Other engines keep the privileges of a dropped view, or have none.
+    if !ctx.job.spec.mirrors_schema() || !target.writable()?.enforces_access_limits() {
+        return Ok(Vec::new());
+    }
+    let mut rules = target.access_rules(&ctx.job.spec).await?;
+    rules.retain(|rule| {
+        rule.table.is_none() && matches!(rule.kind, AccessKind::Owner | AccessKind::Privilege)
+    });
+    Ok(rules)
+}
+
+/// Restores the objects of reloaded tables. Those that the swap dropped get back their `rules`, which
+/// [`read_object_access`] returned before it.
+pub async fn sync_after_reload(ctx: &TaskContext, mut rules: Vec<AccessRule>) -> Result<()> {
+    let remaining = read_object_access(ctx).await?;
+    let remaining = BTreeSet::from_iter(remaining.into_iter().map(|rule| rule.object));
+    rules.retain(|rule| !remaining.contains(&rule.object));
+    sync_passive_objects(ctx).await?;
+    if !rules.is_empty() {
+        let request = AccessRequest {
+            rules,
+            mode: AccessMode::Apply,
+            current: ctx.lease_check(),
+        };
+        let target = ctx.target()?;
+        for gap in target.writable()?.sync_access(request).await? {
+            tracing::warn!(lease = %ctx.lease, gap = %gap.what, "cannot restore a privilege after a reload");
+        }
+    }
+    Ok(())
+}
+
+/// Mirrors the objects, except those that would act on replicated changes.
+async fn sync_passive_objects(ctx: &TaskContext) -> Result<()> {
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
     let (mut current, _) = schema_check::replan(ctx, seen)?;
     let writers = Vec::from_iter(schema_changes::writing_objects(&current).cloned());
@@ -60,12 +103,13 @@ pub async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
     current
         .objects
         .extend(target.objects.into_iter().filter(is_writer));
-    sync(ctx, &current.objects).await
+    sync(ctx, &current.objects, false).await
 }
 
-async fn sync(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
+async fn sync(ctx: &TaskContext, wanted: &[SchemaObject], has_reloaded: bool) -> Result<()> {
     for update in [ObjectUpdate::InPlace, ObjectUpdate::Recreate] {
-        let target = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+        let mut target = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
+        accept_unchanged(ctx.plan()?, wanted, &mut target.objects, has_reloaded);
         let changes = object_changes(ctx.plan()?, wanted, target.objects, update);
         run_ddl(ctx, changes).await?;
     }
@@ -75,8 +119,7 @@ async fn sync(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
 async fn run_ddl(ctx: &TaskContext, objects: Vec<SchemaObject>) -> Result<()> {
     if !objects.is_empty() {
         let tables = ctx.plan()?.tables.iter().map(TablePlan::definitions);
-        ctx.run_ddl_with(TaskKind::Objects, tables.collect(), objects)
-            .await?;
+        restricted_ddl::run(ctx, TaskKind::Objects, tables.collect(), objects).await?;
     }
     Ok(())
 }

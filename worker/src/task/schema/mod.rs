@@ -7,4 +7,5 @@ pub(super) mod create_tables;
 pub(super) mod mirror_objects;
 pub(super) mod port_objects;
 pub(super) mod replicate_drop_table;
+mod restricted_ddl;
 mod table_ddl;

@@ -196,6 +196,13 @@ pub trait Connector: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Returns the other accounts that get access to new objects without a `GRANT` on each, through
+    /// default privileges or privileges on the whole database.
+    async fn automatic_grantees(&self, role: Role) -> Result<Vec<String>> {
+        let _ = role;
+        Ok(Vec::new())
+    }
+
     /// Returns the statements of the [`Connector::access_rules`] that apply to a plan.
     async fn accounts(&self, plan: &Plan, spec: &JobSpec) -> Result<Vec<SchemaObject>> {
         let rules = self.access_rules(spec).await?;

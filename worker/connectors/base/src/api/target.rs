@@ -5,14 +5,17 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo, TableNo, TaskNo};
 use common::cdc::Checkpoint;
+use common::plan::preflight_result::Check;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::{Epoch, TxnId};
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::{ResolveUnit, TaskKind};
 use common::row::batch::RowBatch;
+use common::schema::access_limits::AccessLimits;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
+use common::verify::SchemaDifference;
 
 use super::access_control::{AccessGap, AccessRequest};
 use super::applier_tables::ApplierTables;
@@ -44,6 +47,24 @@ pub trait TargetConnector: Send + Sync {
     /// First registers its session in the fence and terminates sessions of older epochs, so that a
     /// stale worker cannot run DDL later.
     async fn define(&self, work: DdlRequest) -> Result<()>;
+
+    /// Returns whether the target has row-level security and can withhold privileges on new objects.
+    fn enforces_access_limits(&self) -> bool {
+        false
+    }
+
+    /// Like [`Self::define`]. If the target [enforces](Self::enforces_access_limits) `limits`, the
+    /// objects that the task creates never exceed them.
+    async fn define_restricted(&self, work: DdlRequest, limits: AccessLimits) -> Result<()> {
+        let _ = limits;
+        self.define(work).await
+    }
+
+    /// Warns if objects that are replaced because of `changes` may lose their definers or grants.
+    async fn check_replacements(&self, changes: &[SchemaDifference]) -> Result<Option<Check>> {
+        let _ = changes;
+        Ok(None)
+    }
 
     /// Opens a session for the objects that come from another engine or flavor. It is fenced like
     /// [`Self::define`].

@@ -190,6 +190,26 @@ async fn read_grantees(session: &mut MysqlSession, database: &str) -> Result<BTr
         .collect())
 }
 
+/// Implements `Connector::automatic_grantees`. Administrators are omitted.
+pub async fn database_grantees(session: &mut MysqlSession, database: &str) -> Result<Vec<String>> {
+    let sql = format!(
+        "SELECT user, host FROM mysql.db WHERE {} LIKE db AND 'Y' IN (Select_priv, Insert_priv, \
+         Update_priv, Delete_priv)",
+        text_literal(database)
+    );
+    let rows: Vec<[String; 2]> = query(session, &sql).await?;
+    let mut names = BTreeSet::from_iter(rows.iter().map(|[user, host]| account_name(user, host)));
+    for (name, account) in read_accounts(session).await? {
+        if account.is_admin {
+            names.remove(&name);
+        } else if account.has_global_access {
+            names.insert(name);
+        }
+    }
+    names.remove(&own_account(session).await?);
+    Ok(Vec::from_iter(names))
+}
+
 /// Returns the objects that can have privileges, each with its table name if it is a table, and the
 /// definers of views and stored programs.
 async fn read_objects(

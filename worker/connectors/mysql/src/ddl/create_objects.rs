@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
+use common::cdc::refresh_planned_objects::altered_kind;
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::TargetMode;
 use common::sql::lexer::Syntax;
@@ -19,6 +20,7 @@ use connector_base::shared::preflight::object_conflicts::{
 use connector_base::{DdlRequest, Result};
 
 use super::leased_session::MysqlDdlSession;
+use super::routine_grants::{is_replacement, read_grants};
 use crate::catalog::database_name_rewrite;
 use crate::catalog::inspection::current_database;
 use crate::catalog::schema_objects::{self, parse_definer};
@@ -60,6 +62,9 @@ pub async fn create_objects(
         for object in &waiting {
             let created = match object_state(object, &existing, work, ddl.is_retry)? {
                 TargetObjectState::Done => Ok(()),
+                TargetObjectState::Absent if is_replacement(object) => {
+                    replace_routine(ddl, database, object).await
+                }
                 TargetObjectState::Absent => {
                     run_definition(ddl, database, &object.statements).await
                 }
@@ -286,6 +291,42 @@ async fn replace_object(
         at.run_ddl(statement).await?;
     }
     run_definition(at, database, &object.statements).await
+}
+
+/// Replaces a routine without losing its grants. MariaDB keeps them in `CREATE OR REPLACE`, which
+/// MySQL lacks.
+async fn replace_routine(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
+    object: &SchemaObject,
+) -> std::result::Result<(), MysqlError> {
+    if ddl.session.info.mariadb {
+        let statements = object
+            .statements
+            .iter()
+            .filter(|sql| !sql.starts_with("DROP "));
+        let statements = statements.map(|sql| match sql.strip_prefix("CREATE ") {
+            Some(rest) => format!("CREATE OR REPLACE {rest}"),
+            None => sql.clone(),
+        });
+        let statements = Vec::from_iter(statements);
+        return run_definition(ddl, database, &statements).await;
+    }
+    let grants = read_grants(
+        &mut ddl.session,
+        database,
+        altered_kind(object),
+        &object.name,
+    )
+    .await?;
+    let grants = grants.unwrap_or_default();
+    // Repeating the grants proves that they can be restored, before anything is dropped.
+    ddl.run_ddl_together(&grants).await?;
+    tracing::info!(routine = %object.name, ?grants, "replacing a routine");
+    run_definition(ddl, database, &object.statements).await?;
+    let restored = restore_session_settings(&mut ddl.session).await;
+    restored.map_err(|error| MysqlError { number: 0, error })?;
+    ddl.run_ddl_together(&grants).await
 }
 
 /// Runs the statements of an object in `database`, with a definer that the target accepts.

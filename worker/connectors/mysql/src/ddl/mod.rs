@@ -5,6 +5,7 @@ pub(crate) mod dry_run;
 pub(crate) mod indexes_and_keys;
 pub(crate) mod leased_session;
 pub(crate) mod object_editor;
+pub(crate) mod routine_grants;
 pub(crate) mod schema_tasks;
 pub(crate) mod sql_builder;
 pub(crate) mod sync_access;

@@ -32,6 +32,7 @@ use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::version::Feature;
 use crate::cutover::target_write_detection;
 use crate::ddl::DdlSession;
+use crate::ddl::initial_privileges::InitialPrivileges;
 use crate::error::PgError;
 use crate::load::partition_writer;
 
@@ -167,6 +168,7 @@ impl ApplyBackend for PostgresApplier {
         self.tables.replace(known, table);
         let mut ddl = DdlSession {
             session,
+            privileges: InitialPrivileges::new(&self.host),
             lease: self.work.current.clone(),
             schema: self.host.schema.clone(),
             same_engine: has_postgres_ddl(table),
@@ -178,6 +180,7 @@ impl ApplyBackend for PostgresApplier {
     async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {
         let mut at = DdlSession {
             session,
+            privileges: InitialPrivileges::new(&self.host),
             lease: self.work.current.clone(),
             schema: self.host.schema.clone(),
             same_engine: tables

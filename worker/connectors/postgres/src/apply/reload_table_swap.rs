@@ -16,6 +16,7 @@ use common::schema::{PartitionRole, TableSchema};
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
+use crate::catalog::default_privileges::DEFAULT_GRANTEES_QUERY;
 use crate::catalog::objects::CREATE_POLICY;
 use crate::catalog::table_queries::options_sql;
 use crate::connection::quote::{ident, quote_literal};
@@ -565,11 +566,13 @@ fn owned_sequences_query(old: &str, name: &str, new: &str) -> String {
 /// old table through its row type or a parsed body. Owners, privileges and comments are preserved.
 fn dependent_routines_query(old: &str) -> String {
     format!(
-        "SELECT format('DROP ROUTINE %s', p.oid::regprocedure), concat_ws('; ', pg_get_functiondef(p.oid), CASE \
-         WHEN p.proacl IS NOT NULL THEN format('REVOKE ALL ON ROUTINE %s FROM PUBLIC', p.oid::regprocedure) END, \
+        "SELECT format('DROP ROUTINE %s', p.oid::regprocedure), concat_ws('; ', pg_get_functiondef(p.oid), \
+         (SELECT format('REVOKE ALL ON ROUTINE %s FROM PUBLIC%s', p.oid::regprocedure, string_agg(', ' || role, '')) \
+         FROM ({DEFAULT_GRANTEES_QUERY}) defaults(role)), \
          (SELECT string_agg(format('GRANT EXECUTE ON ROUTINE %s TO %s%s', p.oid::regprocedure, CASE a.grantee WHEN \
          0 THEN 'PUBLIC' ELSE a.grantee::regrole::text END, CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' END), \
-         '; ') FROM aclexplode(p.proacl) a WHERE a.grantee <> p.proowner), format('COMMENT ON ROUTINE %s IS %L', \
+         '; ') FROM aclexplode(nullif(coalesce(p.proacl, acldefault('f', p.proowner)), '{{}}')) a \
+         WHERE a.grantee <> p.proowner), format('COMMENT ON ROUTINE %s IS %L', \
          p.oid::regprocedure, obj_description(p.oid, 'pg_proc')), format('ALTER ROUTINE %s OWNER TO %s', \
          p.oid::regprocedure, p.proowner::regrole)) FROM pg_proc p WHERE p.prokind IN ('f', 'p') AND p.oid IN \
          (SELECT d.objid FROM pg_depend d, pg_type y WHERE d.classid = 'pg_proc'::regclass AND y.typrelid = {old} \

@@ -1,5 +1,6 @@
 //! Reads tables, types, schema objects and roles from the PostgreSQL system catalogs.
 
+pub(crate) mod default_privileges;
 pub(crate) mod inspection;
 pub(crate) mod objects;
 pub(crate) mod occupancy;

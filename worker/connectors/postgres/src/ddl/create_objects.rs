@@ -17,6 +17,7 @@ use connector_base::shared::preflight::object_conflicts::{
 };
 use connector_base::{DdlRequest, Error, Result};
 
+use super::initial_privileges::Created;
 use super::reload_staging_tables::{BOUNDS_CONSTRAINT, partition_bounds};
 use super::{
     CreateOutcome, DdlSession, alter_enum, create_table, create_table_script, existing_relations,
@@ -228,7 +229,13 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
             .iter()
             .filter(|object| object.stage == ObjectStage::AfterData),
     );
-    let items = all.map(CreateItem::Object).collect();
+    let mut all = Vec::from_iter(all);
+    // A permissive policy reveals rows, so it follows the restrictive ones.
+    all.sort_by_key(|object| {
+        let mut statements = object.statements.iter();
+        object.kind == "policy" && statements.any(|sql| sql.contains(" AS PERMISSIVE FOR "))
+    });
+    let items = all.into_iter().map(CreateItem::Object).collect();
     let left = create_with_retries(ddl, None, items, &existing).await?;
     let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
     match left.into_iter().find(is_needed) {
@@ -451,7 +458,11 @@ async fn create_together(
     {
         return Ok(false);
     }
-    match ddl.execute(&scripts.join(";\n")).await {
+    let created = Vec::from_iter(items.iter().map(|item| match *item {
+        CreateItem::Table(table) => Created::Table(table),
+        CreateItem::Object(object) => Created::Object(object),
+    }));
+    match ddl.create_restricted(scripts.join(";\n"), &created).await {
         Err(failed) if failed.is_fatal() => Err(failed.into()),
         result => Ok(result.is_ok()),
     }
@@ -467,7 +478,12 @@ async fn create_object(
         TargetObjectState::Different => drop_object(ddl, object).await?,
         TargetObjectState::Absent => {}
     }
-    let outcome = try_create(ddl, &sql_builder::object_script(object)).await;
+    let outcome = try_create(
+        ddl,
+        sql_builder::object_script(object),
+        Created::Object(object),
+    )
+    .await;
     let named = |mut error: Error| {
         let what = &mut error.failure.what;
         *what = format!("{} {}: {what}", object.kind, object.name);
@@ -493,8 +509,12 @@ async fn drop_object(at: &mut DdlSession, object: &SchemaObject) -> Result<()> {
 }
 
 /// Runs DDL, reporting a missing dependency as a retryable outcome instead of an error.
-pub async fn try_create(at: &mut DdlSession, sql: &str) -> Result<CreateOutcome> {
-    match at.execute(sql).await {
+pub async fn try_create(
+    at: &mut DdlSession,
+    sql: String,
+    created: Created<'_>,
+) -> Result<CreateOutcome> {
+    match at.create_restricted(sql, &[created]).await {
         Ok(()) => Ok(CreateOutcome::Done),
         Err(failed) if is_missing_dependency(&failed.sqlstate) => {
             Ok(CreateOutcome::MissingDependency(failed.error))

@@ -11,6 +11,7 @@ pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
 pub(crate) mod foreign_keys;
 pub(crate) mod indexes;
+pub(crate) mod initial_privileges;
 mod moved_rows;
 mod object_editor;
 pub(crate) mod reload_staging_tables;
@@ -28,6 +29,7 @@ use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
+use common::schema::access_limits::AccessLimits;
 use common::schema::{Engine, PartitionRole, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
@@ -36,6 +38,7 @@ use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, LeaseCheck, Result, TargetTableState};
 
 use self::foreign_keys::create_foreign_keys;
+use self::initial_privileges::{Created, InitialPrivileges};
 use self::truncate::TruncateItem;
 use crate::catalog::occupancy::table_state;
 use crate::catalog::tables;
@@ -58,13 +61,15 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
         session,
         lease: work.current.clone(),
         schema: host.schema.clone(),
+        privileges: InitialPrivileges::new(host),
         same_engine: work.spec.source.engine() == Some(Engine::Postgres),
     })
 }
 
 /// Runs one DDL task on the target. Implements `TargetConnector::define`.
-pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest) -> Result<()> {
+pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest, access: AccessLimits) -> Result<()> {
     let mut ddl = open_session(host, &work).await?;
+    ddl.privileges.limits = access;
     let tables = work.task_tables()?;
     match work.kind.first_member() {
         TaskKind::Create => run_create_task(&mut ddl, &work).await,
@@ -115,6 +120,7 @@ pub struct DdlSession {
     pub schema: String,
     /// True if the source is also PostgreSQL.
     pub same_engine: bool,
+    pub privileges: InitialPrivileges,
 }
 
 impl DdlSession {
@@ -193,13 +199,21 @@ async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> 
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
     let sql = "SELECT nspname::text FROM pg_catalog.pg_namespace";
     let existing = BTreeSet::from_iter(query_first_column(&mut ddl.session, sql).await?);
-    let mut statements = Vec::new();
+    let mut missing = Vec::new();
     for schema in sql_builder::target_schemas(&work.tables, &ddl.schema) {
         if !existing.contains(&schema) {
-            statements.push(format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)));
+            missing.push(ident(&schema));
         }
     }
-    ddl.execute_each(&statements).await?;
+    for names in missing.chunks(limits::BATCH_TABLES_MAX) {
+        let script = Vec::from_iter(
+            names
+                .iter()
+                .map(|name| format!("CREATE SCHEMA IF NOT EXISTS {name}")),
+        );
+        let created = Vec::from_iter(names.iter().map(|name| Created::Schema(name)));
+        ddl.create_restricted(script.join("; "), &created).await?;
+    }
     let mut to_create = Vec::from_iter(work.tables.iter());
     match work.spec.target_mode {
         TargetMode::Recreate => drop_existing::drop_for_recreate(ddl, work).await?,
@@ -262,7 +276,7 @@ pub async fn create_table(
     let found = table_state(&mut at.session, &schema, &table.name).await?;
     if found == TargetTableState::Absent {
         let sql = create_table_script(plan, &at.schema, mode);
-        return create_objects::try_create(at, &sql).await;
+        return create_objects::try_create(at, sql, Created::Table(plan)).await;
     }
     let name = sql_builder::qualified_table_name(table, &at.schema);
     verify_columns(table, &tables::read_columns(&mut at.session, &name).await?)?;

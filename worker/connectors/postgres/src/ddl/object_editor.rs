@@ -9,6 +9,7 @@ use connector_base::Result;
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 
 use super::DdlSession;
+use super::initial_privileges::Created;
 use crate::connection::quote::{qualified, quote_literal};
 
 /// Returns an expression for the start of the comment of the translated view with this OID.
@@ -82,7 +83,11 @@ impl ObjectEditor for DdlSession {
                 format!("BEGIN EXECUTE format('COMMENT ON VIEW %s IS %L', {oid}, {comment}); END");
             statements.push(format!("DO {}", quote_literal(&block)));
         }
-        Ok(self.execute(&statements.join(";\n")).await?)
+        let name = self.object_name(object);
+        let view = object.is_view().then_some(Created::View(&name));
+        Ok(self
+            .create_restricted(statements.join(";\n"), view.as_slice())
+            .await?)
     }
 
     async fn remove(&mut self, object: &TargetObject) -> Result<()> {

@@ -20,6 +20,7 @@ use crate::catalog::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::connection::version::Feature;
+use crate::ddl::initial_privileges::InitialPrivileges;
 
 /// SQLSTATE of a role that a concurrent job or an interrupted batch has created.
 const DUPLICATE_OBJECT: &str = "42710";
@@ -34,6 +35,7 @@ pub async fn sync_access(host: &PgEndpoint, request: AccessRequest) -> Result<Ve
     let mut sync = AccessSync {
         ddl: DdlSession {
             session,
+            privileges: InitialPrivileges::new(host),
             lease: request.current,
             schema: host.schema.clone(),
             same_engine: true,

@@ -7,6 +7,7 @@ use common::base::error_code::Code;
 use connector_base::LeaseCheck;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 
+use crate::catalog::default_privileges::create_private_table;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::error::{PgError, UNIQUE_VIOLATION};
@@ -114,23 +115,21 @@ async fn create_tables(
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
     confirm_lease(current).await?;
-    session
-        .run(&format!(
-            "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, unit text NOT NULL, \
+    let create = format!(
+        "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, unit text NOT NULL, \
              epoch bigint NOT NULL, n bigint NOT NULL, session bigint NOT NULL, \
              session_start bigint NOT NULL, PRIMARY KEY (job, unit))",
-            metadata.fence
-        ))
-        .await?;
+        metadata.fence
+    );
+    create_private_table(session, &metadata.fence, &create).await?;
     confirm_lease(current).await?;
-    session
-        .run(&format!(
-            "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, part bigint NOT NULL, \
+    let create = format!(
+        "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, part bigint NOT NULL, \
              epoch bigint NOT NULL, row_count bigint NOT NULL, byte_count bigint NOT NULL, \
              digest text NOT NULL, snapshot text, PRIMARY KEY (job, part))",
-            metadata.ledger
-        ))
-        .await?;
+        metadata.ledger
+    );
+    create_private_table(session, &metadata.ledger, &create).await?;
     upgrade_tables(&metadata, session, current).await?;
     Ok(metadata)
 }
@@ -157,7 +156,7 @@ async fn upgrade_tables(
              mark text NOT NULL, PRIMARY KEY (job, lane))",
             metadata.checkpoints
         );
-        session.run(&create).await?;
+        create_private_table(session, &metadata.checkpoints, &create).await?;
     }
     if is_true(1) {
         confirm_lease(current).await?;

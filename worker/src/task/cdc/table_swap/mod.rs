@@ -19,6 +19,7 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::task::{CdcStopPoint, TableSwapTask, TaskResult};
 use common::schema::TableSchema;
+use common::schema::access_control::AccessRule;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
@@ -74,6 +75,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         fault_injection::point(Fault::JoinBeforeExchange).await?;
         let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets()).await?;
         Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
+        let access = Box::pin(mirror_objects::read_object_access(ctx)).await?;
         if let Err(error) = buffer.table_editor().swap(&swaps).await {
             // After a permanent error no table was changed, so cancel the swap.
             if error.class == ErrorClass::Permanent {
@@ -86,7 +88,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         fault_injection::point(Fault::JoinAfterExchange).await?;
         if ctx.job.spec.mirrors_schema() {
             // The swap has happened, so only a retry can finish it.
-            let finished = Box::pin(finish_mirrored_swap(ctx, &joining)).await;
+            let finished = Box::pin(finish_mirrored_swap(ctx, &joining, access)).await;
             finished.map_err(|error| Error {
                 class: ErrorClass::Transient,
                 ..error
@@ -99,10 +101,14 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
 }
 
 /// Restores the write block and the dependent objects of tables on the inactive side of a cutover.
-async fn finish_mirrored_swap(ctx: &TaskContext, swap: &PendingSwap) -> Result<()> {
+async fn finish_mirrored_swap(
+    ctx: &TaskContext,
+    swap: &PendingSwap,
+    access: Vec<AccessRule>,
+) -> Result<()> {
     let tables = swap.tables.values().map(|table| table.target.clone());
     block_reloaded_tables(ctx, tables.collect()).await?;
-    mirror_objects::sync_after_reload(ctx).await
+    mirror_objects::sync_after_reload(ctx, access).await
 }
 
 fn reload_plan(job: &LoadedJob) -> Result<&Plan> {

@@ -34,11 +34,26 @@ pub struct PgEndpoint {
     pub database: String,
     /// The default schema: the URL's `?schema=` parameter, or `public`.
     pub schema: String,
+    /// The roles whose default privileges apply in full: the URL's `?trusted_roles=` parameter.
+    pub trusted_roles: Vec<String>,
     /// The endpoint as `user@host:port/database` with every listed host, for messages.
     pub name: String,
     pub pool: ConnectionPool,
     /// The server instance that every connection must reach, or `None` outside a job.
     pub instance: Option<connector_base::InstancePin>,
+}
+
+const TRUSTED_ROLES_OPTION: &str = "trusted_roles";
+
+fn parse_trusted_roles(url: &str) -> Vec<String> {
+    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let mut roles = Vec::new();
+    for (key, list) in url::form_urlencoded::parse(query.as_bytes()) {
+        if key == TRUSTED_ROLES_OPTION {
+            roles.extend(list.split(',').map(str::to_owned));
+        }
+    }
+    roles
 }
 
 fn invalid_url(reason: &str) -> Error {
@@ -108,7 +123,7 @@ fn parse_host(url: &str, password: Password) -> Result<(PostgresConnectOptions, 
             ("sslkey", path) => tls.key = Some(path.into()),
             ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
             ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-            (SESSION_ATTRS_OPTION, _) => {}
+            (SESSION_ATTRS_OPTION | TRUSTED_ROLES_OPTION, _) => {}
             (other, value) => set_keepalive(&mut keepalive, other, value)?,
         }
     }
@@ -166,6 +181,7 @@ impl PgEndpoint {
             database: options.database.clone(),
             options,
             schema,
+            trusted_roles: parse_trusted_roles(&endpoint.url),
             pool: ConnectionPool::new(endpoint, password.current()?.as_ref()),
             instance: None,
         })

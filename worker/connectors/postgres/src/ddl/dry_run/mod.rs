@@ -14,6 +14,7 @@ use super::create_objects::{
 use super::{DDL_SETTINGS, DdlSession, sql_builder};
 use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::ddl::initial_privileges::InitialPrivileges;
 use crate::error::{PgError, UNDEFINED_TABLE};
 
 /// Query that tests whether the server's lock table is half full. The dry run holds a lock on every
@@ -52,6 +53,7 @@ pub async fn dry_run_ddl(host: &PgEndpoint, plan: &Plan) -> Result<Option<DdlDry
     session.run("BEGIN READ WRITE; SAVEPOINT steps").await?;
     let mut ddl = DdlSession {
         session,
+        privileges: InitialPrivileges::new(host),
         lease: LeaseCheck::always(),
         schema: host.schema.clone(),
         same_engine,

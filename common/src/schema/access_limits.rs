@@ -1,0 +1,174 @@
+//! The most access that objects may have when a job creates them: what the source grants to a role
+//! of the same name. A target withholds any other privilege that it would grant by default.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job, unquoted};
+use super::{Engine, SchemaObject, TableSchema};
+use crate::spec::job::JobSpec;
+
+/// Stands for the privileges of an owner.
+const ALL_PRIVILEGES: &str = "ALL";
+
+/// An object that has privileges on the source.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Securable {
+    /// A table, by its full name on the source. Rules and reloads create it under other names.
+    Table(String),
+    /// The sequences that belong to a table, which the target names itself.
+    SequencesOf(String),
+    /// Any other object. See [`Securable::named`].
+    Named(String),
+}
+
+impl Securable {
+    /// Returns the object that the target's SQL calls `name`, such as `ROUTINE public.total()`.
+    pub fn named(name: &str) -> Securable {
+        Securable::Named(unquoted(name))
+    }
+}
+
+#[derive(Clone, Debug)]
+struct SourceGrant {
+    role: String,
+    privileges: Vec<String>,
+    is_grantable: bool,
+}
+
+/// The source's privileges and row-level security. By default, they are unknown.
+#[derive(Clone, Debug, Default)]
+pub struct AccessLimits {
+    grants: Option<BTreeMap<Securable, Vec<SourceGrant>>>,
+    /// The direct members of each role.
+    members: BTreeMap<String, Vec<String>>,
+    /// The unquoted source names of the tables with row-level security.
+    secured_tables: BTreeSet<String>,
+}
+
+impl AccessLimits {
+    /// Returns the limits that the source's `rules` set. Without rules, no role has any privilege.
+    pub fn from_rules(rules: Vec<AccessRule>, engine: Engine, spec: &JobSpec) -> AccessLimits {
+        let mut limits = AccessLimits::default();
+        let mut grants = BTreeMap::<Securable, Vec<SourceGrant>>::new();
+        let mut named = Vec::new();
+        for mut rule in rules {
+            if let Some(role) = granted_role(&rule) {
+                let members = limits.members.entry(role.to_owned()).or_default();
+                members.push(rule.account.clone());
+            }
+            let Some(grant) = source_grant(&rule) else {
+                continue;
+            };
+            match rule.table.take() {
+                Some(table) if rule.object.starts_with("SEQUENCE ") => {
+                    grants
+                        .entry(Securable::SequencesOf(table))
+                        .or_default()
+                        .push(grant);
+                    named.push(rule);
+                }
+                Some(table) => grants
+                    .entry(Securable::Table(table))
+                    .or_default()
+                    .push(grant),
+                None => named.push(rule),
+            }
+        }
+        for rule in rules_for_job(named, engine, None, spec) {
+            let known = grants.entry(Securable::named(&rule.object)).or_default();
+            known.extend(source_grant(&rule));
+        }
+        limits.grants = Some(grants);
+        limits
+    }
+
+    /// Records the tables on which `objects`, with the source's names, enable row-level security.
+    pub fn with_row_security(mut self, objects: &[SchemaObject], spec: &JobSpec) -> AccessLimits {
+        let enabling = objects
+            .iter()
+            .filter(|object| enables_row_security(object) && spec.excluding(object).is_none());
+        self.secured_tables = enabling.map(|object| unquoted(&object.name)).collect();
+        self
+    }
+
+    /// Returns whether a source table has row-level security.
+    pub fn has_row_security(&self, table: &TableSchema) -> bool {
+        self.secured_tables.contains(&unquoted(&table.full_name()))
+    }
+
+    /// Returns whether the source's privileges are known. Those of another engine are not.
+    pub fn are_known(&self) -> bool {
+        self.grants.is_some()
+    }
+
+    /// Returns the quoted roles that were granted `privilege` on the whole object, and its owner.
+    pub fn grantees(
+        &self,
+        object: &Securable,
+        privilege: &str,
+        with_grant_option: bool,
+    ) -> Vec<&str> {
+        let grants = self.grants.as_ref().and_then(|grants| grants.get(object));
+        let matching = grants.into_iter().flatten().filter(|grant| {
+            let mut held = grant.privileges.iter();
+            (grant.is_grantable || !with_grant_option)
+                && held.any(|held| held == privilege || held == ALL_PRIVILEGES)
+        });
+        matching.map(|grant| grant.role.as_str()).collect()
+    }
+
+    /// Returns whether `role` has the privilege on the source, also through another role or `PUBLIC`.
+    pub fn allows(
+        &self,
+        role: &str,
+        object: &Securable,
+        privilege: &str,
+        with_grant_option: bool,
+    ) -> bool {
+        let mut unvisited = self.grantees(object, privilege, with_grant_option);
+        let mut holders = BTreeSet::new();
+        while let Some(holder) = unvisited.pop() {
+            if holders.insert(holder) {
+                let members = self.members.get(holder).into_iter().flatten();
+                unvisited.extend(members.map(String::as_str));
+            }
+        }
+        holders.contains(role) || holders.contains(PUBLIC)
+    }
+}
+
+fn enables_row_security(object: &SchemaObject) -> bool {
+    let mut statements = object.statements.iter();
+    statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))
+}
+
+/// Returns whether the object is a routine that runs with the privileges of its owner.
+pub fn is_security_definer(object: &SchemaObject) -> bool {
+    let create = object.statements.first();
+    create.is_some_and(|sql| sql.contains(" SECURITY DEFINER"))
+}
+
+/// Returns the role of a membership without options.
+fn granted_role(rule: &AccessRule) -> Option<&str> {
+    let rest = rule.grant.strip_prefix("GRANT ")?;
+    let role = rest
+        .strip_suffix(rule.account.as_str())?
+        .strip_suffix(" TO ");
+    role.filter(|_| rule.kind == AccessKind::Membership)
+}
+
+fn source_grant(rule: &AccessRule) -> Option<SourceGrant> {
+    let list = match rule.kind {
+        AccessKind::Owner => ALL_PRIVILEGES,
+        AccessKind::Privilege if !rule.is_for_columns() => {
+            rule.grant.strip_prefix("GRANT ")?.split_once(" ON ")?.0
+        }
+        _ => return None,
+    };
+    Some(SourceGrant {
+        role: rule.account.clone(),
+        privileges: list.split(", ").map(str::to_owned).collect(),
+        is_grantable: list == ALL_PRIVILEGES || rule.grant.ends_with(" WITH GRANT OPTION"),
+    })
+}

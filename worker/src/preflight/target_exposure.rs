@@ -1,0 +1,143 @@
+//! Names the access that will differ between source and target: default privileges that Sterna
+//! withholds, and restrictions that it cannot enforce.
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::access_limits::{AccessLimits, is_security_definer};
+use common::schema::{SchemaObject, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
+use connector_base::{Connector, Role};
+
+const DEFAULT_PRIVILEGES: &str = "default-privileges";
+const ROW_SECURITY_LOST: &str = "row-security-lost";
+
+fn warning(name: &str, found: String) -> Check {
+    Check::warning(name, CheckScope::Target, Code::Privileges, found)
+}
+
+fn fills_database(spec: &JobSpec) -> bool {
+    spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && !spec.has_rows()
+        && !spec.target.is_archive()
+}
+
+fn enforces_limits(database: &dyn Connector) -> bool {
+    database
+        .writable()
+        .is_ok_and(|target| target.enforces_access_limits())
+}
+
+/// Returns the warnings for a job that creates `migrated` out of the source's `objects`.
+pub(super) async fn check(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    (objects, migrated): (&[SchemaObject], &[SchemaObject]),
+) -> Vec<Check> {
+    if !fills_database(spec) {
+        return Vec::new();
+    }
+    let mut checks = Vec::from_iter(check_default_privileges(target, spec).await);
+    let limits = AccessLimits::default().with_row_security(objects, spec);
+    let secured = tables.iter().filter(|table| limits.has_row_security(table));
+    let secured = Vec::from_iter(secured.map(TableSchema::full_name));
+    let policies = |objects: &[SchemaObject]| {
+        objects
+            .iter()
+            .filter(|object| object.kind == "policy")
+            .count()
+    };
+    let gap = if !enforces_limits(target) {
+        Some("the target has none, so every account that can read these tables sees all rows")
+    } else if policies(migrated) < policies(objects) {
+        Some("the job's rules or exclusions omit policies, so roles will see other rows or none")
+    } else if !spec.makes_tables() {
+        Some("an existing target table that lacks it gets it only at completion or cutover")
+    } else {
+        None
+    };
+    if let Some(gap) = gap.filter(|_| !secured.is_empty()) {
+        let found = format!(
+            "the source has row-level security on {}",
+            format_name_list(&secured)
+        );
+        let check = warning(ROW_SECURITY_LOST, found).means(gap);
+        checks.push(check.fix("-- restrict access to these tables on the target yourself"));
+    }
+    if enforces_limits(target) && !spec.grants {
+        checks.extend(check_owner_privileges(migrated, !secured.is_empty()));
+    }
+    checks
+}
+
+/// Names the objects that will run as Sterna's role instead of their owner on the source.
+fn check_owner_privileges(objects: &[SchemaObject], has_row_security: bool) -> Option<Check> {
+    let affected = objects.iter().filter(|object| {
+        is_security_definer(object) || (has_row_security && object.kind == "view")
+    });
+    let names = Vec::from_iter(affected.map(SchemaObject::title));
+    let found = format!("Sterna's role will own {}", format_name_list(&names));
+    let check = warning("owner-privileges", found)
+        .means("objects that run as their owner can then read every row of the migrated tables")
+        .fix("-- use --grants, which migrates the owners");
+    (!names.is_empty()).then_some(check)
+}
+
+/// Names the roles whose default privileges the job withholds, since an application may rely on them.
+pub(crate) async fn check_default_privileges(
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Option<Check> {
+    if !fills_database(spec) || !enforces_limits(target) {
+        return None;
+    }
+    let roles = match target.automatic_grantees(Role::Target).await {
+        Ok(roles) => roles.join(", "),
+        Err(error) => return Some(check_not_run(DEFAULT_PRIVILEGES, CheckScope::Target, error)),
+    };
+    let found = format!("the target has default privileges for {roles}");
+    let check = warning(DEFAULT_PRIVILEGES, found)
+        .means(
+            "on the objects that Sterna creates, these roles get only the privileges that they have on \
+             a source of the same engine",
+        )
+        .fix("-- if an application relies on them, add ?trusted_roles=ROLE to the target URL before the copy, or use GRANT after it");
+    (!roles.is_empty()).then_some(check)
+}
+
+/// Names the accounts that can use every table of the target but not of the source, if the target
+/// cannot exempt a table. Returns `None` also if Sterna's account may not list them.
+pub(super) async fn check_database_grants(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Option<Check> {
+    if !fills_database(spec) || enforces_limits(target) {
+        return None;
+    }
+    let mut accounts = target.automatic_grantees(Role::Target).await.ok()?;
+    let entitled = source
+        .automatic_grantees(Role::Source)
+        .await
+        .unwrap_or_default();
+    accounts.retain(|account| !entitled.contains(account));
+    let found = format!(
+        "privileges on the whole database are granted to {}",
+        format_name_list(&accounts)
+    );
+    let check = warning("database-grants", found)
+        .means("these accounts can use every copied table, which they may be unable to do on the source")
+        .fix("-- revoke the privileges that are not intended, or use another target database");
+    (!accounts.is_empty()).then_some(check)
+}
+
+/// Returns the job note for a warning that users must see even if they never run `sterna check`.
+pub(super) fn note(check: &Check) -> Option<String> {
+    let fixes = check.fixes.concat();
+    let fix = fixes.trim_start_matches("-- ");
+    [DEFAULT_PRIVILEGES, ROW_SECURITY_LOST]
+        .contains(&check.name.as_str())
+        .then(|| format!("{}: {}; {fix}", check.found, check.means))
+}

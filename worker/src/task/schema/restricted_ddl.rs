@@ -1,0 +1,79 @@
+//! Runs the DDL that creates tables and other objects, which must not be more open than they are on
+//! the source. The source's privileges are read only if the target could exceed them.
+
+use common::base::error_code::ErrorClass;
+use common::cdc::refresh_planned_objects::altered_kind;
+use common::plan::{TablePlan, naming};
+use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::SchemaObject;
+use common::schema::access_limits::AccessLimits;
+use connector_base::{DdlRequest, Result, Role};
+
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::work_unit_context::TaskContext;
+
+pub async fn run(
+    ctx: &TaskContext,
+    kind: TaskKind,
+    tables: Vec<TablePlan>,
+    objects: Vec<SchemaObject>,
+) -> Result<TaskResult> {
+    let work = ctx.ddl_request(kind, tables, objects)?;
+    let (plan, target) = (ctx.plan()?, ctx.target()?);
+    let target = target.writable()?;
+    let mut limits = AccessLimits::default();
+    if target.enforces_access_limits() && plan.source.engine == plan.target.engine {
+        limits = ctx
+            .meter
+            .timed(WaitOn::Source, Box::pin(read_limits(ctx, &work)))
+            .await?;
+    }
+    ctx.meter
+        .timed(WaitOn::Target, target.define_restricted(work, limits))
+        .await?;
+    Ok(TaskResult::Done)
+}
+
+async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
+    let (limits, spec) = (read_privileges(ctx, work).await?, &ctx.job.spec);
+    // The plan of such a job omits or renames the objects that enable row-level security.
+    let needs_catalog = spec.reload.is_some()
+        || !spec.rules.is_empty()
+        || !spec.schema_map.is_empty()
+        || naming::default_schema_rename(spec).is_some();
+    if work.kind == TaskKind::Create && needs_catalog && !spec.has_rows() {
+        let source = ctx.source()?.inspect(Role::Source, spec).await?;
+        return Ok(limits.with_row_security(&source.objects, spec));
+    }
+    Ok(limits.with_row_security(&work.objects, spec))
+}
+
+async fn read_privileges(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
+    let (source, spec) = (&ctx.plan()?.source, &ctx.job.spec);
+    let limits = |rules| AccessLimits::from_rules(rules, source.engine, &spec.reading(source));
+    if spec.grants && spec.reload.is_none() && !spec.has_rows() {
+        // The privileges follow the owners, on which the rows of a view or routine depend.
+        return Ok(limits(Vec::new()));
+    }
+    // Routines are public even without default privileges.
+    let has_routines = work
+        .objects
+        .iter()
+        .any(|object| ["function", "procedure", "aggregate"].contains(&altered_kind(object)));
+    if !has_routines
+        && ctx
+            .target()?
+            .automatic_grantees(Role::Target)
+            .await?
+            .is_empty()
+    {
+        return Ok(AccessLimits::default());
+    }
+    match ctx.source()?.access_rules(spec).await {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            tracing::info!(lease = %ctx.lease, %error, "the source's privileges are unknown");
+            Ok(AccessLimits::default())
+        }
+        rules => rules.map(limits),
+    }
+}
