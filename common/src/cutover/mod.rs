@@ -4,6 +4,8 @@
 //! The *active side* is the database that applications write to. A cutover attempt moves it from
 //! the *old side* to the *new side*.
 
+pub mod block_scope;
+pub mod key_generators;
 mod lag_and_timeout_decisions;
 pub mod mirrored_objects;
 pub mod reverse_replication_plan;
@@ -242,7 +244,7 @@ pub struct CutoverTask {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
     /// Whether clients are paused. The write-blocking triggers were counted earlier and are not
-    /// counted again while clients wait.
+    /// counted again while clients wait. For `Disarm`, see [`CutoverTask::drops_only_triggers`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
     /// For [`CutoverOperation::Look`], the verification status when the task is assigned. Writes by
@@ -263,6 +265,14 @@ pub struct CutoverTask {
     /// Whether the attempt was requested with `--no-reverse`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_reverse: bool,
+}
+
+impl CutoverTask {
+    /// Returns whether the task drops the triggers of the active side but keeps its switch, which
+    /// records the fencing token and that the side is active. An older worker removes both.
+    pub fn drops_only_triggers(&self) -> bool {
+        self.held && matches!(self.act, CutoverOperation::Disarm { .. })
+    }
 }
 
 /// The extent to which source and target have been verified to be equal.

@@ -1,6 +1,6 @@
 //! Plans reverse replication by inverting a job's table and column mapping. The original source
-//! keeps its column types, and replicated values are checked against them. Renames are inverted;
-//! rules and casts that cannot be inverted are reported.
+//! keeps its column types, and replicated values are checked against them. Renames and row
+//! filters are inverted; rules and casts that cannot be inverted are reported.
 
 use std::collections::BTreeSet;
 
@@ -69,7 +69,11 @@ fn is_same_engine(plan: &Plan) -> bool {
 /// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
 /// there are none.
 pub fn check_irreversible(plan: &Plan) -> Option<Check> {
-    let changes: Vec<String> = plan.tables.iter().flat_map(irreversible_changes).collect();
+    let changes: Vec<String> = plan
+        .tables
+        .iter()
+        .flat_map(|table| irreversible_changes(table, plan))
+        .collect();
     let found = abbreviate_list(&changes)?;
     let impact = "data that the job omits or changes cannot be replicated back to the source";
     Some(
@@ -77,6 +81,34 @@ pub fn check_irreversible(plan: &Plan) -> Option<Check> {
             .means(impact)
             .fix(DISABLE_REVERSE_REMEDY),
     )
+}
+
+/// Like [`check_irreversible`], but also fails for target tables in which the job's rows cannot be
+/// told from others.
+pub fn check_reversibility(spec: &JobSpec, plan: &Plan) -> Option<Check> {
+    let irreversible = check_irreversible(plan);
+    if irreversible.is_some() || !spec.shares_tables() || !plan.strategy.scopes_write_blocks {
+        return irreversible;
+    }
+    let names = plan.tables.iter().map(|table| table.source.full_name());
+    let shared = Vec::from_iter(names.filter(|name| !plan.strategy.claimed_tables.contains(name)));
+    let found = format!(
+        "the job appends to {}, and no row filter tells its rows from the target's other rows",
+        abbreviate_list(&shared)?
+    );
+    Some(
+        Check::failed("way-back", CheckScope::Both, Code::CutoverRefused, found)
+            .means("changes to the other rows would be replicated to the source too")
+            .fix(DISABLE_REVERSE_REMEDY),
+    )
+}
+
+/// Returns the filter that selects the job's rows on the target, if both sides can evaluate it.
+fn inverse_filter(table: &TablePlan, plan: &Plan) -> Option<String> {
+    table
+        .source_predicate(plan.source.engine)
+        .filter(|_| plan.strategy.scopes_write_blocks)?;
+    table.target_predicate(plan.target.engine)?.cel()
 }
 
 /// Removes the reverse replication checks unless reverse replication is requested (`requested`).
@@ -92,12 +124,12 @@ pub fn filter_reverse_checks(found: &mut Vec<Check>, requested: bool) {
     }
 }
 
-fn irreversible_changes(table: &TablePlan) -> Vec<String> {
+fn irreversible_changes(table: &TablePlan, plan: &Plan) -> Vec<String> {
     let name = table.source.full_name();
     let mut found = Vec::new();
     if let Some(rule) = &table.rule {
-        if rule.filter.is_some() {
-            found.push(format!("{name} has a row filter"));
+        if rule.filter.is_some() && inverse_filter(table, plan).is_none() {
+            found.push(format!("{name} has a row filter that cannot be inverted"));
         }
         for change in &rule.columns {
             let column = &change.column;
@@ -129,7 +161,7 @@ fn irreversible_changes(table: &TablePlan) -> Vec<String> {
 
 /// Joins the first few names and appends the number of remaining ones. Returns `None` for an empty
 /// list.
-fn abbreviate_list(all: &[String]) -> Option<String> {
+pub(super) fn abbreviate_list(all: &[String]) -> Option<String> {
     let mut text = all.get(..all.len().min(SHOWN_MAX))?.join(", ");
     if all.len() > SHOWN_MAX {
         text.push_str(&format!(" and {} more", all.len() - SHOWN_MAX));
@@ -282,9 +314,11 @@ fn inverse_rule(table: &TablePlan, plan: &Plan) -> Option<TableRule> {
     let rename = (stored.name != table.source.name).then(|| table.source.name.clone());
     // Between databases of the same engine, values are checked only in tables that have a rule.
     let is_changed = is_same_engine(plan) && table.form == CellForm::Canonical;
-    (is_changed || rename.is_some() || !columns.is_empty()).then(|| TableRule {
+    let filter = inverse_filter(table, plan);
+    (is_changed || filter.is_some() || rename.is_some() || !columns.is_empty()).then(|| TableRule {
         table: stored.full_name(),
         rename,
+        filter,
         columns,
         ..TableRule::default()
     })
@@ -338,7 +372,7 @@ pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
 /// Predicts the reverse replication check from the job's plan alone, before the target tables
 /// exist.
 pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
-    if let Some(closed) = check_irreversible(plan) {
+    if let Some(closed) = check_reversibility(spec, plan) {
         return closed;
     }
     let reverse = ReverseReplication::new(JobId(0), 1, Side::Source);
@@ -617,7 +651,9 @@ pub(super) mod tests {
         };
         assert_eq!(closed_by(|_| {}), None);
         let found = closed_by(|rule| rule.filter = Some("id > 1".to_owned()));
-        assert_eq!(found.as_deref(), Some("customer has a row filter"));
+        assert_eq!(found.as_deref(), None);
+        let found = closed_by(|rule| rule.filter = Some("id + id > 1".to_owned()));
+        assert!(found.is_some_and(|found| found.contains("customer has a row filter")));
         let found = closed_by(|rule| {
             rule.columns.push(ColumnRule {
                 column: "name".to_owned(),

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use super::block_scope::table_on_side;
 use super::{SequenceValue, Side, reverse_replication_plan};
 use crate::base::id::TableNo;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::{ColumnDefault, TableSchema};
+use crate::schema::ColumnDefault;
 
 /// Translates the old side's next sequence values to the tables and columns of side `to`.
 pub fn map_sequence_values(
@@ -57,15 +58,8 @@ pub fn map_sequence_values(
     mapped
 }
 
-fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
-    match side {
-        Side::Source => &table.source,
-        Side::Target => &table.target,
-    }
-}
-
 /// Returns the name on side `to` of the column that is called `name` on the other side.
-fn column_name_on_side(table: &TablePlan, to: Side, name: &str) -> String {
+pub(super) fn column_name_on_side(table: &TablePlan, to: Side, name: &str) -> String {
     let mut pairs = reverse_replication_plan::column_pairs(table);
     let found = pairs.find_map(|(source, target)| match to {
         Side::Target => (source == name).then_some(target.name.as_str()),

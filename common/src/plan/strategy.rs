@@ -33,6 +33,10 @@ pub struct PlanStrategy {
     /// Whether a task watches the source's change log during the copy and the index builds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retains_log: bool,
+    /// Whether write blocks and reverse replication follow the job's scope, and the active side's
+    /// triggers are dropped after each cutover attempt.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub scopes_write_blocks: bool,
     /// Whether the job creates the plan's ported objects, and updates their list during CDC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ports_objects: bool,
@@ -50,6 +54,7 @@ impl PlanStrategy {
             overlaps_phases: true,
             snapshot_sessions_max: None,
             retains_log: false,
+            scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
             claimed_tables: BTreeSet::new(),

@@ -99,6 +99,9 @@ impl State {
         if replaces_attempt {
             job.hand_over_attempt(&mut attempt);
         }
+        if !dry_run {
+            job.drop_waiting_trigger_removal();
+        }
         attempt.dropped = job.apart.aside.keys().copied().collect();
         job.cutover = Some(Box::new(attempt));
         let kind = EventKind::CutoverAsked { round, to, dry_run };
@@ -334,7 +337,7 @@ impl Job {
         let requested = self.needs_reverse(attempt) && attempt.to == Side::Target;
         { self.plan.as_deref() }
             .filter(|_| requested)
-            .and_then(reverse_replication_plan::check_irreversible)
+            .and_then(|plan| reverse_replication_plan::check_reversibility(&self.spec, plan))
     }
 }
 

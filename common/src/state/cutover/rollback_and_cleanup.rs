@@ -242,14 +242,43 @@ impl Job {
         }
     }
 
-    /// Removes both write blocks after an aborted first cutover. After later attempts they stay
-    /// installed.
+    /// Removes both write blocks after an aborted first cutover. After later attempts the inactive
+    /// side stays blocked.
     pub(super) fn add_write_block_removal(&mut self) {
         if self.phase == Phase::Following {
             self.add_cutover_task(CutoverOperation::Disarm { side: Side::Source });
             self.add_cutover_task(CutoverOperation::Disarm { side: Side::Target });
         }
         self.add_deferred_actions();
+    }
+
+    /// Adds the task that drops the active side's triggers when an attempt has ended. With them,
+    /// applications would depend on Sterna's account.
+    pub(super) fn add_block_trigger_removal(&mut self) {
+        let is_due = self.phase == Phase::CutOver
+            && self
+                .plan
+                .iter()
+                .any(|plan| plan.strategy.scopes_write_blocks);
+        // The rollback of a dry run drops no background task, so none needs to be replaced.
+        if let Some(attempt) = self.cutover.as_deref().filter(|it| is_due && !it.dry_run) {
+            let side = self.authority;
+            let mut task = self.cutover_task(attempt, CutoverOperation::Disarm { side });
+            task.held = true;
+            self.add_task(TaskKind::Cutover(Box::new(task)));
+        }
+    }
+
+    /// Drops a removal of triggers that is not running, because a new attempt needs them.
+    pub(super) fn drop_waiting_trigger_removal(&mut self) {
+        for no in self.index.tasks.iter().collect::<Vec<_>>() {
+            let task = &self.tasks[no.0 as usize];
+            if matches!(&task.kind, TaskKind::Cutover(step) if step.drops_only_triggers())
+                && matches!(task.stage, TaskStage::Waiting { .. })
+            {
+                self.set_task_stage(no, TaskStage::Dropped);
+            }
+        }
     }
 
     /// Adds the compensating tasks that were deferred to the end of the attempt. Returns false if
@@ -335,7 +364,9 @@ impl Job {
             if !self.is_background_task(&task.kind) {
                 continue;
             }
-            if !lift && matches!(task.kind, TaskKind::Cutover(_)) {
+            if !lift
+                && matches!(&task.kind, TaskKind::Cutover(step) if step.act == CutoverOperation::Close)
+            {
                 // Nothing will block writes on the unreachable side if it returns.
                 let why = task.last_failure.as_ref();
                 let why = why.map_or("the server was unreachable", |why| why.what.as_str());

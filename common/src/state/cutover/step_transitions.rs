@@ -192,6 +192,7 @@ impl State {
         }
         self.log(Some(id), EventKind::CutoverStep { round, step });
         if step.is_over() {
+            self.existing_job(id).add_block_trigger_removal();
             // Start any reload that was waiting for the cutover to end.
             self.begin_reload(self.stream_of(id).map_or(id, |(stream, _)| stream));
         }
@@ -348,6 +349,10 @@ impl Job {
         step: &CutoverTask,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
+        if step.drops_only_triggers() {
+            // This task outlives its attempt.
+            return Ok(Ok(()));
+        }
         let attempt = self.cutover.as_deref_mut();
         let Some(cutover) = attempt.filter(|cutover| cutover.round == step.round) else {
             return Err(wrong_state("that cutover attempt has already ended"));
@@ -457,6 +462,11 @@ impl Job {
         match kind {
             TaskKind::Follow { .. } => kind.is_endless(),
             TaskKind::Release => true,
+            // A new attempt waits for this task, which could otherwise drop that attempt's triggers.
+            TaskKind::Cutover(step) if step.drops_only_triggers() => self
+                .cutover
+                .iter()
+                .all(|attempt| attempt.dry_run || attempt.step.is_over()),
             // Blocks writes on a side that was unreachable during an emergency failback.
             TaskKind::Cutover(step) => {
                 step.act == CutoverOperation::Close && step.to == self.authority

@@ -428,6 +428,8 @@ impl CutoverWorld {
                 let failed = !self.faults_disabled && self.chance(30);
                 if failed {
                     transient_failure("injected transient failure")
+                } else if step.drops_only_triggers() {
+                    Ok(TaskResult::Done)
                 } else {
                     self.run_cutover_step(step.to, &step.act, token, stale)
                 }

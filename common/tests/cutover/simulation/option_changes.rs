@@ -53,14 +53,14 @@ impl CutoverWorld {
         (before, takes(self))
     }
 
-    /// Starts the cutover of a job with a row filter, then enables reverse replication. Returns the
-    /// attempt's step and failure immediately afterwards.
+    /// Starts the cutover of a job with an irreversible filter, then enables reverse replication.
+    /// Returns the attempt's step and failure immediately afterwards.
     pub fn enable_reverse_replication(&mut self) -> (CutoverStep, String) {
         self.amend(|spec| {
             spec.cutover.reverse = false;
             spec.rules = vec![TableRule {
                 table: "users".to_owned(),
-                filter: Some("id > 0".to_owned()),
+                filter: Some("id + id > 0".to_owned()),
                 ..TableRule::default()
             }];
         });

@@ -18,6 +18,7 @@ mod read;
 use async_trait::async_trait;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
+use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
@@ -66,11 +67,13 @@ use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 #[derive(Clone)]
 pub struct MysqlConnector {
     host: MysqlHost,
+    block_scope: BlockScope,
 }
 
 impl MysqlConnector {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<MysqlConnector> {
         Ok(MysqlConnector {
+            block_scope: BlockScope::default(),
             host: MysqlHost::new(endpoint, secrets.password(endpoint)?)?,
         })
     }
@@ -281,6 +284,10 @@ impl Connector for MysqlConnector {
 
     fn followable(&self) -> Result<&dyn CdcSource> {
         Ok(self)
+    }
+
+    fn set_block_scope(&mut self, scope: BlockScope) {
+        self.block_scope = scope;
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

@@ -18,6 +18,7 @@ mod read;
 use async_trait::async_trait;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
+use common::cutover::block_scope::BlockScope;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
@@ -70,11 +71,13 @@ use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 #[derive(Clone)]
 pub struct Postgres {
     host: PgEndpoint,
+    block_scope: BlockScope,
 }
 
 impl Postgres {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<Postgres> {
         Ok(Postgres {
+            block_scope: BlockScope::default(),
             host: PgEndpoint::new(endpoint, secrets.password(endpoint)?)?,
         })
     }
@@ -282,6 +285,10 @@ impl Connector for Postgres {
 
     fn followable(&self) -> Result<&dyn CdcSource> {
         Ok(self)
+    }
+
+    fn set_block_scope(&mut self, scope: BlockScope) {
+        self.block_scope = scope;
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

@@ -24,6 +24,7 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{JobUid, TableNo};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
+use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
@@ -60,6 +61,7 @@ use self::read::{backup_row_conversion, key_sampling, snapshot, source_write_det
 #[derive(Clone, Debug)]
 pub struct SqliteConnector {
     path: PathBuf,
+    block_scope: BlockScope,
 }
 
 impl SqliteConnector {
@@ -77,7 +79,10 @@ impl SqliteConnector {
         }
         // Use an absolute path so that SQLite never interprets it as a `file:` URI.
         match std::path::absolute(path) {
-            Ok(path) => Ok(SqliteConnector { path }),
+            Ok(path) => Ok(SqliteConnector {
+                block_scope: BlockScope::default(),
+                path,
+            }),
             Err(error) => Err(Error::permanent(
                 Code::Usage,
                 format!("cannot resolve path {path}: {error}"),
@@ -414,6 +419,10 @@ impl Connector for SqliteConnector {
 
     fn followable(&self) -> Result<&dyn CdcSource> {
         Ok(self)
+    }
+
+    fn set_block_scope(&mut self, scope: BlockScope) {
+        self.block_scope = scope;
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

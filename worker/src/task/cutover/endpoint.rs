@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use common::base::id::TableNo;
+use common::cutover::block_scope::BlockScope;
 use common::cutover::{
     CutoverTask, HookCall, HookKind, Side, VerificationCoverage, WriteBlockMethod,
 };
@@ -81,6 +82,7 @@ pub(super) struct CutoverEndpoint {
     pub side: Side,
     pub connector: Box<dyn Connector>,
     pub work: WriteBlockRequest,
+    pub scope: BlockScope,
 }
 
 impl CutoverEndpoint {
@@ -89,10 +91,12 @@ impl CutoverEndpoint {
         step: &CutoverTask,
         side: Side,
     ) -> Result<CutoverEndpoint> {
-        let connector = match side {
+        let mut connector = match side {
             Side::Source => ctx.source()?,
             Side::Target => ctx.target()?,
         };
+        let scope = BlockScope::from_plan(ctx.plan()?, &ctx.job.spec, side, step.is_first);
+        connector.set_block_scope(scope.clone());
         let task = match ctx.lease.unit {
             WorkUnit::Task(no) => u64::from(no.0),
             WorkUnit::Partition(_) => 0,
@@ -113,6 +117,7 @@ impl CutoverEndpoint {
             side,
             connector,
             work,
+            scope,
         })
     }
 
@@ -176,7 +181,14 @@ impl CutoverEndpoint {
             ..self.work.clone()
         };
         let found = self.connector.guardable()?.others(&all).await;
-        let found = found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what));
+        let found = match found {
+            Ok(ExternalWrites::Wrote { .. }) if self.scope.is_shared() => {
+                let why = "writes to the job's rows cannot be told from those to other rows";
+                ExternalWrites::Unknown(why.to_owned())
+            }
+            Ok(found) => found,
+            Err(error) => ExternalWrites::Unknown(error.failure.what),
+        };
         let (end, job) = (self.work.end, &self.work.name);
         Ok(external_write_check::check_external_writes(
             end, job, found, coverage,

@@ -21,7 +21,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_objects;
 
 pub async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
-    let done = fault_point_after(&step.act);
+    let done = fault_point_after(&step.act).filter(|_| !step.drops_only_triggers());
     let result = execute_step(ctx, step).await?;
     if let Some(done) = done {
         fault_injection::point(done).await?;
@@ -99,7 +99,12 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
         }
         CutoverOperation::Disarm { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
-            end.connector.guardable()?.disarm(&end.work).await?;
+            let guard = end.connector.guardable()?;
+            if step.drops_only_triggers() {
+                guard.drop_triggers(&end.work).await?;
+            } else {
+                guard.disarm(&end.work).await?;
+            }
             TaskResult::Done
         }
         CutoverOperation::Lift { side } => {

@@ -1,18 +1,23 @@
 //! Detects writes that bypassed the write block during a cutover, by scanning the source's change
-//! log after the target's checkpoint.
+//! log after the target's checkpoint. Changes to rows outside the job's filters do not count.
 
+use std::collections::BTreeSet;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits::WRITE_BLOCK_WAIT_MS;
-use common::cdc::{Checkpoint, StartPosition};
-use common::plan::TablePlan;
+use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp, Checkpoint, StartPosition};
+use common::plan::{Plan, TablePlan};
+use common::throttle::MonitoredSide;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SKIP_ALL_CHANGES};
 use connector_base::{Error, Result, StreamRequest};
 use tokio::time::timeout;
 
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
+use crate::task::verify::range_hashing::RangeReader;
 
 /// Fails, naming the table, if the source's change log has a row change or DDL for the job after
 /// the checkpoint.
@@ -37,10 +42,6 @@ pub async fn ensure_no_late_writes(
             .keys()
             .map(|no| (*no, SKIP_ALL_CHANGES)),
     );
-    let name = |no: TableNo| {
-        let table = tables.get(no.0 as usize);
-        table.map_or_else(|| no.to_string(), |table| table.source.full_name())
-    };
     let request = StreamRequest {
         job: ctx.job.keeper().clone(),
         tables: tables.iter().map(TablePlan::source_side).collect(),
@@ -54,6 +55,7 @@ pub async fn ensure_no_late_writes(
     let mut stream = log.changes(request).await?;
     stream.tell_at(end);
     let wait_limit = Duration::from_millis(WRITE_BLOCK_WAIT_MS);
+    let mut changes = LateChanges::default();
     loop {
         let event = timeout(wait_limit, stream.next()).await;
         let event = event.map_err(|_| {
@@ -62,15 +64,70 @@ pub async fn ensure_no_late_writes(
             Error::transient(Code::SourceFailed, what)
         })??;
         match event {
-            ChangeEvent::Rows(batch) => return Err(late_write_error(&name(batch.table))),
+            ChangeEvent::Rows(batch) => changes.ensure_out_of_scope(ctx, &plan, &batch)?,
             ChangeEvent::Drift(drift) => return Err(late_write_error(&drift.name)),
             ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position }
                 if position.order >= end =>
             {
-                return Ok(());
+                return Box::pin(changes.ensure_no_row_left(ctx, &plan)).await;
             }
             ChangeEvent::Begin(_) | ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. } => {}
         }
+    }
+}
+
+/// Tells the changes to the job's rows from those of other tenants.
+#[derive(Default)]
+struct LateChanges {
+    tables: ReplicatedTables,
+    /// The tables with a change that logged only the old key, which may have been the job's.
+    undecided: BTreeSet<TableNo>,
+}
+
+impl LateChanges {
+    fn ensure_out_of_scope(
+        &mut self,
+        ctx: &TaskContext,
+        plan: &Plan,
+        batch: &ChangeBatch,
+    ) -> Result<()> {
+        let planned = plan.table(batch.table);
+        let late_write = || Err(late_write_error(&planned.source.full_name()));
+        if !planned.has_filter() {
+            return late_write();
+        }
+        let table = match self.tables.entry(batch.table) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                entry.insert(ReplicatedTable::new(ctx, planned.clone(), batch.table)?)
+            }
+        };
+        for change in table.row_changes(batch, &mut ChangeCounts::default())? {
+            if change.op != ChangeOp::Delete || !batch.old_is_key {
+                return late_write();
+            }
+            self.undecided.insert(batch.table);
+        }
+        Ok(())
+    }
+
+    /// No row has entered the scope, so equal row counts prove that none has left it.
+    async fn ensure_no_row_left(self, ctx: &TaskContext, plan: &Plan) -> Result<()> {
+        for no in self.undecided {
+            let table = plan.table(no);
+            let range = RangeReader::new(ctx, table.clone(), Vec::new(), Vec::new(), None)?;
+            let (mut at_source, mut at_target) = (0u64, 0u64);
+            range
+                .for_each_row(MonitoredSide::Target, |_, _| at_target += 1)
+                .await?;
+            range
+                .for_each_row(MonitoredSide::Source, |_, _| at_source += 1)
+                .await?;
+            if at_source != at_target {
+                return Err(late_write_error(&table.source.full_name()));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::cutover::{
-    CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, reverse_replication_plan,
+    CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
+    reverse_replication_plan,
 };
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
@@ -13,7 +14,7 @@ use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{CheckRequest, CutoverRole, Error, Result, Role};
 
-use super::endpoint::{CutoverEndpoint, hook_call};
+use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
 use super::{hooks, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
@@ -42,6 +43,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let others = [others?].into_iter().chain(hooks).collect();
     let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
     found.extend(unreplicated_children(ctx, step, &old).await?);
+    found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(probe::check(ctx, step, false)).await?);
     reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
     match preflight::blocking_error(&found) {
@@ -58,6 +60,40 @@ pub fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
 /// Returns whether the job that replicates to the new side finds new tables by itself.
 fn detects_new_tables(step: &CutoverTask) -> bool {
     step.is_first || step.mirrored
+}
+
+/// Checks the effects on the writers of rows that the job does not own.
+async fn check_other_tenants(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<Check>> {
+    let (plan, mut checks) = (plan_without_dropped(ctx, step)?, Vec::new());
+    for end in [old, new] {
+        checks.extend(block_scope::check_block_scope(
+            &plan,
+            &ctx.job.spec,
+            end.side,
+            &end.scope,
+        ));
+    }
+    if needs_reverse(ctx, step) && old.scope.is_shared() {
+        let at_old = old.connector.guardable()?.key_generators(&old.work).await?;
+        let at_new = new.connector.guardable()?.key_generators(&new.work).await?;
+        checks.push(key_generators::check_generated_keys(
+            &plan, step.to, &old.scope, &at_old, &at_new,
+        ));
+    }
+    if needs_reverse(ctx, step) && !new.work.tables.iter().all(|table| new.scope.blocks(table)) {
+        let found = "the job appends to tables in which no row filter identifies its rows";
+        let impact = "reverse replication and failback would include the rows of other sources; \
+             cut over a merge without reverse replication";
+        checks.push(
+            Check::warning("way-back-scope", new.work.end, Code::CheckFound, found).means(impact),
+        );
+    }
+    Ok(checks)
 }
 
 /// Checks that each configured hook can be called. Returns nothing if there are no hooks.
@@ -120,8 +156,8 @@ async fn check_reverse_replication(
     new: &CutoverEndpoint,
 ) -> Result<Vec<Check>> {
     let (job, plan) = (&ctx.job.spec, ctx.plan()?);
-    let closed =
-        step.to == Side::Target && reverse_replication_plan::check_irreversible(plan).is_some();
+    let closed = step.to == Side::Target
+        && reverse_replication_plan::check_reversibility(job, plan).is_some();
     if !needs_reverse(ctx, step) || closed {
         return Ok(Vec::new());
     }

@@ -9,7 +9,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cutover::{Side, WriteBlockMethod};
 use common::spec::job::JobSpec;
-use connector_base::api::write_block::WriteBlockListing;
+use connector_base::api::write_block::{InstalledWriteBlock, WriteBlockListing};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Connector, Error, LeaseCheck, Result, Role, WriteBlockRequest};
 
@@ -48,7 +48,12 @@ struct BlockedSide {
 }
 
 impl BlockedSide {
-    async fn inspect(spec: &JobSpec, secrets: &Secrets, side: Side) -> Result<BlockedSide> {
+    /// Connects to one side and lists its enabled write blocks.
+    async fn list_blocks(
+        spec: &JobSpec,
+        secrets: &Secrets,
+        side: Side,
+    ) -> Result<(Box<dyn Connector>, Vec<InstalledWriteBlock>)> {
         let (endpoint, role) = match side {
             Side::Source => (&spec.source, Role::Source),
             Side::Target => (&spec.target, Role::Target),
@@ -59,6 +64,15 @@ impl BlockedSide {
             WriteBlockListing::Unknown(failure) => return Err(Error::refused(failure)),
         };
         blocks.retain(|block| !block.is_open);
+        Ok((connector, blocks))
+    }
+
+    async fn inspect(
+        spec: &JobSpec,
+        side: Side,
+        connector: Box<dyn Connector>,
+        mut blocks: Vec<InstalledWriteBlock>,
+    ) -> Result<BlockedSide> {
         if blocks.len() > 1 {
             return Err(several_jobs_error());
         }
@@ -89,8 +103,18 @@ fn several_jobs_error() -> Error {
 impl BlockedPair {
     /// Reads the write blocks of both databases, without changing anything.
     pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<BlockedPair> {
-        let source = BlockedSide::inspect(spec, secrets, Side::Source).await?;
-        let target = BlockedSide::inspect(spec, secrets, Side::Target).await?;
+        let (source, mut at_source) = BlockedSide::list_blocks(spec, secrets, Side::Source).await?;
+        let (target, mut at_target) = BlockedSide::list_blocks(spec, secrets, Side::Target).await?;
+        // Tenants that moved earlier stay blocked on one side. Only an interrupted job blocks both.
+        let jobs = at_source.iter().map(|block| block.job.clone());
+        let interrupted =
+            Vec::from_iter(jobs.filter(|job| at_target.iter().any(|block| block.job == *job)));
+        if !interrupted.is_empty() {
+            at_source.retain(|block| interrupted.contains(&block.job));
+            at_target.retain(|block| interrupted.contains(&block.job));
+        }
+        let source = BlockedSide::inspect(spec, Side::Source, source, at_source).await?;
+        let target = BlockedSide::inspect(spec, Side::Target, target, at_target).await?;
         match (&source.block, &target.block) {
             (Some(left), Some(right)) if left.job != right.job => Err(several_jobs_error()),
             _ => Ok(BlockedPair { source, target }),

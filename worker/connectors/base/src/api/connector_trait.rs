@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::cutover::block_scope::BlockScope;
 use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
@@ -294,6 +295,11 @@ pub trait Connector: Send + Sync {
     fn followable(&self) -> Result<&dyn CdcSource> {
         let what = "this engine has no change log, so it does not support CDC";
         Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Limits the write blocks of [`Connector::guardable`] to the rows in `scope`.
+    fn set_block_scope(&mut self, scope: BlockScope) {
+        let _ = scope;
     }
 
     /// Returns the interface for blocking writes during a cutover. Fails if the engine cannot block

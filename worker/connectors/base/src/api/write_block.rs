@@ -4,7 +4,7 @@
 //! Every table gets a write-blocking trigger that consults one switch per database, the write
 //! block. Creating the triggers locks each table briefly and can take minutes in total, so it
 //! happens while applications are still running. Enabling the write block takes milliseconds and
-//! survives crashes.
+//! survives crashes. `Connector::set_block_scope` limits the triggers to some rows.
 //!
 //! The triggers do not block DDL, writes to tables created later, or TRUNCATE on engines without
 //! TRUNCATE triggers. These are detected in the source's change log or by
@@ -15,6 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
+use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
@@ -23,6 +24,7 @@ use super::endpoint_role_and_diagnostics::Role;
 use super::error::{Error, Result};
 use super::external_write_check::ExternalWrites;
 use crate::shared::lease_validity::LeaseCheck;
+use crate::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 
 /// A table whose rows are also rows of its parent table.
 #[derive(Clone, Debug)]
@@ -112,6 +114,18 @@ pub trait WriteBlocker: Send + Sync {
     /// Succeeds if none exist.
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()>;
 
+    /// Drops the triggers of a disabled write block, and does nothing to an enabled one. The switch
+    /// stays and records the job's tables, so that [`WriteBlocker::gates`] still lists them.
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
+        let _ = work;
+        Ok(())
+    }
+
+    /// Describes the values that the sequences and auto-increment columns of the tables generate.
+    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
+        Ok(KeyGenerator::for_auto_increment(&work.tables, 1, 1))
+    }
+
     /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with
     /// earlier values were deleted.
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>>;
@@ -177,9 +191,14 @@ pub struct InstalledWriteBlock {
     pub job: String,
     /// Whether the write block is disabled, so that applications can write.
     pub is_open: bool,
-    /// The tables with write-blocking triggers. Empty if no trigger is visible; the write block is
+    /// The tables that have or had write-blocking triggers. Empty if unknown; the write block is
     /// then assumed to cover the whole database.
     pub tables: Vec<TableRef>,
+}
+
+/// Parses the result of [`WriteBlockRequest::table_list`]. Any other text lists no tables.
+pub fn parse_table_list(text: &str) -> Vec<TableRef> {
+    serde_json::from_str(text).unwrap_or_default()
 }
 
 /// The target tables on which to detect external writes. See [`WriteBlocker::watch`].
@@ -230,6 +249,45 @@ impl WriteBlockRequest {
             self.name
         );
         message.chars().take(128).collect()
+    }
+
+    /// Returns the names of the job's tables in the form that a switch stores.
+    pub fn table_list(&self, default_schema: Option<&str>) -> String {
+        let tables = self.tables.iter().map(|table| TableRef {
+            schema: table
+                .schema
+                .as_deref()
+                .or(default_schema)
+                .map(str::to_owned),
+            name: table.name.clone(),
+        });
+        serde_json::to_string(&Vec::from_iter(tables)).expect("names can be serialized")
+    }
+
+    /// Returns the check that names the foreign keys between the job's tables and other tables.
+    pub fn check_boundary_keys(&self, keys: Result<Vec<String>>) -> Check {
+        let name = "boundary-keys";
+        let keys = match keys {
+            Ok(keys) => keys,
+            Err(error) => return check_not_run(name, self.end, error),
+        };
+        if keys.is_empty() {
+            return Check::passed(
+                name,
+                self.end,
+                "no foreign key links the job's tables to others",
+            );
+        }
+        let found = format!(
+            "foreign keys link the job's tables to others: {}",
+            format_name_list(&keys)
+        );
+        Check::warning(name, self.end, Code::CheckFound, found)
+            .means(
+                "after the switch, these keys check only the inactive copy of the job's rows, \
+                 and a write that would cascade to those rows is rejected",
+            )
+            .fix("-- drop these foreign keys first, or move the linked tables in the same job")
     }
 
     /// Describes what can bypass the write block. `triggers` and `read_only` are the engine's
@@ -284,7 +342,7 @@ impl WriteBlockRequest {
         let blockers = if blockers.is_empty() {
             "unidentified write transactions".to_owned()
         } else {
-            crate::shared::preflight::check_result_builders::format_name_list(blockers)
+            format_name_list(blockers)
         };
         let what = format!(
             "{action} on the {} timed out waiting for {blockers}",

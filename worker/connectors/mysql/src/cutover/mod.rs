@@ -3,14 +3,16 @@
 //! Each table gets three row-level triggers that read the job's control row in `sterna_gate` with a
 //! shared lock. A writer holds that lock until its transaction ends, so updating the row waits for
 //! all writers, and later writes fail regardless of snapshot age. With a non-locking `SELECT`,
-//! nearly every measured cutover had late writes.
+//! nearly every measured cutover had late writes. A write outside the job's scope never reads that
+//! row, and so never waits for it.
 //!
-//! Foreign key cascades fire no triggers, so parent tables are blocked too. On MariaDB, a prepared
+//! Foreign key cascades fire no triggers, so parent tables get triggers too. On MariaDB, a prepared
 //! XA transaction releases the lock but can still commit, so Sterna waits for those separately.
 
 mod active_writers;
 mod blocked_tables;
 mod events;
+mod foreign_keys;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
@@ -23,11 +25,13 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
+use common::cutover::block_scope::BlockScope;
+use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::TableRef;
+use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
 };
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -52,12 +56,16 @@ const BLOCK_RETRY_DELAY: Duration = Duration::from_millis(50);
 const PREPARED_WAIT: Duration = Duration::from_secs(3);
 
 const DEADLOCK: u16 = 1213;
+const UNKNOWN_COLUMN: u16 = 1054;
 /// The control row state in which the write-blocking triggers allow writes.
 const OPEN: u8 = 0;
 const CLOSED: u8 = 1;
 
 /// The DML events that each need a write-blocking trigger.
 const TRIGGER_EVENTS: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+
+/// Keeps a parent outside the job writable after its child table has moved and was dropped.
+const IGNORE_MISSING_TABLE: &str = "DECLARE CONTINUE HANDLER FOR 1146 BEGIN END; ";
 
 /// A (database, table) pair.
 type BlockedTableName = (String, String);
@@ -158,11 +166,27 @@ fn missing_trigger_sql(
         next += 1;
         let (database, name) = (quote_ident(&table.0), quote_ident(&table.1));
         let trigger = quote_ident(&format!("{BLOCK_TRIGGER_PREFIX}{job}_{next}"));
+        let conditions = tables.conditions(table, event);
+        // An error after the row is stored undoes nothing in a non-transactional table.
+        let is_final = |own: &TableSchema| own.non_transactional && own.name == table.1;
+        let is_after = conditions.needs_stored_row && !work.tables.iter().any(is_final);
+        let timing = if is_after { "AFTER" } else { "BEFORE" };
+        let tests = conditions.any_of.iter().map(|condition| {
+            format!(
+                "IF {condition} THEN SELECT closed INTO shut FROM {control} WHERE job = '{job}' LOCK IN \
+                 SHARE MODE; END IF;"
+            )
+        });
         let sql = format!(
-            "CREATE TRIGGER {database}.{trigger} BEFORE {event} ON {database}.{name} FOR EACH ROW BEGIN \
-             DECLARE shut INT DEFAULT 0; IF @sterna_pass IS NULL THEN SELECT closed INTO shut FROM \
-             {control} WHERE job = '{job}' LOCK IN SHARE MODE; IF shut = 1 THEN SIGNAL SQLSTATE 'HY000' \
-             SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END"
+            "CREATE TRIGGER {database}.{trigger} {timing} {event} ON {database}.{name} FOR EACH ROW BEGIN \
+             DECLARE shut INT DEFAULT 0; {}IF @sterna_pass IS NULL THEN {} IF shut = 1 THEN SIGNAL \
+             SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END",
+            if tables.is_own(table) {
+                ""
+            } else {
+                IGNORE_MISSING_TABLE
+            },
+            Vec::from_iter(tests).join(" ")
         );
         let table = table.clone();
         statements.push(TriggerStatement { table, sql });
@@ -182,7 +206,8 @@ async fn ensure_control_row(
     work.current.still_ours().await?;
     let create = format!(
         "CREATE TABLE IF NOT EXISTS {control} (job CHAR(32) NOT NULL PRIMARY KEY, closed TINYINT NOT NULL, \
-         turn BIGINT UNSIGNED NOT NULL) ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin"
+         turn BIGINT UNSIGNED NOT NULL, table_list LONGTEXT CHARACTER SET utf8mb4) \
+         ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin"
     );
     session.run(&create).await?;
     work.current.still_ours().await?;
@@ -192,11 +217,8 @@ async fn ensure_control_row(
     );
     match session.run(&row).await {
         Err(failed) if failed.number == DUPLICATE_KEY => {
-            let state_sql = format!(
-                "SELECT 1 FROM {control} WHERE job = '{}' AND closed = {closed} AND turn <= {}",
-                work.job, work.turn
-            );
-            Ok(session.query_row(&state_sql).await?.is_some())
+            let state = format!("closed = {closed} AND turn <= {}", work.turn);
+            control_row_matches(session, host, work, &state).await
         }
         inserted => {
             inserted?;
@@ -208,6 +230,7 @@ async fn ensure_control_row(
 async fn install_write_block(
     host: &MysqlHost,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     closed: bool,
 ) -> Result<Duration> {
     let mut session = open_session(host, work).await?;
@@ -217,7 +240,7 @@ async fn install_write_block(
     if !ensure_control_row(&mut session, host, work, state).await? {
         set_block_state(&mut session, host, work, state).await?;
     }
-    let tables = tables_to_block(&mut session, host, work).await?;
+    let tables = tables_to_block(&mut session, host, work, scope).await?;
     let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
     let statements = missing_trigger_sql(host, work, &tables, &installed);
     let mut unavailable = Duration::ZERO;
@@ -312,9 +335,13 @@ async fn set_block_state(
     }
 }
 
-async fn verify_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+async fn verify_triggers(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+) -> Result<()> {
     let mut session = open_session(host, work).await?;
-    let tables = tables_to_block(&mut session, host, work).await?;
+    let tables = tables_to_block(&mut session, host, work, scope).await?;
     let installed = list_triggers(&mut session, host, work, Some(&tables)).await?;
     let Some(names) = tables_without_triggers(&tables, &installed) else {
         return Ok(());
@@ -342,7 +369,11 @@ fn tables_without_triggers(
     (!names.is_empty()).then(|| format_name_list(&names))
 }
 
-async fn block_writes(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+async fn block_writes(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+) -> Result<()> {
     let mut session = open_session(host, work).await?;
     match work.stop {
         WriteBlockMethod::Triggers => activate_triggers(&mut session, host, work).await?,
@@ -353,7 +384,10 @@ async fn block_writes(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> 
             active_writers::wait_for_writers(&mut session, work).await?
         }
     }
-    events::set_running(&mut session, host, work, false).await?;
+    // The tenants that stay still need the scheduled events.
+    if !scope.is_shared() {
+        events::set_running(&mut session, host, work, false).await?;
+    }
     wait_for_prepared(&mut session, work).await
 }
 
@@ -437,11 +471,12 @@ async fn unblock_writes(
     set_block_state(session, host, work, OPEN).await
 }
 
-async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
-    let mut session = open_session(host, work).await?;
-    unblock_writes(&mut session, host, work).await?;
-    // Drop the triggers first. Without the control table, they would fail every write.
-    let installed = list_triggers(&mut session, host, work, None).await?;
+async fn drop_block_triggers(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<()> {
+    let installed = list_triggers(session, host, work, None).await?;
     let drops = installed.iter();
     let drops = drops.map(|trigger| TriggerStatement {
         table: trigger.table.clone(),
@@ -454,6 +489,56 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
         drops.collect(),
     )
     .await?;
+    Ok(())
+}
+
+/// Returns whether the job has a control row that satisfies `condition`.
+async fn control_row_matches(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    condition: &str,
+) -> Result<bool> {
+    let (control, job) = (control_table(host), &work.job);
+    let sql = format!("SELECT 1 FROM {control} WHERE job = '{job}' AND {condition}");
+    match session.query_row(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(false),
+        row => Ok(row?.is_some()),
+    }
+}
+
+async fn is_blocked(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<bool> {
+    control_row_matches(session, host, work, &format!("closed = {CLOSED}")).await
+}
+
+/// Drops the triggers of a disabled write block, and lists their tables in the control row.
+async fn drop_idle_triggers(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let is_idle = format!("closed = {OPEN} AND turn <= {}", work.turn);
+    if !control_row_matches(&mut session, host, work, &is_idle).await? {
+        return Ok(());
+    }
+    // While the triggers exist, writers would queue behind an update of the control row.
+    drop_block_triggers(&mut session, host, work).await?;
+    let (control, job) = (control_table(host), &work.job);
+    let tables = text_literal(&work.table_list(Some(&host.database)));
+    let update = format!("UPDATE {control} SET table_list = {tables} WHERE job = '{job}'");
+    match session.run(&update).await {
+        // An older version created the control table.
+        Err(failed) if failed.number == UNKNOWN_COLUMN => Ok(()),
+        updated => Ok(updated.map(drop)?),
+    }
+}
+
+async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    unblock_writes(&mut session, host, work).await?;
+    // Drop the triggers first. Without the control table, they would fail every write.
+    drop_block_triggers(&mut session, host, work).await?;
     let control = control_table(host);
     if has_control_row(&mut session, host, work).await? {
         work.current.still_ours().await?;
@@ -510,7 +595,8 @@ pub async fn drop_trigger_statements(
 /// `information_schema` silently hides tables.
 async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
     let mut session = host.open(role, SessionUse::Read).await?;
-    let sql = format!("SELECT job, closed = {OPEN} FROM {}", control_table(host));
+    // The columns are job, closed, turn and, unless an older version created the table, table_list.
+    let sql = format!("SELECT * FROM {}", control_table(host));
     let rows = match session.query_rows(&sql).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
         Err(failed) if failed.error.failure.code == Code::Privileges => {
@@ -539,8 +625,8 @@ async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockLis
         });
         found.push(InstalledWriteBlock {
             job,
-            is_open: cell(&row, 1) == "1",
-            tables: tables.collect(),
+            is_open: cell(&row, 1).parse::<u8>() == Ok(OPEN),
+            tables: tables.chain(parse_table_list(&cell(&row, 3))).collect(),
         });
     }
     Ok(WriteBlockListing::Known(found))
@@ -549,7 +635,7 @@ async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockLis
 #[async_trait]
 impl WriteBlocker for MysqlConnector {
     async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
-        readiness_checks::run_cutover_checks(&self.host, work, role).await
+        readiness_checks::run_cutover_checks(&self.host, work, &self.block_scope, role).await
     }
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
@@ -557,7 +643,7 @@ impl WriteBlocker for MysqlConnector {
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
-        install_write_block(&self.host, work, closed).await
+        install_write_block(&self.host, work, &self.block_scope, closed).await
     }
 
     async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
@@ -569,11 +655,11 @@ impl WriteBlocker for MysqlConnector {
     }
 
     async fn still_guarded(&self, work: &WriteBlockRequest) -> Result<()> {
-        verify_triggers(&self.host, work).await
+        verify_triggers(&self.host, work, &self.block_scope).await
     }
 
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
-        block_writes(&self.host, work).await
+        block_writes(&self.host, work, &self.block_scope).await
     }
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
@@ -584,6 +670,14 @@ impl WriteBlocker for MysqlConnector {
 
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
         remove_write_block(&self.host, work).await
+    }
+
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
+        drop_idle_triggers(&self.host, work).await
+    }
+
+    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
+        sequences::read_key_generators(&self.host, work).await
     }
 
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::cutover::WriteBlockMethod;
+use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::protocol::lease::TxnId;
 use connector_base::shared::preflight::check_result_builders::{
@@ -14,7 +15,8 @@ use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
 use tokio::time::sleep;
 
 use super::active_writers::list_transactions;
-use super::{events, has_control_row, read_only_mode};
+use super::blocked_tables::{BlockedTables, tables_to_block};
+use super::{events, is_blocked, read_only_mode};
 use crate::connection::galera;
 use crate::connection::open_transactions::kill_remedy;
 use crate::connection::privileges::Grants;
@@ -37,20 +39,16 @@ const PREPARED_GRACE_PERIOD: Duration = Duration::from_millis(300);
 pub async fn run_cutover_checks(
     host: &MysqlHost,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     role: CutoverRole,
 ) -> Vec<Check> {
-    let session = match super::open_session(host, work).await {
-        Ok(session) => session,
+    let (mut checker, tables) = match MysqlCutoverChecker::open(host, work, scope).await {
+        Ok(opened) => opened,
         Err(error) => return vec![check_not_run("write-stop", work.end, error)],
-    };
-    let mut checker = MysqlCutoverChecker {
-        host,
-        work,
-        session,
     };
     let mut checks = Vec::new();
     let answer = match work.stop {
-        WriteBlockMethod::Triggers => checker.check_privileges().await,
+        WriteBlockMethod::Triggers => checker.check_privileges(&tables).await,
         WriteBlockMethod::ReadOnly if role == CutoverRole::Old => {
             read_only_mode::check_read_only_method(&mut checker.session, host, work).await
         }
@@ -82,11 +80,15 @@ pub async fn run_cutover_checks(
             checks.push(checker.finish_check("way-back-triggers", answer));
             let answer = checker.check_reverse_privileges().await;
             checks.push(checker.finish_check("way-back-privileges", answer));
-            let answer = events::check(&mut checker.session, host, work).await;
-            checks.push(checker.finish_check("write-stop-events", answer));
+            if !scope.is_shared() {
+                let answer = events::check(&mut checker.session, host, work).await;
+                checks.push(checker.finish_check("write-stop-events", answer));
+            }
+            checks.push(work.check_boundary_keys(Ok(tables.boundary_keys())));
             let answer = checker.check_other_consumers().await;
             checks.push(checker.finish_check("other-consumers", answer));
         }
+        CutoverRole::New if scope.is_shared() => {}
         CutoverRole::New => {
             let answer = checker.check_other_writers().await;
             checks.push(checker.finish_check("other-writers", answer));
@@ -102,7 +104,24 @@ struct MysqlCutoverChecker<'a> {
     session: MysqlSession,
 }
 
-impl MysqlCutoverChecker<'_> {
+impl<'a> MysqlCutoverChecker<'a> {
+    async fn open(
+        host: &'a MysqlHost,
+        work: &'a WriteBlockRequest,
+        scope: &BlockScope,
+    ) -> Result<(MysqlCutoverChecker<'a>, BlockedTables)> {
+        let mut session = super::open_session(host, work).await?;
+        let tables = tables_to_block(&mut session, host, work, scope).await?;
+        Ok((
+            MysqlCutoverChecker {
+                host,
+                work,
+                session,
+            },
+            tables,
+        ))
+    }
+
     fn finish_check(&self, name: &str, answer: Result<Check>) -> Check {
         answer.unwrap_or_else(|error| check_not_run(name, self.work.end, error))
     }
@@ -115,7 +134,7 @@ impl MysqlCutoverChecker<'_> {
         Check::failed(name, self.work.end, code, found)
     }
 
-    async fn check_privileges(&mut self) -> Result<Check> {
+    async fn check_privileges(&mut self, tables: &BlockedTables) -> Result<Check> {
         let name = "write-stop-rights";
         let grants = Grants::current(&mut self.session).await?;
         let database = &self.host.database;
@@ -129,6 +148,17 @@ impl MysqlCutoverChecker<'_> {
                 lacking.push(privilege.to_owned());
                 let database = quote_ident(database);
                 fixes.push(format!("GRANT {privilege} ON {database}.* TO {grantee}"));
+            }
+        }
+        for (database, table) in tables.ancestors() {
+            let is_held = |privilege: &&str| {
+                grants.might_allow_globally(privilege)
+                    || grants.on_table(privilege, database, table)
+            };
+            if !["SELECT", "TRIGGER"].iter().all(is_held) {
+                let table = format!("{}.{}", quote_ident(database), quote_ident(table));
+                lacking.push(format!("SELECT and TRIGGER on the parent table {table}"));
+                fixes.push(format!("GRANT SELECT, TRIGGER ON {table} TO {grantee}"));
             }
         }
         // With binary logging, creating and dropping triggers requires SUPER.
@@ -159,7 +189,7 @@ impl MysqlCutoverChecker<'_> {
         let name = "write-stop-transactions";
         let mut condition = "t.trx_rows_modified > 0".to_owned();
         if self.work.stop.is_triggers()
-            && !has_control_row(&mut self.session, self.host, self.work).await?
+            && !is_blocked(&mut self.session, self.host, self.work).await?
         {
             // A reader, such as a dump, holds the metadata locks that creating the triggers needs.
             condition = format!(

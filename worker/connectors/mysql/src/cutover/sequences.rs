@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use common::base::id::TableNo;
 use common::base::limits;
 use common::cutover::SequenceValue;
+use common::cutover::key_generators::KeyGenerator;
 use common::schema::TableSchema;
 use connector_base::{Result, WriteBlockRequest};
 
@@ -145,6 +146,25 @@ pub async fn read_next_values(
         }
     }
     Ok(numbers)
+}
+
+/// Describes the `AUTO_INCREMENT` columns under the server's default settings.
+pub async fn read_key_generators(
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<Vec<KeyGenerator>> {
+    let mut session = super::open_session(host, work).await?;
+    let sql = "SELECT @@GLOBAL.auto_increment_offset, @@GLOBAL.auto_increment_increment";
+    let row = session.query_row(sql).await?.unwrap_or_default();
+    let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i64>().ok();
+    let (offset, increment) = (cell(0).unwrap_or(1), cell(1).unwrap_or(1));
+    // The server ignores an offset above the increment.
+    let increment = if offset > increment { 1 } else { increment };
+    Ok(KeyGenerator::for_auto_increment(
+        &work.tables,
+        offset,
+        increment,
+    ))
 }
 
 /// Advances `AUTO_INCREMENT` counters and sequences to `values`, never backwards. InnoDB itself

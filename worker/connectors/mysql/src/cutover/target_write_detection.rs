@@ -8,14 +8,12 @@ use connector_base::api::external_write_check::format_time_ago;
 use connector_base::{Error, ExternalWrites, Result, Role, WriteBlockRequest};
 use serde::{Deserialize, Serialize};
 
-use super::control_table;
 use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
 use crate::cdc::binlog::position_validation;
 use crate::cdc::binlog::server_status;
 use crate::cdc::external_write_scan::{self, WatchedTables, WriteScanResult};
 use crate::connection::quote::database_of;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::error::NO_SUCH_TABLE;
 use crate::load::metadata_tables;
 
 /// The target's binlog position when CDC started. It is stored with the job's checkpoint.
@@ -91,18 +89,8 @@ pub async fn detect_external_writes(
 ) -> Result<ExternalWrites> {
     let mut session = super::open_session(host, work).await?;
     let started = server_time(&mut session).await?;
-    let closed = format!(
-        "SELECT 1 FROM {} WHERE job = '{}' AND closed = 1",
-        control_table(host),
-        work.job
-    );
-    match session.query_row(&closed).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => {}
-        row => {
-            if row?.is_some() {
-                return Ok(ExternalWrites::Shut);
-            }
-        }
+    if super::is_blocked(&mut session, host, work).await? {
+        return Ok(ExternalWrites::Shut);
     }
     let baseline = load_baseline(&mut session, host, &work.job).await?;
     let Some((baseline, position)) = BinlogBaseline::parse(baseline.as_deref()) else {

@@ -3,6 +3,9 @@
 //! Each statement needs its table's metadata lock, and every later query on the table queues behind
 //! the request. The shortest `lock_wait_timeout` is a second, so a second session cancels a statement
 //! that is still waiting much earlier. The pause between attempts grows while none succeeds.
+//!
+//! A waiting statement also deadlocks with a transaction that reads the table and then writes to it.
+//! MariaDB can fail instead of waiting, so Sterna first looks for a moment at which the table is idle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,6 +23,9 @@ use crate::error::{MysqlError, NO_SUCH_TABLE};
 const DDL_SESSIONS: usize = 4;
 /// Longest wait for a metadata lock.
 const LOCK_WAIT: Duration = Duration::from_millis(100);
+/// Number of tries to find a table idle before a statement waits for its lock.
+const IDLE_TRIES: u32 = 200;
+const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(400);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
 
@@ -98,6 +104,10 @@ async fn try_once(
             attempt.unfinished.push(statement);
             continue;
         }
+        if let Some(time) = run_while_idle(&mut session, work, &statement.sql).await? {
+            *attempt.blocked.entry(statement.table).or_default() += time;
+            continue;
+        }
         work.current.still_ours().await?;
         let (started, id) = (Instant::now(), session.info.connection_id);
         let mut running =
@@ -130,6 +140,39 @@ async fn try_once(
         }
     }
     Ok(attempt)
+}
+
+/// Runs a statement without waiting for its lock, and returns its duration. Returns `None` if the
+/// table was never idle, or the server cannot do this.
+async fn run_while_idle(
+    session: &mut MysqlSession,
+    work: &WriteBlockRequest,
+    sql: &str,
+) -> Result<Option<Duration>> {
+    if !session.info.mariadb {
+        return Ok(None);
+    }
+    let mut duration = None;
+    session.run("SET SESSION lock_wait_timeout = 0").await?;
+    for _ in 0..IDLE_TRIES {
+        work.current.still_ours().await?;
+        let started = Instant::now();
+        match session
+            .run_with_timeout(sql, limits::TRANSFER_DEADLINE_MS)
+            .await
+        {
+            Err(failed) if is_lock_conflict(&failed) => sleep(IDLE_POLL_INTERVAL).await,
+            Err(failed) if !is_already_done(&failed) => {
+                return Err(readiness_checks::with_trust_remedy(failed));
+            }
+            _ => {
+                duration = Some(started.elapsed());
+                break;
+            }
+        }
+    }
+    session.run("SET SESSION lock_wait_timeout = 1").await?;
+    Ok(duration)
 }
 
 /// Returns whether the table was dropped, or another worker has already run the statement.

@@ -1,6 +1,6 @@
 //! Blocks application writes to a database during cutover.
 //!
-//! Each table gets a statement-level trigger with negligible overhead, and all triggers call one
+//! Each table gets triggers that fire for writes to the job's rows, and all triggers call one
 //! function. Writes are blocked by replacing that function, which locks no table and takes effect
 //! regardless of a transaction's snapshot. The function body records the fencing token of the last
 //! change.
@@ -9,6 +9,7 @@
 //! already held its lock may not. Those transactions are awaited, as CREATE INDEX CONCURRENTLY
 //! does. LOCK TABLE would also work, but it could wait hours for VACUUM.
 
+mod blocked_tables;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
@@ -21,11 +22,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::fault_injection::Fault;
 use common::base::limits;
+use common::cutover::block_scope::BlockScope;
+use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing,
+    BLOCK_TRIGGER_PREFIX, ChildTable, InstalledWriteBlock, WriteBlockListing, parse_table_list,
 };
 use connector_base::shared::fault_injection;
 use connector_base::{
@@ -36,8 +39,10 @@ use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use self::BlockFunction::{MayCreate, MustExist};
+use self::blocked_tables::{BlockedTable, tables_to_block};
+use self::sequences::ValueOrigin;
 use crate::Postgres;
-use crate::catalog::table_queries::{partition_tree_sql, query_as};
+use crate::catalog::table_queries::query_as;
 use crate::connection::lock_holders;
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -51,7 +56,8 @@ const STALE_TOKEN: &str = "SG001";
 /// Lock timeout for creating or dropping a write-blocking trigger. It is short because other
 /// sessions queue behind the lock request.
 const LOCK_WAIT_MS: u64 = 100;
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(400);
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(400);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(3);
 /// Interval between polls for writing transactions that are still open.
 const POLL_INTERVAL: Duration = Duration::from_millis(3);
 
@@ -59,14 +65,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 const IS_WRITE_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN ('RowExclusiveLock', \
      'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock') AND l.database = (SELECT oid FROM \
      pg_catalog.pg_database WHERE datname = current_database())";
-
-/// A table that needs a write-blocking trigger.
-#[derive(Debug, Deserialize)]
-struct BlockedTable {
-    name: String,
-    oid: u32,
-    has_guard: bool,
-}
 
 /// Sets REPLICA IDENTITY FULL on the tables that have no primary key. Implements
 /// `CdcSource::identify`.
@@ -120,29 +118,6 @@ fn table_names_array(host: &PgEndpoint, tables: &[TableSchema]) -> String {
     };
     let names: Vec<String> = tables.iter().map(name).collect();
     format!("ARRAY[{}]::text[]", names.join(", "))
-}
-
-/// Returns the job's tables with their partitions and ancestors. All need a trigger: a statement
-/// can write to other tables in the hierarchy, but fires only the statement triggers of the table
-/// that it names.
-async fn tables_to_block(
-    session: &mut PgSession,
-    host: &PgEndpoint,
-    work: &WriteBlockRequest,
-) -> Result<Vec<BlockedTable>> {
-    let tree = partition_tree_sql("named.oid");
-    let sql = format!(
-        "WITH RECURSIVE named AS MATERIALIZED (SELECT to_regclass(n)::oid AS oid FROM unnest({}) n), \
-         above(oid) AS (SELECT oid FROM named WHERE oid IS NOT NULL UNION SELECT i.inhparent FROM above \
-         JOIN pg_inherits i ON i.inhrelid = above.oid) SELECT c.oid::regclass::text AS name, c.oid::int8 \
-         AS oid, EXISTS (SELECT FROM pg_trigger g WHERE g.tgrelid = c.oid AND g.tgname = {} AND \
-         g.tgenabled = 'O') AS has_guard FROM (SELECT oid FROM above UNION SELECT p.relid::oid FROM named, \
-         {tree} p) t JOIN pg_class c ON c.oid = t.oid AND c.relkind IN \
-         ('r', 'p', 'f') ORDER BY c.oid",
-        table_names_array(host, &work.tables),
-        quote_literal(&block_trigger_name(work))
-    );
-    query_as(session, &sql).await
 }
 
 /// Returns the state label of the write block function, and the PL/pgSQL that rejects writes from
@@ -296,7 +271,7 @@ async fn run_with_lock_retries(
 ) -> Result<Duration> {
     let mut blocked: BTreeMap<String, Duration> = BTreeMap::new();
     let max_wait = Duration::from_millis(limits::TRIGGER_LOCK_TIMEOUT_MS);
-    let mut deadline = Instant::now() + max_wait;
+    let (mut deadline, mut delay) = (Instant::now() + max_wait, RETRY_DELAY_MIN);
     let timeout = format!("SET lock_timeout = {LOCK_WAIT_MS}");
     session.run(&timeout).await?;
     while !left.is_empty() {
@@ -312,7 +287,7 @@ async fn run_with_lock_retries(
                 Err(failed) if failed.sqlstate == UNDEFINED_TABLE => {}
                 done => {
                     done?;
-                    deadline = Instant::now() + max_wait;
+                    (deadline, delay) = (Instant::now() + max_wait, RETRY_DELAY_MIN);
                 }
             }
         }
@@ -325,7 +300,8 @@ async fn run_with_lock_retries(
             let blockers: Vec<String> = open.into_iter().map(|open| open.description).collect();
             return Err(work.in_the_way(action, &blockers));
         }
-        sleep(LOCK_RETRY_DELAY).await;
+        sleep(delay).await;
+        delay = RETRY_DELAY_MAX.min(delay * 2);
     }
     session
         .run(&format!("SET lock_timeout = {}", limits::LOCK_WAIT_MS))
@@ -367,26 +343,16 @@ async fn wait_for_writers(
 async fn install_write_block(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     blocked: bool,
 ) -> Result<Duration> {
     let mut session = open_session(host, work).await?;
     let function = function_location(&mut session, host, work).await?;
     set_blocked(&mut session, MayCreate(&function), work, blocked).await?;
-    let tables = tables_to_block(&mut session, host, work).await?;
-    let name = ident(&block_trigger_name(work));
+    let tables = tables_to_block(&mut session, host, work, scope).await?;
+    let can_replace = session.server.has(Feature::ReplaceTrigger);
     let missing = tables.iter().filter(|table| !table.has_guard);
-    let creates = missing.map(|table| {
-        let create = if session.server.has(Feature::ReplaceTrigger) {
-            "CREATE OR REPLACE".to_owned()
-        } else {
-            format!("DROP TRIGGER IF EXISTS {name} ON {}; CREATE", table.name)
-        };
-        format!(
-            "{create} TRIGGER {name} BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON {} FOR EACH \
-             STATEMENT EXECUTE PROCEDURE {function}()",
-            table.name
-        )
-    });
+    let creates = missing.map(|table| table.create_triggers_sql(&function, can_replace));
     let creates = creates.collect();
     let unavailable = run_with_lock_retries(
         &mut session,
@@ -437,9 +403,13 @@ async fn raise_token(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> 
     }
 }
 
-async fn block_writes(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+async fn block_writes(
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+) -> Result<()> {
     let mut session = open_session(host, work).await?;
-    let tables = tables_to_block(&mut session, host, work).await?;
+    let tables = tables_to_block(&mut session, host, work, scope).await?;
     match work.stop {
         WriteBlockMethod::Triggers => activate_triggers(&mut session, work, &tables).await?,
         WriteBlockMethod::ReadOnly => {
@@ -487,23 +457,46 @@ async fn unblock_writes(
     Ok(function)
 }
 
-async fn remove_write_block(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
-    let mut session = open_session(host, work).await?;
-    let function = unblock_writes(&mut session, host, work).await?;
+async fn drop_block_triggers(session: &mut PgSession, work: &WriteBlockRequest) -> Result<()> {
     let drops = format!(
-        "SELECT format('DROP TRIGGER IF EXISTS %I ON %s', tgname, tgrelid::regclass) FROM \
-         pg_catalog.pg_trigger WHERE tgname = {}",
+        "SELECT string_agg(format('DROP TRIGGER IF EXISTS %I ON %s', g.tgname, g.tgrelid::regclass), '; ') \
+         FROM pg_catalog.pg_trigger g WHERE strpos(g.tgname, {}) = 1 AND NOT g.tgisinternal AND \
+         g.tgparentid = 0 GROUP BY g.tgrelid",
         quote_literal(&block_trigger_name(work))
     );
     let drops = session.rows(&drops).await?.into_iter().flatten().flatten();
     let drops = drops.collect();
-    run_with_lock_retries(
+    run_with_lock_retries(session, work, "dropping write-blocking triggers", drops)
+        .await
+        .map(drop)
+}
+
+/// Drops the triggers of a disabled write block, and lists their tables in the function's comment.
+async fn drop_idle_triggers(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let Some(function) = find_function(&mut session, work).await? else {
+        return Ok(());
+    };
+    if !read_only_mode::is_in_state(&mut session, work, &["open"]).await? {
+        return Ok(());
+    }
+    let tables = quote_literal(&work.table_list(Some(&host.schema)));
+    let comment = format!("COMMENT ON FUNCTION {function}() IS {tables}");
+    replace_function(
         &mut session,
+        MustExist(&function),
         work,
-        "dropping write-blocking triggers",
-        drops,
+        ("open", ""),
+        &comment,
     )
     .await?;
+    drop_block_triggers(&mut session, work).await
+}
+
+async fn remove_write_block(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<()> {
+    let mut session = open_session(host, work).await?;
+    let function = unblock_writes(&mut session, host, work).await?;
+    drop_block_triggers(&mut session, work).await?;
     let Some(function) = function else {
         return Ok(());
     };
@@ -526,18 +519,24 @@ async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockLi
         job: String,
         is_open: bool,
         tables: Option<Vec<TableRef>>,
+        table_list: String,
     }
     let mut session = host.open(role, PgPurpose::Read).await?;
     let sql = "SELECT substring(p.proname::text, '^sterna_gate_(.*)') AS job, p.prosrc ~ '^-- (open|writable)' \
                AS is_open, (SELECT json_agg(json_build_object('schema', n.nspname, 'name', c.relname)) FROM \
                pg_catalog.pg_trigger g JOIN pg_catalog.pg_class c ON c.oid = g.tgrelid JOIN \
-               pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE g.tgfoid = p.oid) AS tables FROM \
+               pg_catalog.pg_namespace n ON n.oid = c.relnamespace WHERE g.tgfoid = p.oid) AS tables, \
+               coalesce(obj_description(p.oid, 'pg_proc'), '') AS table_list FROM \
                pg_catalog.pg_proc p WHERE p.proname ~ '^sterna_gate_'";
     let rows: Vec<WriteBlockRow> = query_as(&mut session, sql).await?;
     let gates = rows.into_iter().map(|row| InstalledWriteBlock {
         job: row.job,
         is_open: row.is_open,
-        tables: row.tables.unwrap_or_default(),
+        tables: [
+            row.tables.unwrap_or_default(),
+            parse_table_list(&row.table_list),
+        ]
+        .concat(),
     });
     Ok(WriteBlockListing::Known(gates.collect()))
 }
@@ -545,7 +544,7 @@ async fn list_write_blocks(host: &PgEndpoint, role: Role) -> Result<WriteBlockLi
 #[async_trait]
 impl WriteBlocker for Postgres {
     async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
-        readiness_checks::run_cutover_checks(&self.host, work, role).await
+        readiness_checks::run_cutover_checks(&self.host, work, &self.block_scope, role).await
     }
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
@@ -553,7 +552,7 @@ impl WriteBlocker for Postgres {
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
-        install_write_block(&self.host, work, closed).await
+        install_write_block(&self.host, work, &self.block_scope, closed).await
     }
 
     async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
@@ -568,7 +567,7 @@ impl WriteBlocker for Postgres {
     }
 
     async fn close(&self, work: &WriteBlockRequest) -> Result<()> {
-        block_writes(&self.host, work).await
+        block_writes(&self.host, work, &self.block_scope).await
     }
 
     async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
@@ -591,13 +590,27 @@ impl WriteBlocker for Postgres {
         remove_write_block(&self.host, work).await
     }
 
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
+        drop_idle_triggers(&self.host, work).await
+    }
+
+    async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
+        sequences::read_key_generators(&self.host, work).await
+    }
+
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
         sequences::read_next_values(&self.host, work).await
     }
 
     async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
-        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Counters)
-            .await
+        sequences::advance_to_values(
+            &self.host,
+            work,
+            &self.block_scope,
+            numbers,
+            ValueOrigin::Counters,
+        )
+        .await
     }
 
     async fn continue_counters(
@@ -605,8 +618,14 @@ impl WriteBlocker for Postgres {
         work: &WriteBlockRequest,
         numbers: &[SequenceValue],
     ) -> Result<()> {
-        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Sequences)
-            .await
+        sequences::advance_to_values(
+            &self.host,
+            work,
+            &self.block_scope,
+            numbers,
+            ValueOrigin::Sequences,
+        )
+        .await
     }
 
     async fn reset_counters(
@@ -614,8 +633,14 @@ impl WriteBlocker for Postgres {
         work: &WriteBlockRequest,
         numbers: &[SequenceValue],
     ) -> Result<()> {
-        sequences::advance_to_values(&self.host, work, numbers, sequences::ValueOrigin::Mirror)
-            .await
+        sequences::advance_to_values(
+            &self.host,
+            work,
+            &self.block_scope,
+            numbers,
+            ValueOrigin::Mirror,
+        )
+        .await
     }
 
     async fn watch(

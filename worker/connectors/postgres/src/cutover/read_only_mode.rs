@@ -40,7 +40,7 @@ const IS_SUPERUSER: &str =
     "(SELECT rolsuper FROM pg_catalog.pg_roles WHERE rolname = current_user)";
 
 /// Returns whether the write block function records one of `states`.
-async fn is_in_state(
+pub(super) async fn is_in_state(
     session: &mut PgSession,
     work: &WriteBlockRequest,
     states: &[&str],

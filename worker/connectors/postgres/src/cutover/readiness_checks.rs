@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cutover::WriteBlockMethod;
+use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
@@ -29,14 +30,15 @@ const LONG_TRANSACTION_SECONDS: u32 = 10;
 pub async fn run_cutover_checks(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     role: CutoverRole,
 ) -> Vec<Check> {
     let opened = async {
         let mut session = super::open_session(host, work).await?;
-        let tables = tables_to_block(&mut session, host, work).await?;
+        let tables = tables_to_block(&mut session, host, work, scope).await?;
         Ok::<_, Error>((session, tables))
     };
-    let (session, tables) = match opened.await {
+    let (session, mut tables) = match opened.await {
         Ok(opened) => opened,
         Err(error) => return vec![check_not_run("write-stop", work.end, error)],
     };
@@ -81,9 +83,11 @@ pub async fn run_cutover_checks(
             checks.push(checker.finish_check("way-back-triggers", result));
             let result = checker.check_other_consumers().await;
             checks.push(checker.finish_check("other-consumers", result));
+            checks.push(work.check_boundary_keys(checker.list_boundary_keys().await));
         }
         CutoverRole::New => {
-            let result = checker.check_other_writers().await;
+            tables.retain(|table| table.is_whole);
+            let result = checker.check_other_writers(&tables).await;
             checks.push(checker.finish_check("other-writers", result));
         }
     }
@@ -339,6 +343,17 @@ impl PgCutoverChecker<'_> {
         Ok(with_fixes(check, fixes))
     }
 
+    /// Describes the foreign keys between the job's tables and other tables.
+    async fn list_boundary_keys(&mut self) -> Result<Vec<String>> {
+        let sql = format!(
+            "SELECT format('%I (%s to %s)', conname, conrelid::regclass, confrelid::regclass) FROM \
+             pg_catalog.pg_constraint WHERE contype = 'f' AND (conrelid = ANY ({0})) <> \
+             (confrelid = ANY ({0})) ORDER BY 1",
+            self.oids
+        );
+        Ok(self.query_pairs(&sql).await?.0)
+    }
+
     /// Warns about the logical replication slots of other tools, which a cutover does not move.
     async fn check_other_consumers(&mut self) -> Result<Check> {
         let name = "other-consumers";
@@ -362,7 +377,7 @@ impl PgCutoverChecker<'_> {
     /// Checks for other sessions that are writing to the inactive side. Only sessions with a
     /// transaction ID count, because a statement that the write block is about to reject also holds
     /// the lock. `backend_type` may be hidden for sessions of other roles.
-    async fn check_other_writers(&mut self) -> Result<Check> {
+    async fn check_other_writers(&mut self, tables: &[BlockedTable]) -> Result<Check> {
         let name = "other-writers";
         let sql = format!(
             "SELECT {DESCRIBE_SESSION}, 'SELECT pg_terminate_backend(' || pid || ')' FROM \
@@ -370,11 +385,14 @@ impl PgCutoverChecker<'_> {
              coalesce(backend_type = 'client backend', usesysid IS NOT NULL) AND \
              backend_xid IS NOT NULL AND pid IN (SELECT l.pid FROM \
              pg_catalog.pg_locks l WHERE {IS_WRITE_LOCK} AND l.relation = ANY ({})) ORDER BY xact_start",
-            self.oids
+            oid_array_literal(tables)
         );
         let (writers, fixes) = self.query_pairs(&sql).await?;
         if writers.is_empty() {
-            return Ok(self.passed(name, "no other session is currently writing to the tables"));
+            return Ok(self.passed(
+                name,
+                "no other session is currently writing to unshared tables",
+            ));
         }
         let check = self
             .failed(name, Code::CheckFound, format_name_list(&writers))

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
 use common::cutover::SequenceValue;
+use common::cutover::block_scope::BlockScope;
+use common::cutover::key_generators::KeyGenerator;
 use common::sql::lexer::Syntax;
 use connector_base::{Result, WriteBlockRequest};
 use serde::Deserialize;
@@ -13,7 +15,7 @@ use super::table_names_array;
 use crate::catalog::sequence_privileges::IS_READABLE;
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::session::{PgEndpoint, PgSession};
-use crate::ddl::sequence_advance::{continue_at, sequence_columns};
+use crate::ddl::sequence_advance::{SequenceMove, continue_at, sequence_columns};
 
 /// Number of sequences read or advanced per round trip.
 const SEQUENCES_PER_QUERY: usize = 100;
@@ -87,6 +89,38 @@ pub async fn read_next_values(
     Ok(numbers)
 }
 
+/// Describes the sequences of the tables' columns. Implements `WriteBlocker::key_generators`.
+pub async fn read_key_generators(
+    host: &PgEndpoint,
+    work: &WriteBlockRequest,
+) -> Result<Vec<KeyGenerator>> {
+    let mut session = super::open_session(host, work).await?;
+    let columns = sequence_columns(&mut session, &table_names_array(host, &work.tables)).await?;
+    let mut generators = Vec::new();
+    for some in columns.chunks(SEQUENCES_PER_QUERY) {
+        let each = some.iter().enumerate().map(|(at, column)| {
+            format!(
+                "SELECT {at} AS at, last_value AS next FROM {}",
+                column.sequence
+            )
+        });
+        let sql = Vec::from_iter(each).join(" UNION ALL ");
+        let rows: Vec<NextValueRow> = query_as(&mut session, &sql).await?;
+        generators.extend(rows.iter().filter_map(|row| {
+            let column = some.get(row.at)?;
+            let table = TableNo(column.table_index);
+            Some(KeyGenerator::new(
+                table,
+                &column.column,
+                row.next?,
+                column.increment,
+                column.last_usable,
+            ))
+        }));
+    }
+    Ok(generators)
+}
+
 /// Converts a sequence's next value to the engine-independent form. Other engines support only
 /// ascending, positive column counters. Any other sequence is identified by its name, which only a
 /// server with the same sequence can use; a negative value is stored as its 64-bit pattern.
@@ -123,6 +157,7 @@ pub enum ValueOrigin {
 pub async fn advance_to_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     values: &[SequenceValue],
     origin: ValueOrigin,
 ) -> Result<()> {
@@ -158,17 +193,19 @@ pub async fn advance_to_values(
         }
     }
     let mut statements = Vec::new();
+    let mode = |may_rewind| match (scope.is_shared(), may_rewind) {
+        (true, _) => SequenceMove::Shared,
+        (false, true) => SequenceMove::Exact,
+        (false, false) => SequenceMove::Forward,
+    };
     for (name, next) in &by_name {
-        statements.push(continue_at(
-            name,
-            next.cast_signed().into(),
-            origin == ValueOrigin::Mirror || cycling.contains(name),
-        ));
+        let mode = mode(origin == ValueOrigin::Mirror || cycling.contains(name));
+        statements.push(continue_at(name, next.cast_signed().into(), mode));
     }
     for (column, counter) in counters {
         if !by_name.contains_key(column.sequence.as_str()) {
             // Writes are blocked, so the maximum is read only if an index avoids a table scan.
-            statements.extend(column.advance(counter, column.is_indexed));
+            statements.extend(column.advance(counter, column.is_indexed, mode(false)));
         }
     }
     for chunk in statements.chunks(SEQUENCES_PER_QUERY) {

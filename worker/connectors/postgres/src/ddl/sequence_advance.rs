@@ -14,6 +14,22 @@ use crate::connection::session::PgSession;
 /// First key of the advisory lock that serializes tasks whose tables share a sequence.
 const ADVISORY_LOCK_CLASS: i32 = 0x5354_5351;
 
+/// A sequence in use is advanced with `nextval` by up to this many values, which takes about 30 ms.
+/// `setval` would move it backwards if other sessions passed the new value during the statement.
+const NEXTVAL_CALLS_MAX: u32 = 100_000;
+
+/// The ways in which a sequence may be moved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SequenceMove {
+    /// To the given value, in either direction.
+    Exact,
+    /// To the given value, unless the sequence is already ahead.
+    Forward,
+    /// Like `Forward`, for a sequence that other tenants use meanwhile. It moves by whole increments
+    /// and ignores a value beyond its bounds, so that its keys stay distinct from the other side's.
+    Shared,
+}
+
 /// A column and a sequence that it owns or takes its default from.
 #[derive(Debug, Deserialize)]
 pub struct SequenceColumn {
@@ -27,9 +43,9 @@ pub struct SequenceColumn {
     /// The table name, quoted for SQL.
     table: String,
     is_numeric: bool,
-    increment: i64,
+    pub increment: i64,
     /// The last value that both the sequence and the column's type can hold.
-    last_usable: i64,
+    pub last_usable: i64,
 }
 
 /// Returns the sequence-backed columns of `tables`, an SQL array of qualified table names.
@@ -58,16 +74,21 @@ pub async fn sequence_columns(
 }
 
 /// Returns SQL that makes `sequence` continue at `next`, the value of its counterpart on another
-/// PostgreSQL server. A sequence that is already ahead is unchanged unless `may_rewind` is set.
-pub fn continue_at(sequence: &str, next: i128, may_rewind: bool) -> String {
-    set_next(sequence, &next.to_string(), may_rewind)
+/// PostgreSQL server.
+pub fn continue_at(sequence: &str, next: i128, mode: SequenceMove) -> String {
+    set_next(sequence, &next.to_string(), mode)
 }
 
 impl SequenceColumn {
     /// Returns SQL that advances the sequence to at least `counter`, the source's ascending
     /// counter, and, if `scan_rows` is set, past the column's values. Returns `None` if neither
     /// bound is available.
-    pub fn advance(&self, counter: Option<u64>, scan_rows: bool) -> Option<String> {
+    pub fn advance(
+        &self,
+        counter: Option<u64>,
+        scan_rows: bool,
+        mode: SequenceMove,
+    ) -> Option<String> {
         let (increment, last) = (i128::from(self.increment), i128::from(self.last_usable));
         let counter = counter.filter(|next| increment > 0 && i128::from(*next) <= last);
         let mut distances = Vec::from_iter(counter.map(|next| format!("{next} - s.next")));
@@ -85,21 +106,38 @@ impl SequenceColumn {
         let (distances, step) = (distances.join(", "), increment.abs());
         let next =
             format!("s.next + div(greatest(0, {distances}) + {step} - 1, {step}) * ({increment})");
-        Some(set_next(&self.sequence, &next, false))
+        Some(set_next(&self.sequence, &next, mode))
     }
 }
 
 /// Returns two statements that lock the sequence and set its next value; they must run in one
 /// transaction. `next` may refer to `s.next`, the current next value.
-fn set_next(sequence: &str, next: &str, may_rewind: bool) -> String {
+fn set_next(sequence: &str, next: &str, mode: SequenceMove) -> String {
     let oid = format!("{}::regclass", quote_literal(sequence));
-    let moves = if may_rewind { "<>" } else { ">" };
+    let lock =
+        format!("SELECT pg_catalog.pg_advisory_xact_lock({ADVISORY_LOCK_CLASS}, {oid}::oid::int4)");
+    let from = format!(
+        "FROM pg_catalog.pg_sequence q, LATERAL (SELECT is_called, last_value::numeric + is_called::int * \
+         q.seqincrement AS next FROM {sequence}) s, LATERAL (SELECT ({next})::numeric AS next OFFSET 0) v"
+    );
+    if mode == SequenceMove::Shared {
+        let aligned = "(s.next + d.steps * q.seqincrement)";
+        return format!(
+            "{lock}; SELECT CASE WHEN s.is_called AND d.steps <= {NEXTVAL_CALLS_MAX} THEN (SELECT \
+             max(pg_catalog.nextval({oid})) FROM pg_catalog.generate_series(1, d.steps::int)) ELSE \
+             pg_catalog.setval({oid}, {aligned}::int8, false) END {from}, \
+             LATERAL (SELECT ceil((v.next - s.next) / q.seqincrement) AS steps) d \
+             WHERE q.seqrelid = {oid} AND d.steps > 0 AND {aligned} BETWEEN q.seqmin AND q.seqmax"
+        );
+    }
+    let moves = if mode == SequenceMove::Exact {
+        "<>"
+    } else {
+        ">"
+    };
     format!(
-        "SELECT pg_catalog.pg_advisory_xact_lock({ADVISORY_LOCK_CLASS}, {oid}::oid::int4); \
-         SELECT pg_catalog.setval({oid}, least(greatest(v.next, q.seqmin), q.seqmax)::int8, \
-         v.next NOT BETWEEN q.seqmin AND q.seqmax) FROM pg_catalog.pg_sequence q, \
-         LATERAL (SELECT last_value::numeric + is_called::int * q.seqincrement AS next FROM {sequence}) s, \
-         LATERAL (SELECT ({next})::numeric AS next OFFSET 0) v \
+        "{lock}; SELECT pg_catalog.setval({oid}, least(greatest(v.next, q.seqmin), q.seqmax)::int8, \
+         v.next NOT BETWEEN q.seqmin AND q.seqmax) {from} \
          WHERE q.seqrelid = {oid} AND (v.next - s.next) * q.seqincrement {moves} 0"
     )
 }

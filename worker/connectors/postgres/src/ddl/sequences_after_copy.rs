@@ -11,7 +11,7 @@ use common::spec::job::{FollowMode, TargetMode};
 use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
-use super::sequence_advance::{SequenceColumn, continue_at, sequence_columns};
+use super::sequence_advance::{SequenceColumn, SequenceMove, continue_at, sequence_columns};
 use super::{DdlSession, sql_builder};
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
@@ -53,14 +53,16 @@ pub async fn with_safe_sequence_values(
         sequence_of(object)
             .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
     });
+    let mode = sequence_move(work);
     let appends = work.spec.target_mode == TargetMode::Append;
     for object in &mut objects {
         let Some(sequence) = sequence_of(object) else {
             continue;
         };
-        let is_shared = appends || !sequence.is_own.unwrap_or(is_alone);
+        let is_shared =
+            appends || mode == SequenceMove::Shared || !sequence.is_own.unwrap_or(is_alone);
         for statement in object.statements.iter_mut().skip(usize::from(!is_shared)) {
-            *statement = forward_only_setval(sequence, statement).ok_or_else(|| {
+            *statement = forward_only_setval(sequence, statement, mode).ok_or_else(|| {
                 let what = format!(
                     "cannot parse the value of sequence {} from the statement: {statement}",
                     sequence.name
@@ -70,6 +72,17 @@ pub async fn with_safe_sequence_values(
         }
     }
     Ok(objects)
+}
+
+/// A live job that merges or filters rows leaves the sequences of both sides in use.
+fn sequence_move(work: &DdlRequest) -> SequenceMove {
+    let spec = &work.spec;
+    let is_partial = spec.shares_tables() || spec.rules.iter().any(|rule| rule.filter.is_some());
+    if is_partial && spec.follow == FollowMode::Live && spec.reload.is_none() {
+        SequenceMove::Shared
+    } else {
+        SequenceMove::Forward
+    }
 }
 
 /// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
@@ -97,7 +110,11 @@ async fn read_target_sequences(
 /// Rewrites a planned `setval(…, 5, true)` so that it does nothing if the sequence is already
 /// further ahead. The value is parsed from the statement, because plans and archives store nothing
 /// else.
-fn forward_only_setval(sequence: &TargetSequence, setval: &str) -> Option<String> {
+fn forward_only_setval(
+    sequence: &TargetSequence,
+    setval: &str,
+    mode: SequenceMove,
+) -> Option<String> {
     let (end, is_called) = [true, false]
         .into_iter()
         .filter_map(|is_called| Some((setval.rfind(&format!(", {is_called})"))?, is_called)))
@@ -105,6 +122,9 @@ fn forward_only_setval(sequence: &TargetSequence, setval: &str) -> Option<String
     let value: i64 = setval[..end].rsplit_once(", ")?.1.parse().ok()?;
     let TargetSequence { name, step, .. } = sequence;
     let next = i128::from(value) + i128::from(if is_called { *step } else { 0 });
+    if mode == SequenceMove::Shared {
+        return Some(continue_at(name, next, mode));
+    }
     let behind = if *step > 0 { "<" } else { ">" };
     Some(format!(
         "SELECT pg_catalog.setval({}, {value}, {is_called}) FROM {name} WHERE last_value::numeric + CASE WHEN \
@@ -151,7 +171,7 @@ pub async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Resul
     let statements = Vec::from_iter(
         columns
             .iter()
-            .filter_map(|column| column.advance(None, true)),
+            .filter_map(|column| column.advance(None, true, SequenceMove::Forward)),
     );
     Ok(ddl.execute_each(&statements).await?)
 }
@@ -181,10 +201,12 @@ fn advance_sql(
     let carries = |object: &SchemaObject| object.name == column.sequence && object.is_value();
     let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
     match table.auto_increment.filter(|_| is_counted) {
-        Some(next) if has_exact_counter(ddl, work, plan) => {
-            Some(continue_at(&column.sequence, next.into(), false))
-        }
+        Some(next) if has_exact_counter(ddl, work, plan) => Some(continue_at(
+            &column.sequence,
+            next.into(),
+            sequence_move(work),
+        )),
         _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
-        counter => column.advance(counter, true),
+        counter => column.advance(counter, true, sequence_move(work)),
     }
 }

@@ -4,6 +4,7 @@
 //! SQLite has a single writer, so updating that row waits for the current writer, and no later
 //! writer can use an older snapshot.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,11 +12,12 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits;
+use common::cutover::block_scope::{BlockScope, trigger_condition};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
 use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing,
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
 };
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{CutoverRole, ExternalWrites, Result, Role, WriteBlockRequest, WriteBlocker};
@@ -129,7 +131,12 @@ async fn update_block_state(
 
 /// Enables or disables the write block in a new transaction. Returns `false` if the job has no
 /// write block.
-async fn set_blocked(path: &Path, work: &WriteBlockRequest, blocked: bool) -> Result<bool> {
+async fn set_blocked(
+    path: &Path,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+    blocked: bool,
+) -> Result<bool> {
     let mut session = open_session(path, work).await?;
     let result = async {
         acquire_write_lock(&mut session, work).await?;
@@ -138,7 +145,10 @@ async fn set_blocked(path: &Path, work: &WriteBlockRequest, blocked: bool) -> Re
             // A missing trigger would let writes through undetected, so fail before blocking any
             // writer.
             let existing = list_block_triggers(&mut session, work).await?;
-            let mut guarded = work.tables.iter().filter(|table| !is_virtual(table));
+            let mut guarded = work
+                .tables
+                .iter()
+                .filter(|table| !is_virtual(table) && scope.blocks(table));
             if let Some(bare) = guarded.find(|table| !has_block_triggers(&existing, table)) {
                 let mut error = work.unguarded();
                 error.failure.what = format!(
@@ -179,26 +189,41 @@ fn has_block_triggers(triggers: &[(String, String)], table: &TableSchema) -> boo
 }
 
 /// Returns the statements that create a table's write-blocking triggers.
-fn block_trigger_sql(work: &WriteBlockRequest, no: usize, table: &TableSchema) -> [String; 3] {
+fn block_trigger_sql(
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+    no: usize,
+    table: &TableSchema,
+) -> [String; 3] {
     let (job, message) = (literal(&work.job.0), literal(&work.refusal()));
     EVENTS.map(|event| {
         let letter = event[..1].to_ascii_lowercase();
         let name = quote(&format!("{BLOCK_TRIGGER_PREFIX}{}_{no}_{letter}", work.job));
+        // Before an insert, the rowid is not assigned yet.
+        let (timing, in_scope) = match scope.predicate(table) {
+            Some(predicate) => ("AFTER", trigger_condition(predicate, event) + " AND "),
+            None => ("BEFORE", String::new()),
+        };
         format!(
-            "CREATE TRIGGER {name} BEFORE {event} ON {} WHEN (SELECT closed FROM {BLOCK_TABLE} WHERE job = {job}) \
-             = 1 BEGIN SELECT RAISE(ABORT, {message}); END",
+            "CREATE TRIGGER {name} {timing} {event} ON {} WHEN {in_scope}(SELECT closed FROM {BLOCK_TABLE} \
+             WHERE job = {job}) = 1 BEGIN SELECT RAISE(ABORT, {message}); END",
             quote(&table.name)
         )
     })
 }
 
-async fn install_write_block(path: &Path, work: &WriteBlockRequest, closed: bool) -> Result<()> {
+async fn install_write_block(
+    path: &Path,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+    closed: bool,
+) -> Result<()> {
     let mut session = open_session(path, work).await?;
     let armed = async {
         acquire_write_lock(&mut session, work).await?;
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {BLOCK_TABLE} (job TEXT PRIMARY KEY, closed INT NOT NULL, turn INT NOT \
-             NULL)"
+             NULL, table_list TEXT)"
         );
         session.run_timed(&create, args([])).await?;
         if !update_block_state(&mut session, work, closed).await? {
@@ -213,7 +238,7 @@ async fn install_write_block(path: &Path, work: &WriteBlockRequest, closed: bool
         session.commit().await?;
         for some in work.tables.chunks(TABLES_PER_TRANSACTION) {
             acquire_write_lock(&mut session, work).await?;
-            create_missing_triggers(&mut session, work, some).await?;
+            create_missing_triggers(&mut session, work, scope, some).await?;
             session.commit().await?;
         }
         Ok(())
@@ -227,6 +252,7 @@ async fn install_write_block(path: &Path, work: &WriteBlockRequest, closed: bool
 async fn create_missing_triggers(
     session: &mut SqliteSession,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     tables: &[TableSchema],
 ) -> Result<()> {
     let existing = list_block_triggers(session, work).await?;
@@ -234,7 +260,11 @@ async fn create_missing_triggers(
     let number = |(name, _): &(String, String)| name.rsplit('_').nth(1)?.parse::<usize>().ok();
     let highest = existing.iter().filter_map(number).max();
     let unused = highest.map_or(0, |no| no + 1)..;
-    for (no, table) in unused.zip(tables.iter().filter(|table| !is_virtual(table))) {
+    for (no, table) in unused.zip(
+        tables
+            .iter()
+            .filter(|table| !is_virtual(table) && scope.blocks(table)),
+    ) {
         if has_block_triggers(&existing, table) {
             continue;
         }
@@ -247,11 +277,57 @@ async fn create_missing_triggers(
             let drop = format!("DROP TRIGGER {}", quote(name));
             session.run_timed(&drop, args([])).await?;
         }
-        for create in block_trigger_sql(work, no, table) {
+        for create in block_trigger_sql(work, scope, no, table) {
             session.run_timed(&create, args([])).await?;
         }
     }
     Ok(())
+}
+
+async fn drop_block_triggers(session: &mut SqliteSession, work: &WriteBlockRequest) -> Result<()> {
+    for (name, _) in list_block_triggers(session, work).await? {
+        let drop = format!("DROP TRIGGER {}", quote(&name));
+        session.run_timed(&drop, args([])).await?;
+    }
+    Ok(())
+}
+
+/// Returns false for a block table that an older version created.
+async fn has_table_list(session: &mut SqliteSession) -> Result<bool> {
+    let sql = "SELECT count(*) FROM pragma_table_info(?) WHERE name = 'table_list'";
+    Ok(session.query_i64(sql, args([BLOCK_TABLE])).await? == Some(1))
+}
+
+async fn drop_idle_triggers(session: &mut SqliteSession, work: &WriteBlockRequest) -> Result<()> {
+    acquire_write_lock(session, work).await?;
+    if !is_blocked(session, work).await? && update_block_state(session, work, false).await? {
+        drop_block_triggers(session, work).await?;
+        if has_table_list(session).await? {
+            let sql = format!("UPDATE {BLOCK_TABLE} SET table_list = ? WHERE job = ?");
+            session
+                .run_timed(&sql, args([&work.table_list(None), &work.job.0]))
+                .await?;
+        }
+    }
+    session.commit().await
+}
+
+/// Describes the foreign keys between the job's tables and other tables.
+async fn list_boundary_keys(path: &Path, work: &WriteBlockRequest) -> Result<Vec<String>> {
+    let mut session = open_session(path, work).await?;
+    let sql = "SELECT DISTINCT t.name, k.\"table\" FROM sqlite_master t, \
+               pragma_foreign_key_list(t.name) k WHERE t.type = 'table'";
+    let rows = session.query(sql, args([])).await;
+    session.close().await;
+    let own = BTreeSet::from_iter(work.tables.iter().map(|it| it.name.to_ascii_lowercase()));
+    let mut keys = Vec::new();
+    for row in rows? {
+        let (child, parent): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
+        if own.contains(&child.to_ascii_lowercase()) != own.contains(&parent.to_ascii_lowercase()) {
+            keys.push(format!("{child} to {parent}"));
+        }
+    }
+    Ok(keys)
 }
 
 async fn remove_write_block(path: &Path, work: &WriteBlockRequest) -> Result<()> {
@@ -260,10 +336,7 @@ async fn remove_write_block(path: &Path, work: &WriteBlockRequest) -> Result<()>
         acquire_write_lock(&mut session, work).await?;
         // This also fails if a worker with a newer fencing token has changed the block.
         let installed = update_block_state(&mut session, work, false).await?;
-        for (name, _) in list_block_triggers(&mut session, work).await? {
-            let drop = format!("DROP TRIGGER {}", quote(&name));
-            session.run_timed(&drop, args([])).await?;
-        }
+        drop_block_triggers(&mut session, work).await?;
         if installed {
             let delete = format!(
                 "DELETE FROM {BLOCK_TABLE} WHERE job = {}",
@@ -372,12 +445,18 @@ async fn list_write_blocks(session: &mut SqliteSession) -> Result<Vec<InstalledW
     if !has_block_table(session).await? {
         return Ok(gates);
     }
-    let sql = format!("SELECT job, closed FROM {BLOCK_TABLE}");
+    let list = if has_table_list(session).await? {
+        "coalesce(table_list, '')"
+    } else {
+        "''"
+    };
+    let sql = format!("SELECT job, closed, {list} FROM {BLOCK_TABLE}");
     for row in session.query(&sql, args([])).await? {
         let (job, closed): (String, i64) = (cell(&row, 0)?, cell(&row, 1)?);
         let sql = "SELECT DISTINCT tbl_name FROM sqlite_master WHERE type = 'trigger' AND instr(name, ?) = 1";
         let prefix = format!("{BLOCK_TRIGGER_PREFIX}{job}_");
-        let mut tables = Vec::new();
+        let list: String = cell(&row, 2)?;
+        let mut tables = parse_table_list(&list);
         for table in session.query(sql, args([&prefix])).await? {
             tables.push(TableRef {
                 schema: None,
@@ -430,6 +509,9 @@ impl WriteBlocker for SqliteConnector {
             )
         };
         let mut checks = vec![privileges, free, gaps];
+        if role == CutoverRole::Old {
+            checks.push(work.check_boundary_keys(list_boundary_keys(&self.path, work).await));
+        }
         if triggers && role == CutoverRole::Old {
             let cost = "the write-blocking triggers add one row lookup per changed row until they \
                  are removed";
@@ -451,7 +533,7 @@ impl WriteBlocker for SqliteConnector {
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
         // Every transaction of the installation holds the database's only write lock.
         let started = Instant::now();
-        install_write_block(&self.path, work, closed).await?;
+        install_write_block(&self.path, work, &self.block_scope, closed).await?;
         Ok(started.elapsed())
     }
 
@@ -479,7 +561,7 @@ impl WriteBlocker for SqliteConnector {
         if !work.stop.is_triggers() {
             return wait_for_writer(&self.path, work).await;
         }
-        if set_blocked(&self.path, work, true).await? {
+        if set_blocked(&self.path, work, &self.block_scope, true).await? {
             Ok(())
         } else {
             Err(work.unguarded())
@@ -503,11 +585,20 @@ impl WriteBlocker for SqliteConnector {
     }
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
-        set_blocked(&self.path, work, false).await.map(drop)
+        set_blocked(&self.path, work, &self.block_scope, false)
+            .await
+            .map(drop)
     }
 
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {
         remove_write_block(&self.path, work).await
+    }
+
+    async fn drop_triggers(&self, work: &WriteBlockRequest) -> Result<()> {
+        let mut session = open_session(&self.path, work).await?;
+        let dropped = drop_idle_triggers(&mut session, work).await;
+        session.close().await;
+        dropped
     }
 
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {

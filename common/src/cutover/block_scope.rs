@@ -1,0 +1,137 @@
+//! Decides which rows a write block covers, and reports whose writes it rejects.
+//!
+//! The old side blocks at least the job's rows, because a later write there would be lost. The first
+//! cutover blocks at most the job's rows on the target, because others may be writing there.
+
+use std::collections::BTreeMap;
+
+use super::reverse_replication_plan::abbreviate_list;
+use super::{Side, WriteBlockMethod};
+use crate::base::error_code::Code;
+use crate::plan::preflight_result::Check;
+use crate::plan::scope::{RowPredicate, RowScope};
+use crate::plan::{Plan, TablePlan};
+use crate::schema::{TableRef, TableSchema};
+use crate::spec::job::JobSpec;
+
+const CHECK_NAME: &str = "write-stop-scope";
+
+/// The rows that a write block covers on one side. The default is all rows of the job's tables.
+#[derive(Clone, Debug, Default)]
+pub struct BlockScope {
+    /// The tables in which others keep writing. One without a predicate is not blocked at all.
+    shared: BTreeMap<TableRef, Option<RowPredicate>>,
+}
+
+impl BlockScope {
+    /// `is_first` tells that the target has never been the active side.
+    pub fn from_plan(plan: &Plan, spec: &JobSpec, side: Side, is_first: bool) -> BlockScope {
+        if !plan.strategy.scopes_write_blocks {
+            return BlockScope::default();
+        }
+        let shared = plan.tables.iter().filter_map(|table| {
+            let scope = plan.scope(spec, table);
+            let rows = match side {
+                Side::Source => scope.source,
+                Side::Target => scope.target,
+            };
+            let predicate = match rows {
+                RowScope::Matching(predicate) => Some(predicate),
+                RowScope::Unknown if side == Side::Target && is_first => None,
+                RowScope::All | RowScope::Unknown => return None,
+            };
+            Some((table_on_side(table, side).place(), predicate))
+        });
+        BlockScope {
+            shared: shared.collect(),
+        }
+    }
+
+    /// Returns whether others keep writing to some of the job's tables while the block is enabled.
+    pub fn is_shared(&self) -> bool {
+        !self.shared.is_empty()
+    }
+
+    /// Returns whether any row of one of the job's tables is blocked.
+    pub fn blocks(&self, table: &TableSchema) -> bool {
+        self.shared.get(&table.place()).is_none_or(Option::is_some)
+    }
+
+    /// Returns the condition for the blocked rows, if only some rows of the table are blocked.
+    pub fn predicate(&self, table: &TableSchema) -> Option<&RowPredicate> {
+        self.shared.get(&table.place())?.as_ref()
+    }
+}
+
+/// Returns the condition under which a row trigger rejects an `INSERT`, `UPDATE` or `DELETE`.
+pub fn trigger_condition(predicate: &RowPredicate, event: &str) -> String {
+    let [old, new] = ["OLD", "NEW"].map(|row| predicate.sql(Some(row)));
+    match event {
+        "INSERT" => new,
+        "DELETE" => old,
+        _ => format!("({old} OR {new})"),
+    }
+}
+
+pub(super) fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
+    match side {
+        Side::Source => &table.source,
+        Side::Target => &table.target,
+    }
+}
+
+/// Reports whose writes the block on `side` rejects. Returns `None` if the job owns whole tables.
+pub fn check_block_scope(
+    plan: &Plan,
+    spec: &JobSpec,
+    side: Side,
+    scope: &BlockScope,
+) -> Option<Check> {
+    let has_filter = plan.tables.iter().any(TablePlan::has_filter);
+    if !has_filter && (side == Side::Source || !spec.shares_tables()) {
+        return None;
+    }
+    let warning = |found: String| Check::warning(CHECK_NAME, side.end(), Code::CheckFound, found);
+    match (side, &spec.cutover.stop) {
+        (Side::Source, WriteBlockMethod::ReadOnly) => {
+            let found = "read-only mode ignores the row filters";
+            return Some(
+                warning(found.to_owned())
+                    .means("no client can write to the source while the target is the active side")
+                    .fix(
+                        "-- to block only the job's rows, set stop = \"triggers\" under [cutover]",
+                    ),
+            );
+        }
+        (Side::Source, WriteBlockMethod::ByHand | WriteBlockMethod::Hook(_)) => {
+            let found = "only the writers of rows that match the row filters must be stopped";
+            return Some(Check::passed(CHECK_NAME, side.end(), found));
+        }
+        _ => {}
+    }
+    let (mut whole, mut unblocked) = (Vec::new(), Vec::new());
+    for planned in &plan.tables {
+        let table = table_on_side(planned, side);
+        if !scope.blocks(table) {
+            unblocked.push(table.full_name());
+        } else if scope.predicate(table).is_none() {
+            let why = if planned.has_filter() {
+                "a trigger cannot apply its row filter"
+            } else {
+                "no row filter"
+            };
+            whole.push(format!("{} ({why})", table.full_name()));
+        }
+    }
+    if let Some(names) = abbreviate_list(&whole) {
+        return Some(warning(format!("all rows are blocked in {names}"))
+            .means(format!("no client can write to these tables while the {side} is the inactive side"))
+            .fix("-- if other tenants write to these tables, exclude the tables from the job, or \
+                  filter them by comparing a column with constants"));
+    }
+    let found = match abbreviate_list(&unblocked) {
+        Some(names) => format!("writes are not blocked in the shared tables {names}"),
+        None => "only rows that match the row filters are blocked and replicated".to_owned(),
+    };
+    Some(Check::passed(CHECK_NAME, side.end(), found))
+}

@@ -1,0 +1,152 @@
+//! Finds keys that both sides would generate after the cutover of a filtered job.
+//!
+//! The tenants that stay keep using the old side's sequences. A row that reverse replication brings
+//! with the same key either stops that replication, or makes another tenant's insert fail.
+
+use super::Side;
+use super::block_scope::{BlockScope, table_on_side};
+use super::reverse_replication_plan::abbreviate_list;
+use super::sequence_values::column_name_on_side;
+use crate::base::error_code::Code;
+use crate::base::id::TableNo;
+use crate::plan::Plan;
+use crate::plan::preflight_result::{Check, CheckScope};
+use crate::schema::TableSchema;
+
+/// The values that a sequence or auto-increment column may still generate.
+#[derive(Clone, Debug)]
+pub struct KeyGenerator {
+    table: TableNo,
+    column: String,
+    first: i128,
+    increment: i128,
+    last: i128,
+}
+
+impl KeyGenerator {
+    pub fn new(
+        table: TableNo,
+        column: &str,
+        first: i64,
+        increment: i64,
+        last: i64,
+    ) -> KeyGenerator {
+        KeyGenerator {
+            table,
+            column: column.to_owned(),
+            first: first.into(),
+            increment: increment.into(),
+            last: last.into(),
+        }
+    }
+
+    /// Describes the auto-increment columns of `tables`. They follow the highest stored value, so
+    /// they stay within no range.
+    pub fn for_auto_increment(
+        tables: &[TableSchema],
+        offset: i64,
+        increment: i64,
+    ) -> Vec<KeyGenerator> {
+        let generators = (0u32..).map(TableNo).zip(tables).filter_map(|(no, table)| {
+            let column = table.columns.iter().find(|column| column.auto_increment)?;
+            Some(KeyGenerator::new(
+                no,
+                &column.name,
+                offset,
+                increment,
+                i64::MAX,
+            ))
+        });
+        generators.collect()
+    }
+
+    fn overlaps(&self, other: &KeyGenerator) -> bool {
+        let (mut divisor, mut rest) = (self.increment, other.increment);
+        while rest != 0 {
+            (divisor, rest) = (rest, divisor % rest);
+        }
+        let is_below = |low: &KeyGenerator, high: &KeyGenerator| {
+            low.first.max(low.last) < high.first.min(high.last)
+        };
+        (self.first - other.first)
+            .checked_rem(divisor)
+            .is_none_or(|rest| rest == 0)
+            && !is_below(self, other)
+            && !is_below(other, self)
+    }
+}
+
+/// Returns whether `column` is part of a unique key that does not separate the tenants.
+fn is_in_common_key(table: &TableSchema, column: &str, tenant_columns: &[&str]) -> bool {
+    let unique = table.indexes.iter().filter(|index| index.names_rows());
+    let unique =
+        unique.map(|index| Vec::from_iter(index.columns.iter().map(|it| it.name.as_str())));
+    let primary = Vec::from_iter(table.primary_key.iter().map(String::as_str));
+    unique
+        .chain([primary])
+        .any(|key| key.contains(&column) && !tenant_columns.iter().all(|name| key.contains(name)))
+}
+
+/// Checks that the generators of the `old` side, whose write block has the given scope, and those of
+/// the `new` side `to` produce different keys.
+pub fn check_generated_keys(
+    plan: &Plan,
+    to: Side,
+    scope: &BlockScope,
+    old: &[KeyGenerator],
+    new: &[KeyGenerator],
+) -> Check {
+    let colliding = old.iter().filter_map(|old| {
+        let planned = plan.tables.get(old.table.0 as usize)?;
+        let table = table_on_side(planned, to.other());
+        let column = column_name_on_side(planned, to, &old.column);
+        let collides = is_in_common_key(table, &old.column, &scope.predicate(table)?.columns())
+            && new
+                .iter()
+                .any(|new| new.table == old.table && new.column == column && new.overlaps(old));
+        collides.then(|| format!("{}.{}", table.full_name(), old.column))
+    });
+    let (name, both) = ("way-back-keys", CheckScope::Both);
+    let Some(columns) = abbreviate_list(&Vec::from_iter(colliding)) else {
+        return Check::passed(
+            name,
+            both,
+            "no sequence or auto-increment column generates the same keys on both sides",
+        );
+    };
+    let found = format!("both sides would generate the same values for {columns}");
+    let impact =
+        "a new row of the job would collide with another tenant's row in reverse replication";
+    // These counters cannot be interleaved. They skip existing rows, so only failback is at risk.
+    if plan.source.engine.facts().is_file && plan.target.engine.facts().is_file {
+        return Check::warning(name, both, Code::CheckFound, found).means(impact);
+    }
+    Check::failed(name, both, Code::CutoverRefused, found)
+        .means(impact)
+        .fix("-- let one side generate odd and the other even values, as docs/guides/move-a-tenant.md shows")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn offsets_and_bounds_separate_generators() {
+        let generator =
+            |(first, increment, last)| KeyGenerator::new(TableNo(0), "id", first, increment, last);
+        for (left, right, overlaps) in [
+            ((1, 1, 999), (500, 1, 999), true),
+            ((1, 1, 499), (500, 1, 999), false),
+            ((1, 2, 999), (8, 2, 999), false),
+            ((1, 2, 999), (8, 3, 999), true),
+            ((1, 4, 999), (8, 6, 999), false),
+            ((1, 1, 999), (-1, -1, -999), false),
+        ] {
+            assert_eq!(
+                generator(left).overlaps(&generator(right)),
+                overlaps,
+                "{left:?} {right:?}"
+            );
+        }
+    }
+}
