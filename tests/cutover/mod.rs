@@ -11,6 +11,7 @@ mod proxy_hooks;
 mod recovery;
 mod rehearsal;
 mod schema_mirroring;
+mod tenant_move;
 mod unchanged_definitions;
 mod unlogged_changes;
 mod write_block_modes;

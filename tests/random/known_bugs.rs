@@ -36,22 +36,10 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "write rejected",
     },
     KnownBug {
-        summary: "the cutover of one tenant blocks the writes of all tenants",
-        trigger: "row-filter cutover",
-        example: "sqlite sqlite follow row-filter cutover",
-        symptoms: "row-filter rejected",
-    },
-    KnownBug {
         summary: "an update or a reload erases the columns that only the target has",
         trigger: "target-column follow|apply|alter-table",
         example: "sqlite postgres follow truncate target-column",
         symptoms: "target-column changed",
-    },
-    KnownBug {
-        summary: "the write block of a child table rejects deletes from its excluded parent",
-        trigger: "excluded-parent cutover",
-        example: "postgres postgres follow excluded-parent cutover",
-        symptoms: "excluded-parent rejected",
     },
     KnownBug {
         summary: "a cascade from an excluded table is not replicated",
@@ -94,12 +82,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         trigger: "from-postgres restore-point add-table|rename-table|random-ddl",
         example: "postgres postgres restore backup rename-table restore-point",
         symptoms: "read rejected|restored rows",
-    },
-    KnownBug {
-        summary: "a parent in another database aborts the cutover, or is write-blocked by it",
-        trigger: "external-parent cutover",
-        example: "mariadb mariadb follow external-parent cutover",
-        symptoms: "ST7003 dead end|external-parent rejected",
     },
     KnownBug {
         summary: "a resync does not restore the keys and tables that a target failover lost",

@@ -73,7 +73,7 @@ pub const EVENTS: &[(Event, u64, &str)] = &[
     (Event::SourceFailover, 3, "follow|apply !append !from-sqlite !sql-not-logged"),
     (Event::TargetFailover, 3, "follow|apply !append !to-sqlite !stock-target"),
     (Event::Cutover, 7, CDC),
-    (Event::Failback, 12, "cutover !stock-target !row-filter !mask-rule"),
+    (Event::Failback, 12, "cutover !stock-target !mask-rule"),
     (Event::Backup, 3, "!copy !sql-not-logged"),
     (Event::RestorePoint, 8, "backup !from-sqlite !stock-source !standby-source"),
 ];

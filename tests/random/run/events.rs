@@ -286,7 +286,7 @@ impl Run<'_> {
 
     /// Cuts over or fails back, and moves the application.
     async fn switch_to(&mut self, side: Side) -> Checked<bool> {
-        if self.active == side {
+        if self.active == side || (side == Side::Source && !self.job.has_reverse) {
             return Ok(false);
         }
         self.repair().await?;
