@@ -5,7 +5,7 @@ use common::archive::is_archive;
 use common::base::error_code::{Code, Failure};
 use common::base::remedy::RunMode;
 use common::cdc::FollowMode;
-use common::spec::job::{JobSpec, TargetMode, VerifyMode};
+use common::spec::job::{JobSpec, VerifyMode};
 use common::status::TableStatus;
 use connector_base::shared::connection::secrets::Secrets;
 
@@ -130,7 +130,7 @@ fn report_result(
     if spec.verify == VerifyMode::Full && tables.clone().next().is_some() {
         let names: Vec<&str> = tables.map(|table| table.name.as_str()).collect();
         let names = names.join(", ");
-        if spec.target_mode != TargetMode::Append {
+        if !spec.shares_tables() {
             return Err(Failure::new(Code::NotVerified, names));
         }
         return Err(migration_report::unverified_append(status));

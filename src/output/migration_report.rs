@@ -165,8 +165,8 @@ pub fn unverified_append(status: &JobStatus) -> Failure {
     );
     Failure::new(Code::NotVerified, what)
         .fix(
-            "run `sterna verify` to compare both sides; rows that exist only on the target \
-             are reported as extra",
+            "run `sterna verify` with --target-mode append, which compares the source's rows and \
+             ignores rows that exist only on the target",
         )
         .fix(
             "or, only if the tables were empty before the job, copy again with --target-mode \

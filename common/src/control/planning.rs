@@ -24,6 +24,8 @@ pub struct PlanningInput {
     pages: Vec<Arc<CatalogPage>>,
     /// For a reload, the plan of the job whose tables it replaces.
     parent: Option<Arc<Plan>>,
+    /// For a verification, the migration that wrote the target, if its scope matters.
+    migration: Option<(JobSpec, Arc<Plan>)>,
     slots: u32,
 }
 
@@ -45,6 +47,29 @@ fn is_large(state: &State, id: JobId, job: &Job) -> bool {
 
 fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
     state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
+}
+
+/// Returns the filtered job that a verification follows, or else the latest one with its endpoints
+/// and rules.
+fn verified_migration(state: &State, spec: &JobSpec) -> Option<(JobSpec, Arc<Plan>)> {
+    let JobPurpose::Verify(options) = &spec.purpose else {
+        return None;
+    };
+    let is_verified = |job: &Job| match &options.following {
+        Some(uid) => job.uid == *uid,
+        None => {
+            let other = &job.spec;
+            other.purpose.is_migration()
+                && other.reload.is_none()
+                && (&other.source, &other.target, &other.rules)
+                    == (&spec.source, &spec.target, &spec.rules)
+        }
+    };
+    let candidates = state
+        .jobs()
+        .filter(|(_, job)| job.spec.has_filters() && is_verified(job));
+    let (_, job) = candidates.max_by_key(|(id, _)| *id)?;
+    Some((job.spec.clone(), job.plan.clone()?))
 }
 
 impl PlanningInput {
@@ -70,6 +95,7 @@ impl PlanningInput {
             catalog: catalog.clone(),
             pages: state.catalog_pages(id).cloned().collect(),
             parent: parent_plan(state, job).cloned(),
+            migration: verified_migration(state, &job.spec),
             slots: state.slots(),
         })
     }
@@ -110,9 +136,18 @@ impl PlanningInput {
             return plan_assessment(catalog, &self.spec, seed, self.slots);
         }
         if !self.spec.purpose.is_migration() {
-            return plan_verification(catalog, &self.spec, seed, self.slots);
+            let mut plan = plan_verification(catalog, &self.spec, seed, self.slots)?;
+            if let Some((spec, migration)) = &self.migration {
+                plan.inherit_scope(spec, migration);
+            }
+            plan.note_unknown_ownership(&self.spec);
+            return Ok(plan);
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
-        plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)
+        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?;
+        if self.spec.has_rows() {
+            plan.note_unknown_ownership(&self.spec);
+        }
+        Ok(plan)
     }
 }

@@ -356,6 +356,8 @@ fn source_generated_columns(table: &TablePlan) -> Vec<(String, String)> {
 /// Converts a replication job's specification into one for a standalone verification, which skips
 /// the columns that are known to differ.
 pub fn verification_spec(mut stream: JobSpec) -> JobSpec {
+    // In a verification, append would mean that the tables are shared.
+    stream.target_mode = TargetMode::default();
     let excluded = stream.reverse.take().map(|reverse| reverse.unlike);
     for (table, column) in excluded.unwrap_or_default() {
         let columns = &mut stream.rule_mut(&table).columns;

@@ -209,6 +209,12 @@ impl TablePlan {
         self.rule.as_ref().is_some_and(|rule| rule.filter.is_some())
     }
 
+    /// Returns whether the target table has the source's native definition.
+    pub fn keeps_definition(&self) -> bool {
+        let is_filtered = self.rule.as_ref().is_some_and(TableRule::only_filters);
+        self.form == CellForm::Native || (is_filtered && self.target.native_ddl.is_some())
+    }
+
     /// Returns the columns of [`TablePlan::rows`] that identify the row of a change.
     pub fn change_key(&self) -> Vec<String> {
         self.rows().change_key()
@@ -382,8 +388,9 @@ pub fn build_plan_among(
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
+    let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
+    strategy.claimed_tables = scope::take_claims(&mut catalog);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
-    let strategy = PlanStrategy::for_catalog(&catalog, slots);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
     let mut tables: Vec<TablePlan> = { catalog.tables.into_iter() }

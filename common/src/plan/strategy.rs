@@ -40,10 +40,13 @@ pub struct PlanStrategy {
     /// Whether the job creates the plan's ported objects, and updates their list during CDC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ports_objects: bool,
-    /// The source names of the shared tables in which the job owns every row that matches its filter,
-    /// because the target had no such row when the job was planned.
+    /// The source names of the shared tables that had no row matching their filter, or no row at all,
+    /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
+    /// The source names of the tables from which a repair deletes no extra row.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub shared_tables: BTreeSet<String>,
 }
 
 impl PlanStrategy {
@@ -58,6 +61,7 @@ impl PlanStrategy {
             ports_objects: false,
             table_groups: Vec::new(),
             claimed_tables: BTreeSet::new(),
+            shared_tables: BTreeSet::new(),
         }
     }
 

@@ -29,6 +29,14 @@ pub struct TableRule {
 }
 
 impl TableRule {
+    /// Returns whether the rule selects rows and changes nothing else.
+    pub fn only_filters(&self) -> bool {
+        self.filter.is_some()
+            && self.rename.is_none()
+            && self.columns.is_empty()
+            && self.computed.is_empty()
+    }
+
     /// Returns the rule for a source column, if any.
     pub fn of(&self, column: &str) -> Option<&ColumnRule> {
         self.columns.iter().find(|rule| rule.column == column)

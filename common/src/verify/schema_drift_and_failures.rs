@@ -354,8 +354,12 @@ fn recopy_and_verify_remedy(tables: &str, spec: &JobSpec, followed: bool) -> Rem
     Remedy::new(StepKind::RecreateTables, step)
 }
 
-/// Returns the source and target URLs as shell arguments.
+/// Returns the source and target URLs as shell arguments, or a placeholder for the job file if the
+/// URLs alone would select the rows of other tenants too.
 fn url_arguments(spec: &JobSpec) -> String {
+    if spec.has_filters() {
+        return "-f JOB_FILE".to_owned();
+    }
     let [source, target] = [&spec.source, &spec.target].map(|end| shell_word(&end.url));
     format!("{source} {target}")
 }
@@ -390,8 +394,14 @@ pub fn row_differences_failure(table: &str, compared: &CompareResult, spec: &Job
     }
     let urls = url_arguments(spec);
     let selection = shell_quoted(&glob_pattern::escape(table));
+    // Without the job's scope, the repair would delete the rows of other writers.
+    let scope = match (spec.has_filters(), spec.shares_tables()) {
+        (true, _) => urls,
+        (false, true) => format!("{urls} -t {selection} --target-mode append"),
+        (false, false) => format!("{urls} -t {selection}"),
+    };
     let repair = format!(
-        "or run sterna verify {urls} -t {selection} --plan repair.json, apply that plan with `sterna repair`"
+        "or run sterna verify {scope} --plan repair.json, apply that plan with `sterna repair`"
     );
     Failure::new(Code::Differences, what)
         .remedy(spec.reload_remedy(table))

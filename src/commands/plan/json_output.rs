@@ -1,8 +1,8 @@
 //! JSON output of `sterna plan`. Within one `api_version`, keys may be added but are never removed.
 
-use common::plan::TablePlan;
 use common::plan::data_loss::ColumnVerdict;
 use common::plan::split_and_loss_summary::SplitSummary;
+use common::plan::{Plan, TablePlan};
 use common::schema::EndpointFacts;
 use common::spec::job::{Endpoint, JobSpec};
 use common::status::API_VERSION;
@@ -10,14 +10,15 @@ use serde_json::{Value, json};
 
 use super::estimate::JobEstimate;
 use super::plan_and_blockers::{PlanReport, source_column_names};
+use super::scope_output::scope_json;
 
 pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let plan = outcome.plan.as_ref();
-    let facts = |side: fn(&common::plan::Plan) -> &EndpointFacts| plan.map(side);
+    let facts = |side: fn(&Plan) -> &EndpointFacts| plan.map(side);
     let tables = plan.iter().flat_map(|plan| &plan.tables);
     let tables = (0u32..).zip(tables);
     let tables: Vec<Value> = tables
-        .map(|(no, table)| table_json(no, table, spec))
+        .filter_map(|(no, table)| Some(table_json(plan?, no, table, spec)))
         .collect();
     let ported = plan.iter().flat_map(|plan| &plan.ported);
     let mut value = json!({
@@ -26,7 +27,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
         "source": endpoint_json(&spec.source, facts(|plan| &plan.source)),
         "target": endpoint_json(&spec.target, facts(|plan| &plan.target)),
         "tables": tables,
-        "snapshot": plan.and_then(common::plan::Plan::snapshot_cost),
+        "snapshot": plan.and_then(Plan::snapshot_cost),
         "unplanned": outcome.unplanned,
         "objects": Vec::from_iter(ported.map(|object| object.status())),
         "not_carried": outcome.not_migrated,
@@ -61,7 +62,7 @@ fn endpoint_json(endpoint: &Endpoint, facts: Option<&EndpointFacts>) -> Value {
     })
 }
 
-fn table_json(no: u32, table: &TablePlan, spec: &JobSpec) -> Value {
+fn table_json(plan: &Plan, no: u32, table: &TablePlan, spec: &JobSpec) -> Value {
     let name = table.source.full_name();
     let columns = table.columns.iter().zip(source_column_names(table));
     json!({
@@ -72,6 +73,7 @@ fn table_json(no: u32, table: &TablePlan, spec: &JobSpec) -> Value {
         "partitions": table.split.classes(no).len(),
         "split": SplitSummary::of(table, spec),
         "form": table.form,
+        "scope": scope_json(plan, spec, table),
         "columns": columns.map(|(one, source)| column_json(one, &name, &source)).collect::<Vec<_>>(),
     })
 }

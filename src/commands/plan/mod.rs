@@ -4,6 +4,7 @@
 mod estimate;
 mod json_output;
 mod plan_and_blockers;
+mod scope_output;
 mod text_output;
 
 use common::plan::objects::omission_script::OmissionScript;

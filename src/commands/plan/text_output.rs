@@ -12,6 +12,7 @@ use common::spec::job::{Endpoint, JobSpec};
 
 use super::estimate::JobEstimate;
 use super::plan_and_blockers::{PlanReport, source_column_names};
+use super::scope_output::describe_scope;
 use crate::output::{self, note_merging};
 
 /// Maximum padded width of the name and type columns. Longer values do not widen the list.
@@ -30,6 +31,7 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
                 page.item("snapshot", cost);
             }
             page.block(&render_tables(plan, spec));
+            append_scope(plan, spec, &mut page);
             append_columns(plan, all_columns, &mut page);
         }
         None => {
@@ -78,6 +80,19 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
         append_estimate(&JobEstimate::from_plan(plan), &mut page);
     }
     page.lines.join("\n")
+}
+
+fn append_scope(plan: &Plan, spec: &JobSpec, page: &mut WrappedText) {
+    let lines = Vec::from_iter(
+        plan.tables
+            .iter()
+            .filter_map(|table| describe_scope(plan, spec, table)),
+    );
+    if !lines.is_empty() {
+        page.heading("SCOPE: the rows that the job owns");
+        let merged = note_merging::merge_similar(lines.iter().map(String::as_str));
+        page.list(merged.iter().map(String::as_str));
+    }
 }
 
 /// Renders the plan's DDL statements as an SQL script.

@@ -84,9 +84,15 @@ fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
         && !spec.has_rows()
         && spec.source.engine() != spec.target.engine();
     options.rows_only |= loads_existing_tables && !options.rows_alone;
+    // A job with a filter may also have adopted tables that it shares.
+    let may_share = spec.shares_tables() || (spec.has_rows() && spec.has_filters());
     JobSpec {
         purpose: JobPurpose::Verify(options),
-        target_mode: TargetMode::default(),
+        target_mode: if may_share {
+            TargetMode::Append
+        } else {
+            TargetMode::default()
+        },
         verify: VerifyMode::default(),
         allow_changing_source: false,
         snapshot: Default::default(),

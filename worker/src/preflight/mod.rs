@@ -12,6 +12,7 @@ mod index_and_key_name_conflicts;
 pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
 pub mod plan_preview;
+pub(crate) mod row_ownership;
 pub mod same_database;
 pub(crate) mod table_limit;
 pub(crate) mod target_exposure;
@@ -20,7 +21,7 @@ mod text_encoding;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
-use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::table_schema;
 use connector_base::shared::connection::secrets::Secrets;
@@ -98,23 +99,33 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_database_grants(from.0, to.0, spec).await);
-        if tests_ddl && blocking_error(&checks).is_none() {
-            checks.extend(Box::pin(check_planned_ddl(from.0, to.0, spec)).await);
+        if (tests_ddl || row_ownership::is_required(spec)) && blocking_error(&checks).is_none() {
+            checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
         }
     }
     checks
 }
 
-/// Builds a plan and tests its DDL on the target. Returns `None` if the databases cannot be
-/// inspected.
-async fn check_planned_ddl(
-    source: &dyn Connector,
+/// Runs [`check_catalog`], unless the databases cannot be inspected.
+async fn check_plan(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec) -> Vec<Check> {
+    let Ok(seen) = inspect_both(source, target, spec).await else {
+        return Vec::new();
+    };
+    match seen.build_catalog(source, spec, 1).await {
+        Ok(mut catalog) => check_catalog(target, spec, &mut catalog).await,
+        Err(_) => Vec::new(),
+    }
+}
+
+/// Runs the checks that need a plan, and records in `catalog` which target rows the job claims.
+pub(crate) async fn check_catalog(
     target: &dyn Connector,
     spec: &JobSpec,
-) -> Option<Check> {
-    let seen = inspect_both(source, target, spec).await.ok()?;
-    let catalog = seen.build_catalog(source, spec, 1).await.ok()?;
-    ddl_dry_run::check(target, spec, &catalog).await
+    catalog: &mut Catalog,
+) -> Vec<Check> {
+    let definitions = ddl_dry_run::check(target, spec, catalog).await;
+    let scope = row_ownership::check(target, spec, catalog).await;
+    definitions.into_iter().chain(scope).collect()
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of

@@ -11,7 +11,6 @@ use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
 
-use super::ddl_dry_run;
 use crate::task::inspect::source_and_target;
 use crate::{connector, preflight};
 
@@ -37,9 +36,9 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let mut checks = Box::pin(seen.run_checks(&*source, &*target, spec)).await;
     checks.extend(seen.check_rows(&*source).await);
     let (occupied, target_notes) = (seen.target_conflict.take(), seen.target_notes.clone());
-    let catalog = seen.build_catalog(&*source, spec, slots).await?;
+    let mut catalog = seen.build_catalog(&*source, spec, slots).await?;
     if preflight::blocking_error(&checks).is_none() {
-        checks.extend(Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await);
+        checks.extend(Box::pin(preflight::check_catalog(&*target, spec, &mut catalog)).await);
     }
     let failed = preflight::blocking_error(&checks).map(|error| error.failure);
     checks.retain(|check| check.grade == CheckOutcome::Warning);

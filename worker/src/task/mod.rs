@@ -7,6 +7,7 @@ mod copy;
 pub mod cutover;
 pub(crate) mod inspect;
 mod plan_scope;
+pub(crate) mod row_scope;
 mod schema;
 mod verify;
 

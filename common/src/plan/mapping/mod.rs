@@ -220,8 +220,8 @@ fn map_tables_within_engine(
     mapped
 }
 
-/// Maps a table within one engine by applying only its casts. A table with a rule or cast is
-/// created from its column metadata instead of native DDL.
+/// Maps a table within one engine by applying only its casts. A table with a cast, or a rule other
+/// than a filter, is created from its column metadata instead of native DDL.
 fn map_within_engine(
     source: &TableSchema,
     facts: &EndpointFacts,
@@ -231,7 +231,9 @@ fn map_within_engine(
     let engine = facts.engine;
     let mut table = source.clone();
     let origin = find_origin(spec, source);
-    let mut changed = origin.rule.is_some();
+    let mut changed = origin
+        .rule
+        .is_some_and(|rule| !rule.only_filters() || source.member.is_some());
     for column in &mut table.columns {
         let encoding = conversions::choose_encoding(spec, facts, &origin, column);
         if let Some(cast) = find_cast(spec, &origin, column) {

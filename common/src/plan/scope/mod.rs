@@ -3,16 +3,22 @@
 //! A job never changes, deletes or blocks a row outside its scope, and never reports one as a
 //! difference. The scope is a function of the plan, so all workers agree on it.
 
+mod claims;
 mod predicate;
 mod translation;
 
+use std::borrow::Cow;
+
+pub use self::claims::record_claim;
+pub(super) use self::claims::take_claims;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
 use super::data_loss::{ColumnVerdict, Loss};
+use super::mapping::refresh_accepted_losses;
 use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
 use crate::schema::{CanonicalType, Column, Engine};
-use crate::spec::job::{JobSpec, TargetContents};
+use crate::spec::job::{JobPurpose, JobSpec, TargetContents};
 
 /// The rows and columns of one table that a job owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +26,8 @@ use crate::spec::job::{JobSpec, TargetContents};
 pub struct TableScope {
     pub source: RowScope,
     pub target: RowScope,
+    /// A condition that all of the job's target rows satisfy, even if `target` is unknown.
+    pub target_bound: Option<RowPredicate>,
     /// The target columns that the job writes.
     pub columns: Vec<String>,
 }
@@ -57,36 +65,64 @@ impl Plan {
     /// Returns what the job owns of a table, which must have its column verdicts. This parses the
     /// table's filter, so callers keep the result.
     pub fn scope(&self, spec: &JobSpec, table: &TablePlan) -> TableScope {
+        let table = &*with_stated_acceptances(table, spec);
+        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
         let source = match table.source_predicate(self.source.engine) {
             Some(predicate) => RowScope::Matching(predicate),
-            None if table.has_filter() => RowScope::Unknown,
+            None if filter.is_some_and(|text| text.trim() != "true") => RowScope::Unknown,
             None => RowScope::All,
         };
-        let is_claimed = || {
-            self.strategy
-                .claimed_tables
-                .contains(&table.source.full_name())
+        let is_archived = self.target.archive.is_some();
+        let target_bound = table
+            .target_predicate(self.target.engine)
+            .filter(|_| !is_archived);
+        let name = table.source.full_name();
+        let is_known = match spec.target_contents() {
+            _ if is_archived => true,
+            _ if self.strategy.shared_tables.contains(&name) => false,
+            // Every repair has the target mode append.
+            _ if matches!(spec.purpose, JobPurpose::Repair(_)) => true,
+            TargetContents::Shared => self.strategy.claimed_tables.contains(&name),
+            TargetContents::Loaded => filter.is_none() || target_bound.is_some(),
+            TargetContents::Empty => true,
         };
-        let target = match (
-            spec.target_contents(),
-            table.target_predicate(self.target.engine),
-        ) {
-            _ if self.target.archive.is_some() => RowScope::All,
-            (TargetContents::Shared, Some(predicate)) if is_claimed() => {
-                RowScope::Matching(predicate)
-            }
-            (TargetContents::Shared, _) => RowScope::Unknown,
-            (_, Some(predicate)) => RowScope::Matching(predicate),
-            (TargetContents::Loaded, None) if table.has_filter() => RowScope::Unknown,
-            (_, None) => RowScope::All,
+        // Without a predicate, rows that other writers add later would count as the job's.
+        let needs_predicate = spec.purpose.is_migration() && spec.shares_tables() && !is_archived;
+        let target = match target_bound.clone() {
+            Some(predicate) if is_known => RowScope::Matching(predicate),
+            None if is_known && !needs_predicate => RowScope::All,
+            _ => RowScope::Unknown,
         };
         let columns = table.written().map(|column| column.name.clone()).collect();
         TableScope {
             source,
             target,
+            target_bound,
             columns,
         }
     }
+
+    /// Returns whether the job can tell the rows that it copied from all others, in every table.
+    pub fn identifies_copied_rows(&self, spec: &JobSpec) -> bool {
+        let claimed = self.strategy.claimed_tables.len();
+        !spec.shares_tables()
+            || (claimed > 0
+                && claimed == self.tables.len()
+                && self.tables.iter().all(TablePlan::has_filter))
+    }
+}
+
+/// A verification is planned as if every loss were accepted, but must have its migration's scope.
+fn with_stated_acceptances<'a>(table: &'a TablePlan, spec: &JobSpec) -> Cow<'a, TablePlan> {
+    if spec.purpose.is_migration() || !table.has_filter() {
+        return Cow::Borrowed(table);
+    }
+    let mut stated = table.without_bounds();
+    // The target of a verification lists only the compared columns.
+    let mut rows = table.rows().clone();
+    rows.columns.retain(|column| column.generated.is_none());
+    refresh_accepted_losses(&rows, &rows, &mut stated.columns, spec);
+    Cow::Owned(stated)
 }
 
 impl TablePlan {
@@ -113,7 +149,12 @@ impl TablePlan {
                 || self
                     .verdict(&test.column)
                     .is_some_and(|verdict| may_change_result(test, verdict, target));
-            (!is_changed).then(|| target.clone())
+            let mut target = target.clone();
+            if engine.facts().takes_any_value {
+                // The type of an existing column is only inferred from the values that it holds.
+                target.canonical.clone_from(&test.column.canonical);
+            }
+            (!is_changed).then_some(target)
         })
     }
 
@@ -145,7 +186,11 @@ fn may_change_result(test: &ColumnTest, verdict: &ColumnVerdict, target: &Column
         // An integer either fits another integer type or stops the job.
         Loss::NumberRange => false,
         Loss::TypeCast => is_text,
-        _ => true,
+        // The values that pass are the filter's own literals.
+        Loss::NulInText | Loss::InvalidText => test.is_negated,
+        // The filter sees the converted value.
+        Loss::StorageClass => false,
+        _ => test.is_negated || test.test != ValueTest::Never,
     };
     // A UUID type normalizes its input, and CHAR drops trailing spaces.
     let is_uuid = |column: &Column| column.canonical == CanonicalType::Uuid;

@@ -514,6 +514,11 @@ impl JobSpec {
         }
     }
 
+    /// Returns whether any table has a row filter.
+    pub fn has_filters(&self) -> bool {
+        self.rules.iter().any(|rule| rule.filter.is_some())
+    }
+
     /// Returns whether the job is reverse replication that also replicates schema changes.
     pub fn mirrors_schema(&self) -> bool {
         { self.reverse.as_ref() }.is_some_and(|reverse| reverse.mirrors_schema)

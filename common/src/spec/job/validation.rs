@@ -122,7 +122,7 @@ impl JobSpec {
             "a backup or restore cannot resync"
         } else if self.follow == FollowMode::Off || self.snapshot.always {
             "a resync needs the source's change log: omit --no-replay and --snapshot"
-        } else if self.shares_tables() {
+        } else if self.shares_tables() && !self.has_filters() {
             "a job with target mode append cannot resync, because a resync would delete rows from \
              other sources"
         } else {

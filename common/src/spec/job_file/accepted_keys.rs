@@ -151,7 +151,7 @@ sections! {
             "If a table exists: `require-empty` fails, `append` adds rows, `truncate` deletes its \
              rows first, and `recreate` drops it.";
         "overwrite_active": Boolean = Bool(false), ["--overwrite-active-target"],
-            "Allow `truncate` and `recreate` after a cutover. Rows written since then are lost.";
+            "Allow `truncate` and `recreate` to delete rows written after a cutover, or rows that a filter excludes.";
     }
     TABLES = "`[tables]`", "By default, a job migrates all tables." {
         "include": Texts("patterns") = Unset, ["--table"], "Migrate only the matching tables.";

@@ -157,6 +157,9 @@ impl Job {
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         Some(if let Some(obstacle) = self.spec.resync_obstacle() {
             obstacle
+        } else if !self.identifies_copied_rows() {
+            "the job shares tables in which no row filter identifies its rows, so a resync could \
+             change rows from other sources"
         } else if !self.is_followed() {
             "the job does not use CDC"
         } else if self.spec.reload.is_some() {

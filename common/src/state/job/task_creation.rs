@@ -152,11 +152,18 @@ impl Job {
         all
     }
 
-    /// Returns whether the job verifies its result. It cannot in append mode, because existing
-    /// target rows are in no digest.
+    /// Returns whether the job verifies its result. The rows of other writers are in no digest, so it
+    /// must be able to leave them out.
     pub(crate) fn is_verifiable(&self) -> bool {
-        let owns_rows = self.spec.target_mode != TargetMode::Append || self.spec.has_rows();
-        self.spec.verify == VerifyMode::Full && owns_rows
+        self.spec.verify == VerifyMode::Full && self.identifies_copied_rows()
+    }
+
+    /// Returns whether the job can tell its target rows from those that an append found there.
+    pub(crate) fn identifies_copied_rows(&self) -> bool {
+        match &self.plan {
+            Some(plan) => plan.identifies_copied_rows(&self.spec),
+            None => !self.spec.shares_tables(),
+        }
     }
 
     /// Returns whether a table is created without its primary key, because the target loads faster

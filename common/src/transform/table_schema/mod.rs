@@ -51,12 +51,14 @@ pub fn transform_tables_among(
     let engines = (catalog.source.engine, catalog.target.engine);
     let rules = spec.rules_by_table();
     let rule_of = |table: &TableSchema| rules.get(table.full_name().as_str()).copied();
-    let is_native = |table: &TableSchema| {
-        engines.0 == engines.1 && rule_of(table).is_none() && !has_cast(table, spec)
+    let keeps_definition = |table: &TableSchema| {
+        engines.0 == engines.1
+            && rule_of(table).is_none_or(TableRule::only_filters)
+            && !has_cast(table, spec)
     };
     let sources: Vec<Cow<'_, TableSchema>> = { catalog.tables.iter() }
         .map(|table| match &table.schema {
-            table if engines.0 != engines.1 || is_native(table) => Cow::Borrowed(table),
+            table if engines.0 != engines.1 || keeps_definition(table) => Cow::Borrowed(table),
             table => Cow::Owned(with_ddl_properties(table, rule_of(table), engines.0, spec)),
         })
         .collect();
@@ -66,7 +68,7 @@ pub fn transform_tables_among(
     shaping.notes.extend(unused_cast_notes(&sources, spec));
     for source in &sources {
         let rule = rule_of(source);
-        let form = if is_native(source) {
+        let form = if rule.is_none() && keeps_definition(source) {
             CellForm::Native
         } else {
             CellForm::Canonical
@@ -91,9 +93,9 @@ pub fn transform_tables_among(
         &mut shaping.notes,
     );
     if engines.0 == engines.1 {
-        for shaped in &mut shaping.tables {
-            // The native DDL describes the original columns and suits only native cells.
-            if shaped.form == CellForm::Canonical {
+        for (shaped, source) in shaping.tables.iter_mut().zip(&sources) {
+            // The native DDL describes the original columns.
+            if !keeps_definition(source) {
                 shaped.schema.native_ddl = None;
             }
         }

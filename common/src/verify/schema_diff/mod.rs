@@ -51,8 +51,7 @@ pub(super) fn diff_with_existing(
         let object = table.source.full_name();
         let context = TableDiffContext {
             engine: target.engine,
-            // A table with a rule does not have the source's native DDL.
-            alike: same_flavor && table.rule.is_none(),
+            alike: same_flavor && (table.rule.is_none() || table.keeps_definition()),
             object: &object,
             tables,
         };

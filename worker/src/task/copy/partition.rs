@@ -38,6 +38,7 @@ use crate::runtime::metrics::RowStage;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::{TaskContext, UnitExit, exit_with_error};
 use crate::task::inspect::schema_drift;
+use crate::task::row_scope;
 
 /// The result of a partition's prepare phase.
 enum PrepareOutcome {
@@ -234,7 +235,8 @@ fn plan_read(ctx: &TaskContext, spec: PartitionSpec) -> Result<Option<TableRead>
     let table = ctx.table(spec.table)?;
     let reservation = MemoryReservation::for_rows_of(&table.source);
     let fingerprint = DigestBuilder::new(&table);
-    let mut request = ReadRequest::source(&table, spec.columns, spec.ranges);
+    let condition = row_scope::source_condition(ctx, &row_scope::table_scope(ctx, &table)?);
+    let mut request = ReadRequest::source(&table, spec.columns, spec.ranges).matching(condition);
     request.binary = table.binary;
     request.portion = ctx.throttle.batch_size.clone();
     request.room = reservation.clone();

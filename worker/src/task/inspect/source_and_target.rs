@@ -27,7 +27,7 @@ use super::match_target_tables::{
 };
 use super::table_selection::{self, remove_dangling_keys};
 use super::{added_tables, backup_base};
-use crate::preflight::{self, ddl_dry_run, same_database, table_limit};
+use crate::preflight::{self, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 use connector_archive::incremental::parent_validation;
@@ -86,10 +86,11 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
-    let dry_run = Box::pin(ddl_dry_run::check(&*target, spec, &catalog)).await;
-    if let Some(error) = preflight::blocking_error(dry_run.as_slice()) {
+    let checks = Box::pin(preflight::check_catalog(&*target, spec, &mut catalog)).await;
+    if let Some(error) = preflight::blocking_error(&checks) {
         return Err(error);
     }
+    catalog.notes.extend(preflight::warning_notes(&checks));
     if let Some(backup) = catalog
         .target
         .archive

@@ -11,7 +11,7 @@ use connector_base::{Error, Result};
 
 use super::restricted_ddl;
 use crate::preflight::access_control::AccessMigration;
-use crate::preflight::{self, overwrite_after_cutover};
+use crate::preflight::{self, overwrite_after_cutover, row_ownership};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -78,9 +78,9 @@ async fn back_up_accounts(ctx: &TaskContext) -> Result<()> {
     access.apply(rules, ctx.lease_check()).await
 }
 
-/// Before tables are dropped or truncated, checks that the backup to restore is intact and that no
-/// cutover made the target active. Runs on every attempt, because a job can be resumed long after
-/// its preflight checks.
+/// Before tables are dropped or truncated, checks that the backup to restore is intact, that no
+/// cutover made the target active, and that all rows are in the job's scope. Runs on every attempt,
+/// because a job can be resumed long after its preflight checks.
 async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
     let (source, target, spec) = (ctx.source()?, ctx.target()?, &ctx.job.spec);
     let tables = ctx.plan()?.tables.iter();
@@ -97,7 +97,8 @@ async fn check_before_destroying(ctx: &TaskContext) -> Result<()> {
             .await?;
     }
     let cutover = overwrite_after_cutover::find_cutover(&*source, &*target, spec, &names).await?;
-    preflight::blocking_error(cutover.as_slice()).map_or(Ok(()), Err)
+    let scope = row_ownership::check_overwrite(&*target, spec, ctx.plan()?).await?;
+    preflight::blocking_error(cutover.or(scope).as_slice()).map_or(Ok(()), Err)
 }
 
 /// Adds remedies for DDL that the target rejected. A resumed job keeps its plan, so a fix on the

@@ -10,6 +10,7 @@ use connector_base::{Error, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::row_scope;
 
 pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     let plan = ctx.plan()?.tables.get(table.0 as usize);
@@ -19,7 +20,8 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
             format!("table {table} is not in the job's plan"),
         )
     };
-    let planned = &plan.ok_or_else(missing)?.source;
+    let plan = plan.ok_or_else(missing)?;
+    let planned = &plan.source;
     let name = planned.full_name();
     let source = ctx.source()?;
     let inspecting = source.inspect(Role::Source, &ctx.job.spec);
@@ -37,6 +39,10 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
     match ctx.meter.timed(WaitOn::Source, query).await {
         Err(error) if error.class == ErrorClass::Permanent => return stays(&error.failure.what),
         confirmed => confirmed?,
+    }
+    let (target, scope) = (ctx.target()?, row_scope::table_scope(ctx, plan)?);
+    if row_scope::may_hold_foreign_rows(&*target, plan, &scope.target).await? {
+        return stays("it may hold rows that the job does not own");
     }
     match ctx.run_ddl(TaskKind::Drop { table }).await {
         Err(error) if error.class == ErrorClass::Permanent => stays(&error.failure.what),

@@ -57,6 +57,7 @@ pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResul
     let rechecking =
         recheck::recheck_rows(range, first.mismatches, first.source_rows, &mut samples);
     let mismatches = Box::pin(rechecking).await?;
+    let mismatches = range.without_foreign_rows(mismatches).await?;
     let listed = mismatches.first(DIFFERENCES_PER_RANGE).await?;
     let result = RangeResult {
         at_source: first.at_source,
@@ -109,8 +110,8 @@ impl FirstPass {
             let differs = |key: u128| buckets.contains(&source_sums.place(key));
             pass.source_rows = source_rows.into_sorted(differs).await?;
             let target_rows = target_rows.into_sorted(differs).await?;
-            pass.mismatches =
-                MismatchList::from_row_hashes(&pass.source_rows, &target_rows).await?;
+            let found = MismatchList::from_row_hashes(&pass.source_rows, &target_rows).await?;
+            pass.mismatches = range.without_foreign_rows(found).await?;
         }
         Ok(pass)
     }

@@ -6,19 +6,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::TablePlan;
+use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
 use common::schema::{CellForm, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
-use common::verify::split;
+use common::verify::row_diff::RowMismatch;
+use common::verify::{DifferenceKind, split};
 use connector_base::{Error, MemoryReservation, ReadRequest, Result, SourceReader};
 use tokio::time::Instant;
 
+use super::mismatch_list::MismatchList;
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
+use crate::task::row_scope;
 
 /// Number of times that a range without a snapshot is read again before a row count mismatch is an
 /// error.
@@ -28,6 +32,8 @@ const RECOUNTS: usize = 8;
 pub(crate) struct RangeReader<'a> {
     pub ctx: &'a TaskContext,
     pub table: TablePlan,
+    /// Rows that are known to be outside this scope are not read.
+    pub scope: TableScope,
     columns: Vec<String>,
     ranges: Vec<KeyRange>,
     key: Vec<String>,
@@ -50,6 +56,7 @@ impl<'a> RangeReader<'a> {
         let key = table.change_key();
         Ok(RangeReader {
             ctx,
+            scope: row_scope::table_scope(ctx, &table)?,
             table,
             columns,
             ranges,
@@ -91,7 +98,19 @@ impl<'a> RangeReader<'a> {
         {
             (request.key, request.ranges) = (vec![split::CONDITION_KEY.to_owned()], slices);
         }
-        request
+        request.matching(match end {
+            MonitoredSide::Source => row_scope::source_condition(self.ctx, &self.scope),
+            MonitoredSide::Target => row_scope::target_condition(&self.scope),
+        })
+    }
+
+    /// Removes the extra target rows if they may belong to another writer.
+    pub(super) async fn without_foreign_rows(&self, found: MismatchList) -> Result<MismatchList> {
+        if !self.scope.target.is_unknown() {
+            return Ok(found);
+        }
+        let own = |row: RowMismatch| (row.class != DifferenceKind::Extra).then_some(row);
+        found.filter_map(own).await
     }
 
     /// Opens a reader on one side. The number of source rows that the job's filter excludes is
@@ -226,7 +245,8 @@ impl<'a> RangeReader<'a> {
             }
             JobPurpose::Repair(_) | JobPurpose::Assess => false,
         };
-        if !fast || self.table.form != CellForm::Native || self.table.shaped.is_some() {
+        let is_copy = self.table.form == CellForm::Native && self.table.shaped.is_none();
+        if !fast || !is_copy || self.scope.target.is_unknown() {
             return Ok(None);
         }
         let (request, target_request) = (

@@ -19,6 +19,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::row_digest::DigestBuilder;
 use crate::task::copy::transforming_reader;
+use crate::task::row_scope;
 
 /// The part of a table whose digest is computed.
 pub enum DigestScope {
@@ -86,6 +87,12 @@ pub async fn run(
             ..ReadRequest::target(&table)
         },
     };
+    let scope = row_scope::table_scope(ctx, &table)?;
+    let request = request.matching(if at_source {
+        row_scope::source_condition(ctx, &scope)
+    } else {
+        row_scope::target_condition(&scope)
+    });
     let digest = compute_digest(ctx, &table, at_source, request).await;
     let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
     Ok(TaskResult::Digested(digest))

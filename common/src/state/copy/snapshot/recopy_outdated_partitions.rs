@@ -73,7 +73,12 @@ impl Job {
             let outdated: Vec<OutdatedPartitions> = tables
                 .flat_map(|(table, copied)| outdated_groups(&plan, table, copied, &changed))
                 .collect();
-            if let Some(first) = outdated.first().filter(|_| self.spec.shares_tables()) {
+            let is_shared = |group: &&OutdatedPartitions| {
+                plan.scope(&self.spec, plan.table(group.table))
+                    .target
+                    .is_unknown()
+            };
+            if let Some(first) = outdated.iter().find(is_shared) {
                 return Err(cannot_replace(plan.table(first.table)));
             }
             self.dissolve_decided_groups();

@@ -9,7 +9,7 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::plan::data_loss::PossibleLoss;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, KeyRange, PartitionRole, TableSchema};
+use common::schema::{CellForm, CheckConstraint, KeyRange, PartitionRole, TableSchema};
 
 use super::error::Result;
 use crate::shared::read::large_row_memory_budget::MemoryReservation;
@@ -64,6 +64,10 @@ impl BatchSize {
     }
 }
 
+/// [`ReadRequest`] is a released type, so its row condition is stored as a constraint of its table,
+/// under a name that no database allows.
+const ROW_CONDITION: &str = "\0row condition";
+
 /// A request to read rows of one table. Columns are read in table order, without generated columns.
 #[derive(Clone, Debug)]
 pub struct ReadRequest {
@@ -94,6 +98,32 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
+    /// Limits every range to the rows that satisfy an SQL condition, if there is one. Archives and
+    /// counts of whole tables do not support this.
+    pub fn matching(mut self, condition: Option<String>) -> ReadRequest {
+        self.table
+            .checks
+            .extend(condition.map(|expression| CheckConstraint {
+                name: ROW_CONDITION.to_owned(),
+                expression,
+            }));
+        self
+    }
+
+    /// Returns the condition given to [`ReadRequest::matching`].
+    pub fn row_condition(&self) -> Option<&str> {
+        let last = self.table.checks.last()?;
+        (last.name == ROW_CONDITION).then_some(last.expression.as_str())
+    }
+
+    /// Combines the condition of one range with the row condition.
+    pub fn restrict(&self, range: Option<String>) -> Option<String> {
+        match (range, self.row_condition()) {
+            (Some(range), Some(rows)) => Some(format!("({range}) AND {rows}")),
+            (range, rows) => range.or(rows.map(str::to_owned)),
+        }
+    }
+
     /// Returns whether the table is partitioned and its table partitions are read through it, because
     /// they are not separate tables of the job.
     pub fn includes_partitions(&self) -> bool {

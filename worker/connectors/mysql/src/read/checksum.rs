@@ -82,7 +82,7 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
         Some(condition) => format!("{select} WHERE {condition}) AS hashed"),
     };
     if request.ranges.is_empty() {
-        vec![query(None)]
+        vec![query(request.restrict(None))]
     } else {
         let ranges = request.ranges.iter();
         ranges

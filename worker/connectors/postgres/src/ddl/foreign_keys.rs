@@ -3,7 +3,7 @@
 
 use common::base::fault_injection::Fault;
 use common::plan::TablePlan;
-use common::schema::{CellForm, PartitionRole};
+use common::schema::PartitionRole;
 use connector_base::shared::fault_injection;
 use connector_base::{Result, Role};
 
@@ -139,7 +139,7 @@ pub async fn describe_broken_keys(
     tables: &[TablePlan],
 ) -> Result<Vec<Vec<String>>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
-    let is_native = |plan: &TablePlan| plan.form == CellForm::Native;
+    let is_native = TablePlan::keeps_definition;
     let mut broken = vec![Vec::new(); tables.len()];
     for key in pending_keys(&mut session, tables, &host.schema, is_native).await? {
         let table = tables[key.table].target.full_name();

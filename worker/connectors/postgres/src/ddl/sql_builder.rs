@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use common::plan::{Plan, TablePlan};
 use common::schema::{
-    CanonicalType, CellForm, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage,
-    SchemaObject, TableSchema,
+    CanonicalType, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage, SchemaObject,
+    TableSchema,
 };
 
 use crate::catalog::tables::ATTACH_SEPARATOR;
@@ -108,7 +108,7 @@ pub fn oid_array<'a>(
 
 /// Returns whether the source's native CREATE TABLE statement can be used unchanged.
 pub fn uses_native_ddl(table: &TablePlan) -> bool {
-    table.form == CellForm::Native && keeps_name(table) && table.target.native_ddl.is_some()
+    table.keeps_definition() && keeps_name(table) && table.target.native_ddl.is_some()
 }
 
 /// Returns whether the table has the same name on source and target. Schema names in native DDL

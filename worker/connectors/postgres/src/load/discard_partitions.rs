@@ -49,7 +49,8 @@ pub async fn delete_partitions(
     } else {
         "ONLY "
     };
-    let statements = if outdated.key.is_none() && work.spec.makes_tables() && !is_partitioned {
+    let is_whole_table = outdated.key.is_none() && rows.row_condition().is_none();
+    let statements = if is_whole_table && work.spec.makes_tables() && !is_partitioned {
         vec![format!("TRUNCATE ONLY {name}")]
     } else {
         let relation = format!("{only}{name}");

@@ -9,7 +9,7 @@ use common::engine::type_name_parser::contains_word;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::protocol::task::TaskKind;
-use common::schema::{CellForm, Column, Engine, ForeignKey, Index, TableSchema};
+use common::schema::{Column, Engine, ForeignKey, Index, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
 use connector_base::{DdlRequest, Error, Result};
@@ -261,7 +261,7 @@ fn table_statements(
     let use_native = same_engine && same_keys && !is_name_taken(plan, all);
     let use_native = use_native && plan.source.foreign_keys.iter().all(follows);
     for native in plan.source.native_ddl.iter().filter(|_| use_native) {
-        if plan.form == CellForm::Native {
+        if plan.keeps_definition() {
             return Ok((native.clone(), Vec::new()));
         }
         if let Some(changes) = alter_statements(plan) {

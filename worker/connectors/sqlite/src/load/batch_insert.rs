@@ -11,7 +11,7 @@ use connector_base::{Error, Result};
 use rusqlite::Connection;
 
 use crate::catalog::type_mapping::Affinity;
-use crate::catalog::value_conversion::{read_canonical, read_tagged};
+use crate::catalog::value_conversion::{excerpt_value, read_canonical, read_tagged};
 use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
 use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 
@@ -34,6 +34,8 @@ pub struct BatchInserter {
     sql_prefix: Arc<str>,
     columns: Arc<[InsertColumn]>,
     form: CellForm,
+    /// The indexes of the columns that identify a row in messages.
+    key: Arc<[usize]>,
     /// Number of rows in the largest statement. All statement sizes are powers of two.
     rows_max: usize,
 }
@@ -61,7 +63,14 @@ impl BatchInserter {
             names.join(", ")
         );
         let fitting = (PARAMETERS_MAX / columns.len().max(1)).max(1);
+        let index = |name: &String| {
+            table
+                .rows()
+                .copied_columns()
+                .position(|it| it.name == *name)
+        };
         BatchInserter {
+            key: table.change_key().iter().filter_map(index).collect(),
             table: table.target.name.as_str().into(),
             sql_prefix: head.into(),
             form: table.form,
@@ -135,7 +144,7 @@ impl BatchInserter {
         batch: &RowBatch,
         context: &SqliteErrorContext,
     ) -> Result<u64> {
-        let failed = |error| context.error(&self.sql_prefix, &error);
+        let failed = |error: rusqlite::Error| context.error(&self.sql_prefix, &error);
         let width = self.columns.len();
         let mut cells = batch.cells();
         let mut left = batch.rows();
@@ -153,11 +162,36 @@ impl BatchInserter {
                     let bound = statement.raw_bind_parameter(at + 1, value);
                     bound.map_err(failed)?;
                 }
-                inserted += statement.raw_execute().map_err(failed)? as u64;
+                inserted += statement.raw_execute().map_err(|error| {
+                    if error.sqlite_error_code() != Some(rusqlite::ErrorCode::ConstraintViolation) {
+                        return failed(error);
+                    }
+                    // `OR FAIL` counts the rows before the rejected one.
+                    let row = batch.rows() - left + conn.changes() as usize;
+                    self.with_key(failed(error), batch, row)
+                })? as u64;
                 left -= rows;
             }
         }
         Ok(inserted)
+    }
+
+    /// Adds the key of a rejected row to an error, because SQLite names only the constraint.
+    fn with_key(&self, mut error: Error, batch: &RowBatch, row: usize) -> Error {
+        let describe = |index: &usize| {
+            let cell = batch.cells().nth(row * self.columns.len() + index)?;
+            let value = self.decode_cell(*index, cell).ok()?.to_value();
+            Some(format!(
+                "{} = {}",
+                self.columns[*index].name,
+                excerpt_value(&value)
+            ))
+        };
+        let key = Vec::from_iter(self.key.iter().filter_map(describe));
+        if !key.is_empty() {
+            error.failure.what += &format!(" (row with {})", key.join(", "));
+        }
+        error
     }
 
     /// Builds the `INSERT` statement for the given number of rows.

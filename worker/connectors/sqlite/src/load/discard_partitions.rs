@@ -10,7 +10,7 @@ use connector_base::{ReadRequest, Result};
 
 use super::{metadata_tables, trigger_suppression};
 use crate::connection::session::{SqliteSession, args, quote};
-use crate::read::reader::range_clause;
+use crate::read::reader::request_clause;
 
 pub async fn delete_partitions(
     mut session: SqliteSession,
@@ -26,7 +26,7 @@ pub async fn delete_partitions(
     }
     if retracted > 0 {
         for range in row_count::ranges(rows) {
-            let (clause, arguments) = range_clause(&rows.table, &rows.key, &range)?;
+            let (clause, arguments) = request_clause(rows, &range)?;
             let sql = format!("DELETE FROM {} AS s{clause}", quote(&rows.table.name));
             session.run(&sql, arguments).await?;
         }

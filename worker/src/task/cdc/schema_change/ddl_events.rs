@@ -243,7 +243,8 @@ async fn try_adopt_definition(
     if applies_drift {
         let is_plain =
             |added: &AddedColumn| is_plain_addition(&before.source, &table.source, added) && !freed;
-        if !drift.added.as_ref().is_some_and(is_plain) || before.rule.is_some() {
+        let is_reshaped = before.rule.iter().any(|rule| !rule.only_filters());
+        if !drift.added.as_ref().is_some_and(is_plain) || is_reshaped {
             return Ok(None);
         }
         if !indexes_and_constraints::is_enabled(ctx)? {

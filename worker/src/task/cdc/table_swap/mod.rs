@@ -30,6 +30,7 @@ use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 use crate::task::cutover::endpoint::block_reloaded_tables;
+use crate::task::row_scope;
 use crate::task::schema::{mirror_objects, port_objects};
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
@@ -45,6 +46,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         Some(known) => known,
         None => {
             let tables = assign_table_numbers(buffer.plans(), reload_plan(&job)?);
+            ensure_no_foreign_rows(ctx, buffer.plans(), &tables).await?;
             let watched = tables_after_swap(&buffer, &tables);
             let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
@@ -98,6 +100,30 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         buffer.table_editor().finish_swap(ctx, dropped).await?;
     }
     Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
+}
+
+/// Fails if the swap would discard rows that other writers added to a filtered table.
+async fn ensure_no_foreign_rows(
+    ctx: &TaskContext,
+    live: &[TablePlan],
+    reloaded: &BTreeMap<TableNo, TablePlan>,
+) -> Result<()> {
+    let target = ctx.target()?;
+    for (no, table) in reloaded {
+        let table = live.get(no.0 as usize).unwrap_or(table);
+        let scope = row_scope::table_scope(ctx, table)?;
+        if row_scope::may_hold_foreign_rows(&*target, table, &scope.target).await? {
+            let what = format!(
+                "table {} holds rows outside the job's scope, which a reload would delete",
+                table.target.full_name()
+            );
+            let mut error = Error::permanent(Code::TargetNotEmpty, what);
+            let fix = "make any schema change on the target too, and resync instead of reloading";
+            error.failure = error.failure.fix(fix);
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Restores the write block and the dependent objects of tables on the inactive side of a cutover.

@@ -21,6 +21,7 @@ use super::open;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
+use crate::task::row_scope;
 use crate::task::verify::range_hashing::target_read_request;
 use crate::task::verify::{schema_check, table_digest};
 use crate::throttle::rate_limiter::UnitThrottle;
@@ -147,6 +148,8 @@ async fn discard(
         Some(key) => target_read_request(ctx, &table, key, ranges),
         None => ReadRequest::target(&table),
     };
+    let scope = row_scope::table_scope(ctx, &table)?;
+    let rows = rows.matching(row_scope::target_condition(&scope));
     let work = ctx.ddl_request(
         TaskKind::Snapshot(Box::new(task.clone())),
         Vec::new(),

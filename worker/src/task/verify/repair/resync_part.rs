@@ -113,6 +113,7 @@ async fn compare_in_snapshot(
     let source_hashes = source_hashes.into_sorted(|_| true).await?;
     let target_hashes = target_hashes.into_sorted(|_| true).await?;
     let found = MismatchList::from_row_hashes(&source_hashes, &target_hashes).await?;
+    let found = range.without_foreign_rows(found).await?;
     let mismatches = stale_rows(range, &found).await?;
     let old_rows = StagedRows::read_differing(range, MonitoredSide::Target, &mismatches).await?;
     Ok((mismatches, old_rows, new_rows))

@@ -52,7 +52,10 @@ pub fn row_delete_sql(
     rows: &ReadRequest,
     condition: impl Fn(&[String], &KeyRange) -> Option<String>,
 ) -> Vec<String> {
-    let term = |range: &KeyRange| condition(&rows.key, range).unwrap_or_else(|| "TRUE".to_owned());
+    let term = |range: &KeyRange| {
+        rows.restrict(condition(&rows.key, range))
+            .unwrap_or_else(|| "TRUE".to_owned())
+    };
     let terms: Vec<String> = row_count::ranges(rows).iter().map(term).collect();
     let delete = |terms: &[String]| format!("DELETE FROM {table} WHERE ({})", terms.join(") OR ("));
     terms.chunks(TERMS_MAX).map(delete).collect()

@@ -128,7 +128,7 @@ impl ReadConnection {
             .key
             .iter()
             .any(|name| request.table.column(name).is_none());
-        let deadline_ms = if is_hashed || request.counted {
+        let deadline_ms = if is_hashed || request.counted || request.row_condition().is_some() {
             scan_deadline_ms(request)
         } else {
             limits::TRANSFER_DEADLINE_MS
@@ -436,7 +436,8 @@ fn select_sql(database: &str, request: &ReadRequest) -> String {
 fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
     let select = select_sql(database, request);
     if request.ranges.is_empty() {
-        return vec![select];
+        let clause = request.row_condition().map(|rows| format!(" WHERE {rows}"));
+        return vec![select + &clause.unwrap_or_default()];
     }
     let conditions = request
         .ranges
@@ -452,10 +453,10 @@ fn range_queries(database: &str, request: &ReadRequest) -> Vec<String> {
 
 /// Returns the SQL condition for one of a request's key ranges or hash classes.
 pub fn request_condition(request: &ReadRequest, range: &KeyRange) -> Option<String> {
-    match RowHash::from_key(&request.key) {
+    request.restrict(match RowHash::from_key(&request.key) {
         Some(hash) => Some(hash_classes::class_condition(&hash, request, range)),
         None => range_condition(&request.key, range),
-    }
+    })
 }
 
 /// Returns the SQL condition for `from <= key < until`, or `None` for an unbounded range.

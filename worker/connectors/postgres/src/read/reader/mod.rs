@@ -207,10 +207,10 @@ impl PostgresReader {
     }
 }
 
-/// Returns the time for which the server may send nothing. A count or a hash slice may scan the whole
-/// table first.
+/// Returns the time for which the server may send nothing. A count, a hash slice or a row condition
+/// may scan the whole table first.
 fn read_deadline_ms(request: &ReadRequest) -> u64 {
-    if request.counted || request.key == [CONDITION_KEY] {
+    if request.counted || request.key == [CONDITION_KEY] || request.row_condition().is_some() {
         deadline_ms(request)
     } else {
         limits::TRANSFER_DEADLINE_MS
@@ -234,7 +234,7 @@ pub(super) fn range_conditions(host: &PgEndpoint, request: &ReadRequest) -> Vec<
     let relation = relation(host, request);
     connector_base::shared::read::row_count::ranges(request)
         .iter()
-        .map(|range| range_condition(&relation, &request.key, range))
+        .map(|range| request.restrict(range_condition(&relation, &request.key, range)))
         .collect()
 }
 

@@ -143,7 +143,7 @@ impl SqliteRangeScan {
         let selects = ranges
             .iter()
             .map(|range| {
-                let (filter, arguments) = range_clause(table, &request.key, range)?;
+                let (filter, arguments) = request_clause(request, range)?;
                 Ok((format!("{select}{filter}"), arguments))
             })
             .collect::<Result<_>>()?;
@@ -208,6 +208,17 @@ async fn run_scan(
     let context = session.error_context();
     let read = session.call(move |conn| plan.send_batches(conn, &context, &mut sender));
     read.await?
+}
+
+/// Builds the `WHERE` clause for one range of a request and its row condition.
+pub(crate) fn request_clause(
+    request: &ReadRequest,
+    range: &KeyRange,
+) -> Result<(String, SqliteParams)> {
+    let (clause, arguments) = range_clause(&request.table, &request.key, range)?;
+    let condition = request.restrict(clause.strip_prefix(" WHERE ").map(str::to_owned));
+    let clause = condition.map(|condition| format!(" WHERE {condition}"));
+    Ok((clause.unwrap_or_default(), arguments))
 }
 
 /// Builds the `WHERE` clause for a half-open key range. Bounds are passed as parameters, which have

@@ -4,14 +4,14 @@ use connector_base::shared::read::row_count::{self, Coverage};
 use connector_base::{ReadRequest, Result};
 use rusqlite::params_from_iter;
 
-use super::range_clause;
+use super::request_clause;
 use crate::connection::session::{SqliteParams, SqliteSession, quote};
 
 /// Counts the rows in the key ranges of `request`, within the session's transaction if one is open.
 pub async fn count_in_ranges(session: &mut SqliteSession, request: &ReadRequest) -> Result<u64> {
     let mut count = 0;
     for range in &row_count::ranges(request) {
-        let (clause, arguments) = range_clause(&request.table, &request.key, range)?;
+        let (clause, arguments) = request_clause(request, range)?;
         count += count_where(session, request, &clause, arguments).await?;
     }
     Ok(count)

@@ -1,0 +1,78 @@
+//! Carries the ownership of rows in shared tables from inspection to the plan, and from a migration
+//! to its verifications.
+//!
+//! Only inspection can see that no target row matches a filter, because the job's own rows match it
+//! afterwards. A table without such a claim stays of unknown ownership.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::plan::Plan;
+use crate::schema::{Catalog, ObjectStage, SchemaObject};
+use crate::spec::job::JobSpec;
+
+/// [`Catalog`] is a released type, so a claim travels as an object without statements.
+const CLAIM_KIND: &str = "row claim";
+
+/// Records that no target row matches the filter of the source table with this full name.
+pub fn record_claim(catalog: &mut Catalog, table: String) {
+    catalog.objects.push(SchemaObject {
+        kind: CLAIM_KIND.to_owned(),
+        name: table,
+        stage: ObjectStage::BeforeTables,
+        statements: Vec::new(),
+        undo: Vec::new(),
+        optional: true,
+        needs: Vec::new(),
+    });
+}
+
+pub(in crate::plan) fn take_claims(catalog: &mut Catalog) -> BTreeSet<String> {
+    let claims = catalog
+        .objects
+        .extract_if(.., |object| object.kind == CLAIM_KIND);
+    claims.map(|claim| claim.name).collect()
+}
+
+impl Plan {
+    /// Gives a verification the scope of the migration that wrote its target.
+    pub(crate) fn inherit_scope(&mut self, spec: &JobSpec, migration: &Plan) {
+        let migrated = migration
+            .tables
+            .iter()
+            .map(|table| (table.source.full_name(), table));
+        let migrated = BTreeMap::from_iter(migrated);
+        for table in &self.tables {
+            let name = table.source.full_name();
+            let Some(migrated) = migrated.get(&name) else {
+                continue;
+            };
+            if migrated.has_filter()
+                && !migrated.keeps_definition()
+                && table.keeps_definition()
+                && migration.source.engine == migration.target.engine
+            {
+                // An earlier version created the table from its column list.
+                self.schema_differences
+                    .retain(|it| it.object != name || it.leaves_values_uncompared());
+            }
+            if !migration.scope(spec, migrated).target.is_unknown() {
+                self.strategy.claimed_tables.insert(name);
+            }
+        }
+    }
+
+    /// Adds a note for each table in which a comparison cannot recognize extra rows.
+    pub(crate) fn note_unknown_ownership(&mut self, spec: &JobSpec) {
+        let unknown = self
+            .tables
+            .iter()
+            .filter(|table| self.scope(spec, table).target.is_unknown());
+        let notes = Vec::from_iter(unknown.map(|table| {
+            format!(
+                "{}: rows that exist only on the target are ignored, because they may belong to another writer",
+                table.source.full_name()
+            )
+        }));
+        self.notes.extend(notes);
+    }
+}

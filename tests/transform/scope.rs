@@ -1,0 +1,196 @@
+//! A job verifies, repairs and replaces only the rows that it owns, and its filter selects the same
+//! rows in SQL as in CEL.
+
+use test_support::processes::cluster::Cluster;
+use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+
+const KINDS: [Kind; 3] = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
+const TABLE: &str = "CREATE TABLE t (id integer PRIMARY KEY, tenant int, v int)";
+const OTHER_TENANTS: &str = "INSERT INTO t VALUES (3, 9, 0), (4711, NULL, 0)";
+const FILTER: [&str; 2] = ["--set", "table=[{ name = 't', filter = 'tenant == 1' }]"];
+const APPEND: [&str; 2] = ["--target-mode", "append"];
+/// Leaves one missing, one different and one extra row of tenant 1.
+const DAMAGE: [&str; 2] = [
+    "UPDATE t SET id = 5 WHERE id = 1",
+    "UPDATE t SET v = 7 WHERE id = 2",
+];
+
+async fn tenants(kind: Kind) -> (TestEnv, Database, Database) {
+    let lab = TestEnv::new(&[kind]).await.expect("available");
+    let source = lab.database(kind, "tenants").await;
+    let target = lab.database(kind, "tenants_copy").await;
+    source
+        .exec(&[
+            TABLE,
+            "INSERT INTO t VALUES (1, 1, 0), (2, 1, 0), (3, 2, 0)",
+        ])
+        .await;
+    (lab, source, target)
+}
+
+/// Asserts that a table has exactly the rows with these ids, all undamaged.
+async fn assert_rows(database: &Database, table: &str, ids: &str) {
+    let rows = ids.split(',').count();
+    let sql = format!(
+        "SELECT count(*) = {rows} AND count(CASE WHEN id IN ({ids}) AND v = 0 THEN 1 END) = {rows} FROM {table}"
+    );
+    assert_eq!(
+        database.query_bool(&sql).await,
+        Ok(true),
+        "{:?}: {sql}",
+        database.kind
+    );
+}
+
+fn command(lab: &TestEnv, verb: &str, source: &Database, target: &Database) -> Sterna {
+    Sterna::new(lab.dir.path(), &[verb, &source.url, &target.url])
+}
+
+async fn verify_and_repair(lab: &TestEnv, verify: Sterna) {
+    let plan = lab.dir.file("repair.json");
+    let verified = verify.args(&["--plan", &plan]).run().await;
+    assert!(verified.stderr.contains("ST6001"), "{verified}");
+    Sterna::new(lab.dir.path(), &["repair", "--plan", &plan])
+        .ok()
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn filters_select_the_same_rows_in_sql() {
+    const ROWS: &str = "(1, 1, 'eu', 0), (2, -3, 'EU', 0), (3, NULL, 'eu ', 0), (4, 4, NULL, 0), \
+                        (5, 0, 'o''é?$$', 0)";
+    let filters = [
+        (r#"s == "eu""#, "1"),
+        (r#"s != "eu" && n != 0"#, "2, 3, 4"),
+        (r#"row["s"] in ["o'é?$$", "\\", null]"#, "4, 5"),
+        (r#"n != null && n % 2 == -1 || s == "'\\""#, "2"),
+        ("!(n == null || 1 <= n)", "2, 5"),
+    ];
+    for kind in KINDS {
+        let (lab, source, target) = tenants(kind).await;
+        let text = if kind == Kind::Sqlite {
+            "text COLLATE NOCASE"
+        } else {
+            "varchar(9)"
+        };
+        let mut rules = Vec::new();
+        for (no, (filter, _)) in filters.iter().enumerate() {
+            let create =
+                format!("CREATE TABLE f{no} (id integer PRIMARY KEY, n int, s {text}, v int)");
+            source
+                .exec(&[create, format!("INSERT INTO f{no} VALUES {ROWS}")])
+                .await;
+            rules.push(format!("{{ name = 'f{no}', filter = '''{filter}''' }}"));
+        }
+        let rules = format!("table=[{}]", rules.join(", "));
+        let options = ["-t", "f*", "--set", &rules, "-o", "json"];
+        let plan = command(&lab, "plan", &source, &target)
+            .args(&options)
+            .ok()
+            .await
+            .json();
+        lab.copy(&source, &target, &options).await;
+        for (no, (_, ids)) in filters.iter().enumerate() {
+            assert_rows(&target, &format!("f{no}"), ids).await;
+            let condition = plan["tables"][no]["scope"]["target"]["condition"]
+                .as_str()
+                .expect("an SQL form");
+            source
+                .exec(&[format!("DELETE FROM f{no} WHERE NOT {condition}")])
+                .await;
+            assert_rows(&source, &format!("f{no}"), ids).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tenants_that_arrive_later_are_left_alone() {
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    lab.follow_until_synced(&source, &target, &FILTER).await;
+    target.exec(&[OTHER_TENANTS, DAMAGE[0], DAMAGE[1]]).await;
+    verify_and_repair(
+        &lab,
+        command(&lab, "verify", &source, &target).args(&FILTER),
+    )
+    .await;
+    for mode in ["truncate", "recreate"] {
+        let refused = lab
+            .clone(&source, &target, &FILTER)
+            .args(&["--target-mode", mode])
+            .run()
+            .await;
+        assert!(refused.stderr.contains("ST3001"), "{refused}");
+    }
+    let job = || lab.follow(&source, &target, &FILTER);
+    let mut reloading = job().args(&["--reload", "t"]).spawn();
+    reloading
+        .wait_output("outside the job's scope", short_wait())
+        .await;
+    reloading.kill().await;
+    job().args(&["--cancel"]).ok().await;
+    assert_rows(&target, "t", "1, 2, 3, 4711").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_in_a_shared_table_is_resynced_and_verified() {
+    for kind in KINDS {
+        let (lab, source, target) = tenants(kind).await;
+        target.exec(&[TABLE, OTHER_TENANTS]).await;
+        let options = [FILTER, APPEND].concat();
+        lab.follow_until_synced(&source, &target, &options).await;
+        target.exec(&DAMAGE).await;
+        lab.follow(&source, &target, &options)
+            .args(&["--resync", "--complete"])
+            .ok()
+            .await;
+        assert_rows(&target, "t", "1, 2, 3, 4711").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_repair_deletes_only_rows_that_the_job_claimed() {
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    let job = "mode = 'append'\n[[table]]\nname = 't'\nfilter = 'tenant == 1'";
+    // A row that matches the filter before the job starts leaves the ownership unknown.
+    for (name, tenant, exit, ids) in [
+        ("claimed", 9, 0, "1, 2, 8"),
+        ("unknown", 1, 11, "1, 2, 5, 8"),
+    ] {
+        let (lab, source, target) = tenants(Kind::Sqlite).await;
+        target
+            .exec(&[TABLE, &format!("INSERT INTO t VALUES (8, {tenant}, 0)")])
+            .await;
+        let file = cluster.job_file(name, &source.url, &target.url, job);
+        let applied = cluster
+            .sterna(&["apply", "-f", &file, "--wait-for", "Completed"])
+            .run()
+            .await;
+        assert_eq!(applied.code, exit, "{applied}");
+        target.exec(&DAMAGE).await;
+        verify_and_repair(&lab, cluster.sterna(&["verify", "-j", name])).await;
+        assert_rows(&target, "t", ids).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_stops_at_the_key_of_another_tenant() {
+    for kind in KINDS {
+        let (lab, source, target) = tenants(kind).await;
+        source
+            .exec(&["INSERT INTO t VALUES (4711, 1, 1), (5000, 1, 1)"])
+            .await;
+        target.exec(&[TABLE, OTHER_TENANTS]).await;
+        let stopped = lab
+            .clone(&source, &target, &FILTER)
+            .args(&APPEND)
+            .args(&["--no-replay"])
+            .run()
+            .await;
+        assert!(
+            stopped.stderr.contains("ST3003") && stopped.stderr.contains("4711"),
+            "{stopped}"
+        );
+        assert_rows(&target, "t", "3, 4711").await;
+    }
+}

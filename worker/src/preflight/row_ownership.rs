@@ -1,0 +1,129 @@
+//! Compares a job's row filters with the rows that the target already holds.
+//!
+//! An append claims the rows that match a filter only if the target has none yet. `truncate` and
+//! `recreate` are refused if they would remove rows that the filter excludes.
+
+use common::base::error_code::{Code, ErrorClass};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::scope::record_claim;
+use common::plan::{Plan, build_plan};
+use common::schema::Catalog;
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
+use connector_base::{Connector, Result, TargetTableState};
+
+use crate::task::row_scope::{has_target_rows, may_hold_foreign_rows};
+
+const NAME: &str = "scope";
+
+pub fn is_required(spec: &JobSpec) -> bool {
+    spec.purpose.is_migration()
+        && (spec.shares_tables() || (spec.is_destructive() && spec.has_filters()))
+        && !spec.target.is_archive()
+}
+
+/// Checks the target's rows and records the job's claims in `catalog`. Returns `None` if there is
+/// nothing to check, or if planning fails, which is reported elsewhere.
+pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog) -> Option<Check> {
+    if !is_required(spec) {
+        return None;
+    }
+    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let result = if spec.shares_tables() {
+        let claimed = claim_rows(target, spec, &plan, catalog).await;
+        claimed.map(|check| spec.has_filters().then_some(check))
+    } else {
+        check_overwrite(target, spec, &plan).await
+    };
+    result.unwrap_or_else(|error| Some(check_not_run(NAME, CheckScope::Target, error)))
+}
+
+async fn claim_rows(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+    catalog: &mut Catalog,
+) -> Result<Check> {
+    let mut unclaimed = Vec::new();
+    let names = Vec::from_iter(plan.tables.iter().map(|table| table.target.place()));
+    let states = target.writable()?.occupied(&names).await?;
+    for (table, state) in plan.tables.iter().zip(states) {
+        let name = table.source.full_name();
+        let reason = match plan.scope(spec, table).target_bound {
+            None if !table.has_filter() => {
+                if state != TargetTableState::HoldsRows {
+                    record_claim(catalog, name.clone());
+                }
+                "no filter"
+            }
+            None => "the filter has no SQL form on the target",
+            Some(own) if !own.selects_values() => "the filter selects no particular values",
+            Some(own) => {
+                if !assume_rows_if_unreadable(
+                    has_target_rows(target, table, Some(own.sql(None))).await,
+                )? {
+                    record_claim(catalog, name);
+                    continue;
+                }
+                "existing rows match the filter, or cannot be read"
+            }
+        };
+        unclaimed.push(format!("{name} ({reason})"));
+    }
+    if unclaimed.is_empty() {
+        let found = "the job will own the target rows that match its filters";
+        return Ok(Check::passed(NAME, CheckScope::Target, found));
+    }
+    let found = format!(
+        "the job's rows cannot be told from others in {}",
+        format_name_list(&unclaimed)
+    );
+    let check = if spec.auto_resync {
+        Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
+            .fix("-- omit --auto-resync")
+    } else {
+        Check::warning(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
+    };
+    Ok(check
+        .means("the job cannot resync, and verification ignores rows that exist only on the target")
+        .fix(
+            "-- give each table a filter that selects only this job's rows, such as tenant_id == 7",
+        ))
+}
+
+/// Returns a failed check if truncating or recreating the tables would remove rows outside the
+/// job's scope.
+pub async fn check_overwrite(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Result<Option<Check>> {
+    if spec.overwrite_active_target {
+        return Ok(None);
+    }
+    let mut shared = Vec::new();
+    for table in plan.tables.iter().filter(|table| table.has_filter()) {
+        let scope = plan.scope(spec, table).target;
+        if assume_rows_if_unreadable(may_hold_foreign_rows(target, table, &scope).await)? {
+            shared.push(table.target.full_name());
+        }
+    }
+    Ok((!shared.is_empty()).then(|| {
+        let found = format!("these tables hold rows that the job's filters do not select: {}", format_name_list(&shared));
+        Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
+            .means("the target mode would delete these rows, which may belong to other tenants")
+            .fix("-- to keep them, delete only the rows that match the filters and use --target-mode append")
+            .fix("-- or, to delete all rows, add --overwrite-active-target")
+    }))
+}
+
+/// An existing table may lack a column of the filter, or the account may not be allowed to read it.
+fn assume_rows_if_unreadable(found: Result<bool>) -> Result<bool> {
+    match found {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            tracing::info!(%error, "cannot apply the row filter to the target table");
+            Ok(true)
+        }
+        found => found,
+    }
+}

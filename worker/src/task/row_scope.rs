@@ -1,0 +1,54 @@
+//! Limits reads to the rows in a job's scope, and looks for target rows outside it.
+
+use common::plan::TablePlan;
+use common::plan::scope::{RowScope, TableScope};
+use connector_base::{Connector, Error, ReadRequest, Result, TargetTableState};
+
+use crate::runtime::work_unit_context::TaskContext;
+
+pub(super) fn table_scope(ctx: &TaskContext, table: &TablePlan) -> Result<TableScope> {
+    Ok(ctx.plan()?.scope(&ctx.job.spec, table))
+}
+
+/// Returns the SQL with which the source skips rows that the table's filter excludes. The worker
+/// still evaluates the filter for the rows that arrive.
+pub(super) fn source_condition(ctx: &TaskContext, scope: &TableScope) -> Option<String> {
+    let predicate = scope.source.predicate()?;
+    (!ctx.job.spec.source.is_archive()).then(|| predicate.candidate_sql(None))
+}
+
+/// Returns the SQL that excludes the target rows that certainly belong to other writers.
+pub(super) fn target_condition(scope: &TableScope) -> Option<String> {
+    Some(scope.target_bound.as_ref()?.sql(None))
+}
+
+/// Returns whether the target table exists and has a row that satisfies `condition`.
+pub(crate) async fn has_target_rows(
+    target: &dyn Connector,
+    table: &TablePlan,
+    condition: Option<String>,
+) -> Result<bool> {
+    let states = target.writable()?.occupied(&[table.target.place()]).await?;
+    let holds_rows = states.contains(&TargetTableState::HoldsRows);
+    if !holds_rows || condition.is_none() {
+        return Ok(holds_rows);
+    }
+    let counting = target.count_rows(ReadRequest::target(table).matching(condition));
+    Ok(counting.await.map_err(Error::of_target)? != Some(0))
+}
+
+/// Returns whether emptying, replacing or dropping the target table could remove a row that the job
+/// does not own.
+pub(crate) async fn may_hold_foreign_rows(
+    target: &dyn Connector,
+    table: &TablePlan,
+    scope: &RowScope,
+) -> Result<bool> {
+    if scope.is_all() {
+        return Ok(false);
+    }
+    let others = scope
+        .predicate()
+        .map(|own| format!("NOT {}", own.sql(None)));
+    Box::pin(has_target_rows(target, table, others)).await
+}
