@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "sterna/v1/raft.proto",
         "sterna/v1/transfer.proto",
         "sterna/v1/operator.proto",
+        "sterna/v1/jobs.proto",
     ];
     for file in files {
         println!("cargo::rerun-if-changed={file}");

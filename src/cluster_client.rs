@@ -8,10 +8,11 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::objects::omission_script::OmissionScript;
-use common::spec::job::JobSpec;
+use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::status::{JobStatus, JobsStatus, SpecStatus};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
+use proto::v1::jobs_client::JobsClient;
 use proto::v1::operator_client::OperatorClient;
 use proto::v1::transfer_client::TransferClient;
 use proto::{transport, v1};
@@ -246,6 +247,24 @@ impl ClusterClient {
             .await
     }
 
+    /// Like [`ClusterClient::submit`], with further options.
+    pub async fn submit_with(
+        &self,
+        spec: &JobSpec,
+        extension: &JobSpecExtension,
+        uid: &str,
+    ) -> Result<()> {
+        if extension.is_default() {
+            return self.submit(spec, uid).await.map(drop);
+        }
+        let request = v1::SubmitJobRequest {
+            spec: proto::to_extended_json(spec, extension),
+            uid: uid.to_owned(),
+        };
+        let submit = async |channel: Link| jobs_stub(channel).submit_job(request.clone()).await;
+        self.try_each(&submit).await.map(drop)
+    }
+
     /// Changes the options of a job that has not ended.
     pub async fn amend(&self, job: &str, spec: &JobSpec) -> Result<JobStatus> {
         self.amend_if(job, spec, None).await
@@ -301,7 +320,25 @@ impl ClusterClient {
             .await
     }
 
-    pub async fn resync(&self, job: &str) -> Result<JobStatus> {
+    /// Returns the options of the job that a request would resync, and what its dry run must check.
+    pub async fn resync_preview(&self, job: &str) -> Result<(JobSpec, RewritePreview)> {
+        let request = v1::GetJobRequest {
+            job: job.to_owned(),
+        };
+        let get =
+            async |channel: Link| jobs_stub(channel).get_resync_preview(request.clone()).await;
+        decode_reply(self.try_each(&get).await?.get_ref())
+    }
+
+    pub async fn resync(&self, job: &str, overrides: RewriteOverrides) -> Result<JobStatus> {
+        if !overrides.is_default() {
+            let request = v1::JobRequest {
+                job: job.to_owned(),
+                options: proto::to_json(&overrides),
+            };
+            let resync = async |channel: Link| jobs_stub(channel).resync_job(request.clone()).await;
+            return decode_reply(self.try_each(&resync).await?.get_ref());
+        }
         let request = v1::ResyncJobRequest {
             job: job.to_owned(),
         };
@@ -320,6 +357,10 @@ impl ClusterClient {
 
 fn admin_stub(channel: Link) -> AdminStub {
     AdminClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn jobs_stub(channel: Link) -> JobsClient<Link> {
+    JobsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub fn decode_reply<T: DeserializeOwned>(reply: &v1::JsonReply) -> Result<T> {

@@ -27,6 +27,7 @@ use common::state::State;
 use proto::tls::ClusterTls;
 use proto::transport::{self, Listener};
 use proto::v1::admin_server::AdminServer;
+use proto::v1::jobs_server::JobsServer;
 use proto::v1::operator_server::OperatorServer;
 use proto::v1::transfer_server::TransferServer;
 use proto::v1::worker_server::WorkerServer;
@@ -41,8 +42,8 @@ use tonic::transport::Server;
 
 pub use self::api::local_user_auth::is_same_user_or_root;
 use self::api::{
-    admin_service, http_monitoring, local_user_auth, operator_service, transfer_service,
-    worker_service,
+    admin_service, http_monitoring, jobs_service, local_user_auth, operator_service,
+    transfer_service, worker_service,
 };
 use self::dashboard::Dashboard;
 use self::leader::worker_sessions;
@@ -285,6 +286,9 @@ async fn serve_grpc(
         .add_service(limited!(AdminServer::new(
             admin_service::AdminService::new(shared.clone())
         )))
+        .add_service(limited!(JobsServer::new(jobs_service::JobsService::new(
+            shared.clone()
+        ))))
         .add_service(limited!(OperatorServer::new(
             operator_service::OperatorService::new(shared.clone())
         )));

@@ -11,7 +11,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::Millis;
 use common::base::limits::Limits;
 use common::control::cluster_observations::ClusterView;
-use common::state::{Applied, Command, Rejected, State};
+use common::state::{Applied, ExtendedCommand, Rejected, State};
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use proto::tls::ClusterTls;
 use tokio_util::sync::CancellationToken;
@@ -80,20 +80,15 @@ impl CoordinatorContext {
     }
 
     /// Proposes one command for a client and waits until it is applied here.
-    pub async fn propose(&self, command: Command) -> Result<Applied, Status> {
+    pub async fn propose(&self, command: impl Into<ExtendedCommand>) -> Result<Applied, Status> {
+        let command = command.into();
         let draft = self.consensus.with_state(State::draft);
         if draft.is_some_and(|draft| !request_validation::applies_without_panic(draft, &command)) {
             return Err(internal_error(
                 "the request was refused because applying it would crash the coordinator",
             ));
         }
-        single_result(
-            self.append(Proposal {
-                commands: vec![command],
-                ..Proposal::default()
-            })
-            .await?,
-        )
+        single_result(self.append(Proposal::from(command)).await?)
     }
 
     /// Records a call in the audit log. A call that cannot be recorded must not run.
@@ -214,7 +209,7 @@ pub(crate) fn propose_error_status(error: ProposeError) -> Status {
 }
 
 /// Converts the state machine's rejection of a command to a gRPC status.
-fn rejection_status(rejected: &Rejected) -> Status {
+pub(crate) fn rejection_status(rejected: &Rejected) -> Status {
     let (grpc, code) = match rejected {
         Rejected::JobExists(_) => (Grpc::AlreadyExists, Code::JobExists),
         Rejected::UnknownJob(_) => (Grpc::NotFound, Code::NoSuchJob),

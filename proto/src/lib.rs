@@ -59,3 +59,21 @@ pub async fn next_page(
         )),
     }
 }
+
+/// Encodes a released struct and its extension as one JSON object, from which each can be decoded.
+pub fn to_extended_json(
+    released: &impl serde::Serialize,
+    extension: &impl serde::Serialize,
+) -> Vec<u8> {
+    #[derive(serde::Serialize)]
+    struct Extended<R, E> {
+        #[serde(flatten)]
+        released: R,
+        #[serde(flatten)]
+        extension: E,
+    }
+    to_json(&Extended {
+        released,
+        extension,
+    })
+}

@@ -99,7 +99,9 @@ pub struct RestoreArgs {
 fn hide_cdc_options(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "follow" | "no_replay" | "drift" | "dropped" | "complete" | "reload" | "resync"
-        | "auto_resync" => arg.hide(true),
+        | "auto_resync" | "dry_run" | "allow_mass_delete" | "no_save_rows" | "trust_source" => {
+            arg.hide(true)
+        }
         _ => arg,
     }
 }

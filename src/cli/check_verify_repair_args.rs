@@ -8,6 +8,7 @@ use clap::Args;
 use super::clone_follow_plan_args::{JobArgs, ProgressMode};
 use super::help_text::heading;
 use super::parse_duration;
+use super::rewrite_args::RewriteArgs;
 
 #[derive(Clone, Debug, Args)]
 #[command(
@@ -122,9 +123,11 @@ pub struct RepairArgs {
     /// Read the repair plan that `sterna verify --plan` wrote
     #[arg(long, value_name = "FILE")]
     pub plan: PathBuf,
-    /// Show what would be repaired without changing anything
+    #[command(flatten)]
+    pub rewrite: RewriteArgs,
+    /// Repair a target that appears to be the active side
     #[arg(long)]
-    pub dry_run: bool,
+    pub overwrite_active_target: bool,
     /// Repair only this class of differences (may be repeated)
     #[arg(long, value_name = "CLASS", value_parser = ["missing", "extra", "different"])]
     pub only: Vec<String>,

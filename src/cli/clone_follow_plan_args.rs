@@ -8,6 +8,7 @@ use common::plan::data_loss::LossAcceptance;
 use common::spec::transform_rules::TypeCast;
 
 use super::help_text::heading;
+use super::rewrite_args::RewriteArgs;
 
 /// Options that define a migration, given with two URLs or with a job file.
 #[derive(Clone, Debug, Args)]
@@ -58,8 +59,8 @@ pub struct JobArgs {
     /// Choose how to handle tables that already exist on the target [default: require-empty]
     #[arg(long, value_enum, help_heading = heading::TARGET)]
     pub target_mode: Option<TargetModeArg>,
-    /// Allow recreate, truncate and --resync on a target that a cutover made the active side; rows
-    /// written there since the cutover are lost
+    /// Allow recreate, truncate and --resync on a target that appears to be the active side; rows
+    /// that only the target has are lost
     #[arg(long, help_heading = heading::TARGET)]
     pub overwrite_active_target: bool,
     /// Choose how the copy is verified [default: full]
@@ -159,6 +160,7 @@ Examples:
   sterna clone mariadb://me@db1/shop sqlite:shop.db -t orders -t 'customer*' -o json
   sterna clone mysql://me@db1/shop postgres://me@db2/shop --follow
   sterna clone -f job.toml")]
+#[command(mut_args(require_resync))]
 pub struct CloneArgs {
     #[command(flatten)]
     pub job: JobArgs,
@@ -189,6 +191,11 @@ pub struct CloneArgs {
     #[arg(long, conflicts_with_all = ["cancel", "reload", "no_replay", "snapshot"])]
     #[arg(help_heading = heading::CDC)]
     pub resync: bool,
+    #[command(flatten)]
+    pub rewrite: RewriteArgs,
+    /// Resync from a server that does not descend from the one that the job has replicated
+    #[arg(long)]
+    pub trust_source: bool,
     /// Cancel the stopped or failed job for this source and target: resolve its open transactions
     /// and remove its replication slot or triggers, keeping committed rows
     #[arg(long, conflicts_with = "complete")]
@@ -211,6 +218,17 @@ pub struct CloneArgs {
     #[arg(long, conflicts_with = "dashboard_port")]
     #[arg(help_heading = heading::CONTROL)]
     pub no_dashboard: bool,
+}
+
+/// Ties the options that `sterna clone` shares with `sterna resync` to `--resync`.
+fn require_resync(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "dry_run" | "allow_mass_delete" | "no_save_rows" | "trust_source" => arg
+            .requires("resync")
+            .conflicts_with_all(["cancel", "reload", "no_replay", "snapshot"])
+            .help_heading(heading::CDC),
+        _ => arg,
+    }
 }
 
 /// Arguments of `sterna follow`, which replicates changes without an initial copy.

@@ -3,6 +3,7 @@
 
 use clap::{Args, ValueEnum};
 
+use super::rewrite_args::RewriteArgs;
 use super::{JobArg, JobArgs};
 
 #[derive(Clone, Debug, Args)]
@@ -146,10 +147,16 @@ resumed. Cutover is refused until the resync has finished. For a stopped
 `sterna clone`, run the same command with --resync instead.
 
 Examples:
+  sterna resync -j shop --dry-run
   sterna resync -j shop
   sterna -C 127.0.0.1:7400 resync -j shop"
 )]
 pub struct ResyncArgs {
     #[command(flatten)]
     pub job: JobArg,
+    #[command(flatten)]
+    pub rewrite: RewriteArgs,
+    /// Resync from a server that does not descend from the one that the job has replicated
+    #[arg(long)]
+    pub trust_source: bool,
 }

@@ -7,6 +7,7 @@ mod clone_follow_plan_args;
 mod cutover_complete_reload_args;
 mod drill_args;
 mod help_text;
+mod rewrite_args;
 mod security_args;
 mod throttle_args;
 

@@ -11,6 +11,7 @@ use connector_base::shared::connection::secrets::Secrets;
 
 use super::backup::find_job_backup;
 use super::backup::incremental::{self, IncrementalReport};
+use super::verify::resync_dry_run;
 use crate::cli::{CloneArgs, GlobalArgs, OutputFormat};
 use crate::config::job_builder;
 use crate::embedded::{self, FinishedJob, RunOptions, RunOutcome};
@@ -40,6 +41,9 @@ pub async fn run_spec(
         return Err(Failure::new(Code::Usage, what));
     }
     let options = run_options(&args, &spec, &secrets);
+    if args.rewrite.dry_run {
+        return Box::pin(resync_dry_run::run_embedded(options, global, signals)).await;
+    }
     if args.cancel {
         let ended = embedded::cancel_job(options, global, signals).await?;
         output::print_line(if ended {
@@ -71,6 +75,8 @@ pub fn run_options<'a>(
         yes: args.yes,
         reload: &args.reload,
         resync: args.resync,
+        overrides: args.rewrite.overrides(args.trust_source),
+        preview: None,
         not_migrated: args.not_migrated.as_deref(),
         dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }

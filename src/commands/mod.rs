@@ -66,6 +66,12 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         }
         Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
         Command::Reload(args) => reload_tables::run(&args, &client()?, &global).await,
+        Command::Resync(args) if args.rewrite.dry_run => {
+            Box::pin(verify::resync_dry_run::run_on_cluster(
+                &args, &global, signals,
+            ))
+            .await
+        }
         Command::Resync(args) => resync::run(&args, &client()?, &global).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
         Command::Cutover(args) => {

@@ -39,6 +39,8 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         yes: true,
         reload: &[],
         resync: false,
+        overrides: args.rewrite.overrides(false),
+        preview: None,
         not_migrated: None,
         dashboard_port: None,
     };
@@ -60,7 +62,7 @@ fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
     let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
     let options = RepairOptions {
         rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
-        dry_run: args.dry_run,
+        dry_run: args.rewrite.dry_run,
         only: DifferenceKind::ALL.iter().filter(named).copied().collect(),
         ranges: plan.ranges.into_iter().map(|range| range.range).collect(),
     };
@@ -68,6 +70,7 @@ fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
         purpose: JobPurpose::Repair(options),
         // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
+        overwrite_active_target: args.overwrite_active_target,
         ..plan.spec
     }
 }
@@ -97,19 +100,25 @@ fn report_result(status: &JobStatus, args: &RepairArgs, global: &GlobalArgs) -> 
     let missing = || Failure::new(Code::Internal, "the repair job returned no result");
     let verify = status.verify.as_deref().ok_or_else(missing)?;
     let left = total_counts(verify).differing();
-    let exit = match (args.dry_run, left) {
+    let exit = match (args.rewrite.dry_run, left) {
         (true, _) | (false, 0) => 0,
         _ => Code::RepairFailed.exit(),
     };
     match global.output {
         OutputFormat::Json => output::print_json(&serde_json::json!({
             "api_version": API_VERSION,
-            "dry_run": args.dry_run,
+            "dry_run": args.rewrite.dry_run,
             "tables": tables_json(status, verify),
             "left": left,
+            "notes": status.notes,
             "exit_code": exit,
         }))?,
-        OutputFormat::Table => output::print_line(&render_text(status, verify, args.dry_run))?,
+        OutputFormat::Table => {
+            output::print_line(&render_text(status, verify, args.rewrite.dry_run))?
+        }
+    }
+    for note in &status.notes {
+        output::print_note(global.quiet, &format!("note: {note}"));
     }
     if exit != 0 && args.only.is_empty() {
         let what = output::plural(left, "differing row");

@@ -91,6 +91,7 @@ impl EmbeddedCluster {
             match worker::start(config).await {
                 Ok(worker) => {
                     worker.share_plans(embedded.coordinator.plan_lookup());
+                    worker.save_rows_in(data.with_file_name("saved-rows"));
                     embedded.workers.push(worker);
                 }
                 Err(error) => {

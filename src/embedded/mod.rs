@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
-use common::spec::job::JobSpec;
+use common::spec::job::{JobSpec, RewriteOverrides, RewritePreview};
 use common::state::Phase;
 use common::status::{JobStatus, NO_WORKER};
 use connector_base::shared::connection::secrets::Secrets;
@@ -63,6 +63,9 @@ pub struct RunOptions<'a> {
     pub reload: &'a [String],
     /// Resync the previous run's job, or adopt the target if there is no such job (`--resync`).
     pub resync: bool,
+    pub overrides: RewriteOverrides,
+    /// Makes a verification job the dry run of a resync.
+    pub preview: Option<RewritePreview>,
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
@@ -339,6 +342,18 @@ pub async fn cancel_job(
     ended
 }
 
+/// Returns the options of the job that `--resync` would run, and what its dry run must check. No
+/// worker is started, so the previous run's job does not continue.
+pub async fn resync_preview(options: &RunOptions<'_>) -> Result<(JobSpec, RewritePreview)> {
+    let dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
+    let embedded =
+        EmbeddedCluster::start(&dir.coordinator_dir(), 0, 0, Secrets::default(), None).await?;
+    let client = ClusterClient::new(&embedded.addresses())?;
+    let preview = resume::resync_preview(&client, &dir, options.spec).await;
+    let _ = timeout(STOP_DEADLINE, embedded.stop()).await;
+    preview
+}
+
 fn interrupted(_: StopSignal) -> Failure {
     let what =
         "the job is not fully cancelled yet: run the same command again to finish cancelling it";
@@ -384,6 +399,9 @@ async fn watch_job(
         let live = synced.filter(|_| status.phase == Phase::Following);
         if let (Some(follow), false) = (live, in_sync) {
             in_sync = true;
+            if let Some(resync) = &follow.resync {
+                progress.print_message(&format!("resync: {}", resync.describe()));
+            }
             progress.print_message(&cdc_status::in_sync_line(follow));
         }
         // A live job may run for days before its final report, so show what happens to its tables.

@@ -4,13 +4,16 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::id::JobUid;
 use common::base::remedy::Remedy;
-use common::spec::job::{JobSpec, TargetMode, diff_specs};
+use common::spec::job::{
+    JobPurpose, JobSpec, JobSpecExtension, RewritePreview, TargetMode, diff_specs,
+};
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
 use tokio::time::{Instant, sleep};
 
-use super::state_dir::{StateDir, SubmittedJob};
+use super::state_dir::{self, StateDir, SubmittedJob};
 use super::{RunOptions, STOP_DEADLINE};
 use crate::cluster_client::{ClusterClient, new_uid};
 use crate::config::job_builder;
@@ -154,12 +157,16 @@ pub async fn start_or_resume(
     }
     if options.resync {
         let previous = (before.as_ref(), submitted.as_ref());
-        let starting = resync_or_adopt(client, dir, spec, previous, progress);
+        let starting = resync_or_adopt(client, dir, options, previous, progress);
         return starting.await.map(|()| false);
     }
     let has_read_source = before.as_ref().is_some_and(has_read_source);
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
     let mut next = choose_start_action(before.as_ref(), known, spec);
+    // A repair receives its overrides when it is submitted.
+    if next != StartAction::Submit && !options.overrides.is_default() {
+        next = StartAction::Replace;
+    }
     tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
     if let (StartAction::Amend, Some(submitted)) = (&next, &submitted) {
         match amend(client, dir, submitted, spec).await {
@@ -194,7 +201,7 @@ pub async fn start_or_resume(
         StartAction::Replace | StartAction::Submit => {}
     }
     let replaced = before.as_ref().filter(|_| next == StartAction::Replace);
-    let submitting = submit(client, dir, spec, replaced, progress);
+    let submitting = submit(client, dir, (spec, options), replaced, progress);
     submitting.await.map(|()| false)
 }
 
@@ -208,23 +215,52 @@ fn has_read_source(job: &JobStatus) -> bool {
     }
 }
 
+fn can_resync(job: &JobStatus) -> bool {
+    !matches!(job.phase, Phase::Completed | Phase::Cancelled)
+        && job.intent != Intent::Cancel
+        && !job.tables.is_empty()
+}
+
+/// Returns the options of the job that [`resync_or_adopt`] would run, and what its dry run must check.
+pub async fn resync_preview(
+    client: &ClusterClient,
+    dir: &StateDir,
+    spec: &JobSpec,
+) -> Result<(JobSpec, RewritePreview)> {
+    let name = dir.submitted().map_or(&spec.name, |job| &job.spec.name);
+    if !client
+        .find_job(name)
+        .await?
+        .is_some_and(|job| can_resync(&job))
+    {
+        let mut adopting = spec.clone();
+        adopting.adopt_target();
+        return Ok((adopting, RewritePreview::Adoption));
+    }
+    let (known, preview) = client.resync_preview(name).await?;
+    match known.reverse {
+        Some(_) => Ok((known, preview)),
+        None => Ok((resynced_spec(&known, spec), preview)),
+    }
+}
+
 /// Resyncs the previous job. If there is no job with a plan, submits one that adopts the target.
 async fn resync_or_adopt(
     client: &ClusterClient,
     dir: &mut StateDir,
-    spec: &JobSpec,
+    options: &RunOptions<'_>,
     (before, submitted): (Option<&JobStatus>, Option<&SubmittedJob>),
     progress: &ProgressDisplay,
 ) -> Result<()> {
     let before = before.filter(|job| !matches!(job.phase, Phase::Completed | Phase::Cancelled));
-    let is_usable = |job: &&JobStatus| job.intent != Intent::Cancel && !job.tables.is_empty();
-    let Some(job) = before.filter(is_usable) else {
+    let spec = options.spec;
+    let Some(job) = before.filter(|job| can_resync(job)) else {
         let mut adopting = spec.clone();
         adopting.adopt_target();
         // The position belongs to the job that is replaced.
         adopting.from.take_if(|_| before.is_some());
         job_builder::validate_job(&adopting)?;
-        return submit(client, dir, &adopting, before, progress).await;
+        return submit(client, dir, (&adopting, options), before, progress).await;
     };
     let submitted = submitted.ok_or_else(|| unknown_options(job))?;
     let spec = resynced_spec(&submitted.spec, spec);
@@ -236,7 +272,7 @@ async fn resync_or_adopt(
         amending.map_err(advise_original_options)?;
     }
     progress.print_message("resyncing the job from the previous run");
-    retry_while_stopping(async || client.resync(&job.job).await).await?;
+    retry_while_stopping(async || client.resync(&job.job, options.overrides).await).await?;
     resume(client, &job.job).await
 }
 
@@ -244,7 +280,7 @@ async fn resync_or_adopt(
 async fn submit(
     client: &ClusterClient,
     dir: &mut StateDir,
-    spec: &JobSpec,
+    (spec, options): (&JobSpec, &RunOptions<'_>),
     replaced: Option<&JobStatus>,
     progress: &ProgressDisplay,
 ) -> Result<()> {
@@ -259,7 +295,13 @@ async fn submit(
         reported: false,
     };
     dir.save(Some(submitted))?;
-    client.submit(spec, &uid).await.map(drop)
+    let mut extension = JobSpecExtension::default();
+    extension.overrides = options.overrides;
+    extension.preview.clone_from(&options.preview);
+    if spec.adopt || options.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
+        extension.opposite_job = state_dir::find_opposite_job(spec).map(JobUid);
+    }
+    client.submit_with(spec, &extension, &uid).await
 }
 
 /// Applies changed options to the previous job.

@@ -218,6 +218,12 @@ pub fn find_unfinished(is_it: impl Fn(&str) -> bool) -> Option<StateDirMetadata>
         .map(|(_, identity)| identity)
 }
 
+/// Returns the uid of this user's unfinished job that has the source and target of `spec` swapped.
+pub fn find_opposite_job(spec: &JobSpec) -> Option<String> {
+    let (_, metadata) = find_matching(|_, job| !job.reported && job.spec.is_opposite_of(spec))?;
+    Some(metadata.submitted?.uid)
+}
+
 fn find_matching(
     is_it: impl Fn(&StateDirMetadata, &SubmittedJob) -> bool,
 ) -> Option<(PathBuf, StateDirMetadata)> {
@@ -261,7 +267,7 @@ fn default_path(source: &str, target: &str) -> Result<PathBuf> {
     Ok(base_dir()?.join(hashed_dir_name(source, target)))
 }
 
-fn base_dir() -> Result<PathBuf> {
+pub fn base_dir() -> Result<PathBuf> {
     let set = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty());
     let base = match (set("XDG_STATE_HOME"), set("HOME")) {
         (Some(base), _) => PathBuf::from(base),

@@ -14,6 +14,7 @@ pub mod task;
 mod throttle;
 mod timers;
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -35,6 +36,7 @@ use self::runtime::connection_monitor::ConnectionMonitor;
 use self::runtime::job_cache::JobContextCache;
 use self::runtime::leader_session::{LeaderSession, SessionParts};
 use self::runtime::metrics::{self, WorkerMetrics};
+use self::runtime::saved_row_store::SavedRowStore;
 use self::runtime::slot_in_use_session::SourcePresence;
 use self::runtime::work_unit_context::WorkerServices;
 use self::runtime::work_unit_runner::{RunUnit, UnitRunner};
@@ -196,6 +198,7 @@ async fn start_with(
             .with_guard(move |endpoint| guard.check_endpoint(endpoint)),
         metrics: WorkerMetrics::new(),
         lease_validity: LeaseValidity::new(),
+        saved_rows: SavedRowStore::default(),
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
         throttles: JobThrottles::default(),
@@ -277,6 +280,15 @@ impl WorkerHandle {
             .contexts
             .local_plans
             .get_or_init(|| Box::new(find));
+    }
+
+    /// Sets the directory for the rows that resyncs and repairs remove, unless
+    /// `STERNA_SAVED_ROWS_DIR` is set. Only the first call has an effect.
+    pub fn save_rows_in(&self, directory: PathBuf) {
+        self.shared
+            .saved_rows
+            .default_directory
+            .get_or_init(|| directory);
     }
 
     pub fn figures(&self) -> WorkerStats {

@@ -169,8 +169,8 @@ codes! {
     TargetIsSource = "ST3008", 8, "the target is the source database, or is linked to it by replication",
         "nothing was changed",
         "use a different database as the target";
-    TargetActive = "ST3009", 8, "the target may contain application writes made after a cutover",
-        "nothing was dropped or truncated",
+    TargetActive = "ST3009", 8, "the target may contain application writes that the source lacks",
+        "nothing was dropped, truncated or deleted",
         "choose another target; to discard the target's rows, add --overwrite-active-target (job file: `overwrite_active = true` under [target])";
     SharedTableTruncated = "ST3010", 1, "a source table was truncated, but its target table may contain rows from other sources",
         "the TRUNCATE was not applied; the target keeps all rows up to the last checkpoint",

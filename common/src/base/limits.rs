@@ -273,6 +273,11 @@ pub const PAIRED_ROWS_MAX: u64 = 128 << 10;
 /// transaction.
 pub const REPAIR_BYTES: usize = 32 << 20;
 pub const REPAIR_ROWS: u64 = 500_000;
+/// A resync or repair needs permission to delete more than this many rows of a table, if they also
+/// exceed the next constant's share of it. A lossy failover costs seconds of commits, whereas a wrong
+/// source lacks most rows.
+pub(crate) const DELETED_ROWS_MAX: u64 = 100;
+pub(crate) const DELETED_PERCENT_MAX: u64 = 25;
 /// Number of times that differing rows are rechecked before they are reported as still changing.
 /// The next constant is the delay between rechecks.
 pub const RECHECK_ROUNDS: u32 = 8;

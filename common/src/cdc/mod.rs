@@ -3,6 +3,7 @@
 
 pub mod detach_dropped_partitions;
 pub mod foreign_key_cascade;
+pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
 

@@ -33,6 +33,9 @@ pub struct PlanStrategy {
     /// Whether a task watches the source's change log during the copy and the index builds.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub retains_log: bool,
+    /// Whether an automatic resync compares all tables before it writes, as a requested one does.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub plans_automatic_resyncs: bool,
     /// Whether write blocks and reverse replication follow the job's scope, and the active side's
     /// triggers are dropped after each cutover attempt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -55,6 +58,7 @@ impl PlanStrategy {
         PlanStrategy {
             comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
+            plans_automatic_resyncs: true,
             snapshot_sessions_max: None,
             retains_log: false,
             scopes_write_blocks: true,

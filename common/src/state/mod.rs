@@ -10,6 +10,7 @@ mod command;
 mod copy;
 mod cutover;
 mod event;
+mod extension;
 mod invariants;
 mod job;
 mod restore;
@@ -30,6 +31,7 @@ pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionSt
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
 pub use self::cutover::{cutover_refusal, downtime_exceeded};
 pub use self::event::{Event, EventKind};
+pub use self::extension::ExtendedCommand;
 pub use self::invariants::Violation;
 pub use self::job::ended_job_retention::RetiredJob;
 pub use self::job::outage::Outage;
@@ -79,12 +81,23 @@ pub struct State {
 impl State {
     /// Applies one log entry and returns the result of each command, in order.
     pub fn apply_entry(&mut self, entry: Entry) -> Vec<Result<Applied, Rejected>> {
-        self.now = self.now.max(entry.at);
-        entry
-            .commands
+        self.apply_commands(
+            entry.at,
+            entry.commands.into_iter().map(ExtendedCommand::from),
+        )
+    }
+
+    /// Like [`State::apply_entry`], for a log entry that may have extended commands.
+    pub fn apply_commands(
+        &mut self,
+        at: Millis,
+        commands: impl IntoIterator<Item = ExtendedCommand>,
+    ) -> Vec<Result<Applied, Rejected>> {
+        self.now = self.now.max(at);
+        commands
             .into_iter()
             .map(|command| {
-                self.apply(command).inspect(|_| {
+                self.apply_extended(command).inspect(|_| {
                     self.step_snapshots();
                     self.discard_unused_pages();
                 })
@@ -96,7 +109,7 @@ impl State {
     #[rustfmt::skip]
     fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
         match command {
-            Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec),
+            Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec, Default::default()),
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
             Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
             Command::RecordNotified { job, event, at } => self.record_notified(job, event, at),

@@ -442,7 +442,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         waits_for: bottleneck::describe_blockers(id, job, view),
         stalled: view.and_then(|view| stall(state, id, job, view)),
         objects: job.ported_objects().map(PortedObject::status).collect(),
-        notes: verification_method_and_notes::job_notes(job),
+        notes: verification_method_and_notes::job_notes(state, job),
         authority: follow.as_ref().map(|_| job.authority),
         cutover: cutover_status(state, id, job, view).map(Box::new),
         follow,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::row::batch::StoredAs;
-use crate::state::{CopyConsistency, Job, TableTotals};
+use crate::state::{CopyConsistency, Job, State, TableTotals};
 use crate::verify::schema_drift_and_failures;
 
 /// The data against which a target table was verified.
@@ -57,7 +57,7 @@ pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
 }
 
 /// Returns the plan's notes, followed by the notes that arose while the job ran.
-pub(super) fn job_notes(job: &Job) -> Vec<String> {
+pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     let planned = job.plan.as_ref().map(|plan| plan.notes.clone());
     let mut notes = planned.unwrap_or_default();
     let tables = { job.plan.iter() }.flat_map(|plan| &plan.tables);
@@ -93,6 +93,9 @@ pub(super) fn job_notes(job: &Job) -> Vec<String> {
             .map(schema_drift_and_failures::drift_note),
     );
     notes.extend(super::cdc::suspended_table_notes(job));
+    notes.extend(job.rewrite_notes());
+    let reverse = job.stream.and_then(|id| state.job(id));
+    notes.extend(reverse.into_iter().flat_map(Job::rewrite_notes));
     notes.extend(job.left.iter().cloned());
     notes
 }

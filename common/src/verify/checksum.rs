@@ -136,14 +136,15 @@ impl RowChecksummer {
         self.columns.len()
     }
 
-    /// Hashes every row of the batch in order.
+    /// Hashes every row of the batch in order. Further columns at the end of a row are visited but
+    /// not hashed.
     pub fn each(&mut self, batch: &RowBatch, mut visit: impl FnMut(RowHashes, &[Option<&[u8]>])) {
         let mut cells = batch.cells();
         let mut row = Vec::with_capacity(self.columns.len());
         for _ in 0..batch.rows() {
             row.clear();
-            row.extend(cells.by_ref().take(self.columns.len()));
-            let hashes = self.hash_row(&row);
+            row.extend(cells.by_ref().take(batch.columns()));
+            let hashes = self.hash_row(&row[..self.columns.len().min(row.len())]);
             visit(hashes, &row);
         }
     }

@@ -7,6 +7,7 @@
 
 pub mod checksum;
 mod compared_columns;
+pub mod deletion_limit;
 pub mod missing_key_constraints;
 pub mod planner;
 pub mod row_diff;

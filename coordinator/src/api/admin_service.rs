@@ -11,8 +11,8 @@ use common::base::fault_injection::Fault;
 use common::base::id::{JobId, JobUid, WorkerId};
 use common::base::limits::MESSAGE_BYTES_MAX;
 use common::plan::objects::omission_script::OmissionScript;
-use common::spec::job::JobSpec;
-use common::state::{Applied, Command, Intent, State, SwitchRequest};
+use common::spec::job::{JobSpec, JobSpecExtension};
+use common::state::{Applied, Command, ExtendedCommand, Intent, State, SwitchRequest};
 use common::status::{self, API_VERSION, PeerListEntry, PeersStatus};
 use futures::Stream;
 use proto::v1;
@@ -159,6 +159,14 @@ impl v1::admin_server::Admin for AdminService {
 /// Request handlers that run on the leader.
 impl AdminService {
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
+        self.submit_with(request, JobSpecExtension::default()).await
+    }
+
+    pub(super) async fn submit_with(
+        &self,
+        request: v1::SubmitJobRequest,
+        extension: JobSpecExtension,
+    ) -> Reply {
         let spec = self.admit_spec(&request.spec)?;
         request_validation::admit_submission(&spec)?;
         let uid = JobUid::parse(&request.uid).ok_or_else(|| {
@@ -167,7 +175,15 @@ impl AdminService {
                 "the job uid must consist of 32 hexadecimal digits".to_owned(),
             )
         })?;
-        let submit = Command::SubmitJob { uid, spec };
+        let submit = if extension.is_default() {
+            Command::SubmitJob { uid, spec }.into()
+        } else {
+            ExtendedCommand::SubmitJob {
+                uid,
+                spec,
+                extension,
+            }
+        };
         let applied = self.shared.propose(submit).await?;
         if fault_injection::inject(Fault::AdminAfterSubmit).await {
             // Simulate a broken connection. A retry with the same uid returns the same job.
@@ -431,7 +447,7 @@ impl AdminService {
         Ok(json_reply(&self.shared.consensus.with_state(read)))
     }
 
-    fn find_job(&self, name: &str) -> Result<JobId, Status> {
+    pub(super) fn find_job(&self, name: &str) -> Result<JobId, Status> {
         let found = self
             .shared
             .consensus
@@ -441,7 +457,7 @@ impl AdminService {
 
     /// Builds the response to a command. The command has taken effect, so the response omits the
     /// tables and notes rather than exceed the message size.
-    fn job_status_reply(&self, id: JobId) -> Reply {
+    pub(super) fn job_status_reply(&self, id: JobId) -> Reply {
         let mut status = self.job_status(id)?;
         let reply = json_reply(&status);
         if reply.get_ref().json.len() < MESSAGE_BYTES_MAX {

@@ -29,6 +29,7 @@ summaries! {
     SetIntentRequest(it) => Some(&it.job), it.intent;
     ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
     ResyncJobRequest(it) => Some(&it.job), "";
+    JobRequest(it) => Some(&it.job), String::from_utf8_lossy(&it.options);
     CutOverRequest(it) => Some(&it.job), format!("{} {}", it.action, it.to).trim_end();
     DeleteJobRequest(it) => Some(&it.job), if it.force { "force" } else { "" };
     DrainWorkerRequest(it) => None, format!("{} drain={}", it.worker, it.drain);

@@ -5,6 +5,7 @@ pub(crate) mod admin_service;
 mod audited_requests;
 mod event_stream;
 pub(crate) mod http_monitoring;
+pub(crate) mod jobs_service;
 mod leader_forwarding;
 pub(crate) mod local_user_auth;
 pub(crate) mod operator_service;

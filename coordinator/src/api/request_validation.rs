@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use common::base::error_code::{Code, Failure};
 use common::spec::job::{JobPurpose, JobSpec};
-use common::state::{Command, Entry, State};
+use common::state::{ExtendedCommand, State};
 use common::transform::expression;
 use tonic::{Code as Grpc, Status};
 
@@ -98,12 +98,12 @@ pub fn admit_reload(spec: JobSpec, tables: &[String]) -> Result<(), Status> {
 }
 
 /// Applies `command` to a copy of the state, so that a bug which validation missed fails only this request.
-pub fn applies_without_panic(mut draft: State, command: &Command) -> bool {
-    let entry = Entry {
-        at: draft.now(),
-        commands: vec![command.clone()],
-    };
-    catch_unwind(AssertUnwindSafe(|| draft.apply_entry(entry))).is_ok()
+pub fn applies_without_panic(mut draft: State, command: &ExtendedCommand) -> bool {
+    let at = draft.now();
+    catch_unwind(AssertUnwindSafe(|| {
+        draft.apply_commands(at, [command.clone()])
+    }))
+    .is_ok()
 }
 
 fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {

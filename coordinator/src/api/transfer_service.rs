@@ -17,7 +17,7 @@ use tonic::{Request, Response, Status};
 
 use super::admin_service::AdminService;
 use super::leader_forwarding::LeaderRouter;
-use super::worker_service::{job_context_reply, job_header};
+use super::worker_service::job_header;
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 type PageStream = Pin<Box<dyn Stream<Item = Result<v1::Page, Status>> + Send>>;
@@ -39,12 +39,17 @@ impl TransferService {
     }
 
     /// Reads a job from the local state. Only a confirmed leader reports that it does not exist.
-    async fn read_job<T>(&self, id: u64, uid: &str, read: fn(&Job) -> T) -> Result<T, Status> {
+    async fn read_job<T>(
+        &self,
+        id: u64,
+        uid: &str,
+        read: fn(&State, &Job) -> T,
+    ) -> Result<T, Status> {
         let find = |state: &State| {
             state
                 .job(JobId(id))
                 .filter(|job| job.uid.0 == uid)
-                .map(read)
+                .map(|job| read(state, job))
         };
         if let Some(found) = self.shared.consensus.with_state(find) {
             return Ok(found);
@@ -68,7 +73,8 @@ impl v1::transfer_server::Transfer for TransferService {
     ) -> Result<Response<v1::Empty>, Status> {
         let request = request.into_inner();
         let lease = Lease::try_from(request.lease.ok_or(ConvertError::Missing("lease"))?)?;
-        self.read_job(lease.job.0, &request.job_uid, |_| ()).await?;
+        self.read_job(lease.job.0, &request.job_uid, |_, _| ())
+            .await?;
         let (index, page) = (request.index, proto::from_json("page", &request.page)?);
         self.shared
             .propose(Command::StageCatalogPage { lease, index, page })
@@ -81,10 +87,14 @@ impl v1::transfer_server::Transfer for TransferService {
         request: Request<v1::FetchJobRequest>,
     ) -> Result<Response<v1::FetchJobReply>, Status> {
         let request = request.into_inner();
-        let header = self
-            .read_job(request.job, &request.job_uid, job_header)
+        let (header, extension) = self
+            .read_job(request.job, &request.job_uid, |state, job| {
+                (job_header(job), state.context_extension(job))
+            })
             .await?;
-        Ok(job_context_reply(&header))
+        Ok(Response::new(v1::FetchJobReply {
+            context: proto::to_extended_json(&header, &extension),
+        }))
     }
 
     async fn fetch_plan(
@@ -93,7 +103,7 @@ impl v1::transfer_server::Transfer for TransferService {
     ) -> Result<Response<PageStream>, Status> {
         let request = request.into_inner();
         let (revision, plan) = self
-            .read_job(request.job, &request.job_uid, |job| {
+            .read_job(request.job, &request.job_uid, |_, job| {
                 (job.revision, job.plan.clone())
             })
             .await?;

@@ -151,7 +151,7 @@ pub(super) fn job_header(job: &Job) -> JobContext {
     }
 }
 
-pub(super) fn job_context_reply(context: &JobContext) -> Response<v1::FetchJobReply> {
+fn job_context_reply(context: &JobContext) -> Response<v1::FetchJobReply> {
     Response::new(v1::FetchJobReply {
         context: proto::to_json(context),
     })

@@ -272,7 +272,7 @@ impl Consensus {
     ) -> Result<Vec<Result<Applied, Rejected>>, ProposeError> {
         self.append(Proposal {
             at,
-            commands,
+            commands: Some(commands),
             ..Proposal::default()
         })
         .await
@@ -295,7 +295,7 @@ impl Consensus {
                     | Command::RecordTask { .. }
             )
         };
-        if entry.snapshot.is_some() || entry.commands.iter().any(large) {
+        if entry.snapshot.is_some() || entry.commands.iter().flatten().any(large) {
             let bytes = types_and_encoding::encoded_bytes(&entry);
             if bytes > MESSAGE_BYTES_MAX - ENVELOPE_BYTES {
                 return Err(ProposeError::Refused(format!(

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use common::access::AuditedCall;
 use common::base::id::Millis;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Applied, Command, Rejected};
+use common::state::{Applied, Command, ExtendedCommand, Rejected};
 use openraft::storage::RaftStateMachine;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -17,15 +17,45 @@ pub(crate) type CommandResults = Vec<Result<Applied, Rejected>>;
 
 /// The content of one Raft log entry: a `common::state::Entry`, and optional fields that older versions ignore.
 /// During a rolling upgrade, old followers can therefore accept the entries of a new leader.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Proposal {
     pub at: Millis,
-    pub commands: Vec<Command>,
+    /// `None` in an entry with `extended` commands, so that an older version cannot skip them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commands: Option<Vec<Command>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub extended: Vec<ExtendedCommand>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub audit: Option<Box<AuditedCall>>,
     /// A snapshot file to be restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Bytes>,
+}
+
+impl Default for Proposal {
+    fn default() -> Proposal {
+        Proposal {
+            at: Millis::default(),
+            commands: Some(Vec::new()),
+            extended: Vec::new(),
+            audit: None,
+            snapshot: None,
+        }
+    }
+}
+
+impl From<ExtendedCommand> for Proposal {
+    fn from(command: ExtendedCommand) -> Proposal {
+        let (commands, extended) = match command {
+            ExtendedCommand::Released(command) => (Some(vec![*command]), Vec::new()),
+            command => (None, vec![command]),
+        };
+        Proposal {
+            commands,
+            extended,
+            ..Proposal::default()
+        }
+    }
 }
 
 /// The name and address of a coordinator.

@@ -131,6 +131,8 @@ async fn scan(
         yes: true,
         reload: &[],
         resync: false,
+        overrides: Default::default(),
+        preview: None,
         dashboard_port: None,
         not_migrated: None,
     };

@@ -17,6 +17,7 @@ use worker::{WorkerConfig, WorkerHandle, WorkerPermissions};
 use super::run_coordinator::listening_line;
 use crate::cli::{GlobalArgs, WorkerArgs};
 use crate::config::cluster_security;
+use crate::embedded::state_dir;
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
@@ -43,6 +44,7 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
     };
     let worker = { worker::start_secured(config, security).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
+    worker.save_rows_in(state_dir::base_dir().unwrap_or_default().join("saved-rows"));
     let worker = Arc::new(worker);
     let address = listener.as_ref().map(Listener::address);
     let mut line = listening_line(None, address.map(|address| address.to_string()));

@@ -7,7 +7,9 @@ use crate::output::error::Result;
 
 pub async fn run(args: &ResyncArgs, client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let job = &args.job.job;
-    let answer = client.resync(job).await?;
+    let answer = client
+        .resync(job, args.rewrite.overrides(args.trust_source))
+        .await?;
     match global.output {
         OutputFormat::Json => output::print_json(&answer)?,
         OutputFormat::Table => {

@@ -2,6 +2,7 @@
 //! the reports.
 
 mod on_cluster;
+pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::{DriftMode, FollowMode};
@@ -41,6 +42,8 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         yes: true,
         reload: &[],
         resync: false,
+        overrides: Default::default(),
+        preview: None,
         not_migrated: None,
         dashboard_port: None,
     };

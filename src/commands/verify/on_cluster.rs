@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cutover::reverse_replication_plan;
-use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
 use common::state::{Intent, Phase};
 use common::status::JobStatus;
 use tokio::time::{Instant, sleep};
@@ -67,7 +67,14 @@ async fn submit_and_wait(
                 (job.clone(), spec)
             };
             let derived = derive_verify_spec(&stream, spec, args, is_cut_over)?;
-            submit_or_attach(client, &job.job, derived, progress).await?
+            submit_or_attach(
+                client,
+                &job.job,
+                derived,
+                &JobSpecExtension::default(),
+                progress,
+            )
+            .await?
         }
     };
     *submitted = Some(spec.name.clone());
@@ -136,10 +143,11 @@ fn derive_verify_spec(
 }
 
 /// Submits the verification as `NAME-verify-N`, unless an identical one is already running.
-async fn submit_or_attach(
+pub(super) async fn submit_or_attach(
     client: &ClusterClient,
     parent: &str,
     mut spec: JobSpec,
+    extension: &JobSpecExtension,
     progress: &ProgressDisplay,
 ) -> Result<JobSpec> {
     let jobs = client.jobs().await?.jobs;
@@ -147,7 +155,7 @@ async fn submit_or_attach(
     let last = last_number(parent, &names);
     let running = |name: &str| jobs.iter().any(|j| j.job == name && !j.phase.is_ended());
     let latest = verify_job_name(parent, last);
-    if last > 0 && running(&latest) {
+    if last > 0 && extension.is_default() && running(&latest) {
         let existing = client.spec(&latest).await?;
         spec.name = latest;
         if existing == spec {
@@ -161,10 +169,10 @@ async fn submit_or_attach(
     let uid = new_uid();
     for number in (last + 1..).take(NAME_ATTEMPTS) {
         spec.name = verify_job_name(parent, number);
-        match client.submit(&spec, &uid).await {
+        match client.submit_with(&spec, extension, &uid).await {
             Err(failure) if failure.code == Code::JobExists => {}
             Err(failure) => return Err(failure),
-            Ok(_) => {
+            Ok(()) => {
                 progress.print_message(&format!("submitted {}", spec.name));
                 return Ok(spec);
             }
@@ -195,7 +203,7 @@ fn last_number(parent: &str, names: &[&str]) -> u64 {
     names.iter().filter_map(number).max().unwrap_or(0)
 }
 
-async fn wait_for_end(
+pub(super) async fn wait_for_end(
     client: &ClusterClient,
     name: &str,
     timeout: Duration,
@@ -228,7 +236,7 @@ async fn wait_for_end(
 
 /// Reports, after a signal, that the job continues on the cluster and how to wait for it or cancel
 /// it. Returns the exit status.
-fn report_detached(name: &str, stop: StopSignal, global: &GlobalArgs) -> u8 {
+pub(super) fn report_detached(name: &str, stop: StopSignal, global: &GlobalArgs) -> u8 {
     let failure = Failure::new(
         Code::Interrupted,
         format!("job {name} continues to run on the cluster"),

@@ -56,6 +56,23 @@ pub async fn ensure_distinct(
     Err(relation_error(relation, spec, engine))
 }
 
+/// Returns whether the source is a replica of the target, even if its replication is stopped.
+pub(crate) async fn is_configured_replica(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Result<bool> {
+    let engine = spec
+        .source
+        .engine()
+        .filter(|engine| spec.target.engine() == Some(*engine));
+    Ok(
+        engine.is_some_and(|engine| schemas_overlap(spec, tables, engine, false))
+            && matches_any_marker(target, &source.configured_upstream().await?).await?,
+    )
+}
+
 /// Returns whether making the source read-only would also make the target read-only. Depending on
 /// the engine, read-only mode covers a server or one database.
 pub async fn share_read_only_scope(source: &dyn Connector, target: &dyn Connector) -> Result<bool> {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::LARGE_PLAN_TABLES;
 use common::plan::Plan;
+use common::protocol::context_extension::JobContextExtension;
 use common::protocol::messages::JobContext;
 use connector_base::Result;
 use tokio::sync::{OnceCell, watch};
@@ -98,14 +99,14 @@ impl JobContextCache {
         if let Some(known) = cached() {
             return Ok(known);
         }
-        let (context, whole_plan) = self.transfer.fetch_header(job, uid).await?;
+        let (context, extension, whole_plan) = self.transfer.fetch_header(job, uid).await?;
         let is_known = self
             .get_cached(job, uid, (context.revision, context.plan.is_some()))
             .is_some();
         if !is_known || whole_plan.is_some() {
             let fetched = CachedJob {
                 pins: pins_of(&context),
-                header: LoadedJob::from_header(context),
+                header: LoadedJob::from_header(context, extension),
                 whole_plan: Arc::new(OnceCell::new_with(whole_plan.map(Arc::new))),
                 last_used: Instant::now(),
             };
@@ -186,21 +187,36 @@ impl JobContextCache {
         if context.committed_partitions.is_some() {
             return Ok(context.committed_partitions);
         }
+        let committed = self
+            .fetch_current(job, context)
+            .await?
+            .0
+            .committed_partitions;
+        if let Some(known) = self.cache().get_mut(&(job, context.uid.clone())) {
+            known.header.set_committed_partitions(committed);
+        }
+        Ok(committed)
+    }
+
+    /// Fetches a planned job's header again, for the data that changes without a new revision.
+    pub async fn fetch_current(
+        &self,
+        job: JobId,
+        context: &JobContext,
+    ) -> Result<(JobContext, JobContextExtension)> {
         let mut retry = Retry::new("fetch the progress of", job);
-        let committed = loop {
+        loop {
             let status = match Box::pin(self.transfer.fetch_header(job, &context.uid)).await {
-                Ok((now, _)) if now.revision >= context.revision && now.plan.is_some() => {
-                    break now.committed_partitions;
+                Ok((now, extension, _))
+                    if now.revision >= context.revision && now.plan.is_some() =>
+                {
+                    return Ok((now, extension));
                 }
                 Ok(_) => older_revision(),
                 Err(status) => status,
             };
             retry.wait_after(status).await?;
-        };
-        if let Some(known) = self.cache().get_mut(&(job, context.uid.clone())) {
-            known.header.set_committed_partitions(committed);
         }
-        Ok(committed)
     }
 
     /// Returns the job's target URL, which names the resource in two-phase commit acknowledgements.
@@ -281,7 +297,7 @@ mod tests {
             committed_partitions: None,
         };
         let known = CachedJob {
-            header: LoadedJob::from_header(context),
+            header: LoadedJob::from_header(context, JobContextExtension::default()),
             whole_plan: Arc::default(),
             last_used: started,
             pins: ServerPins::default(),

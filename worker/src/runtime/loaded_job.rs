@@ -6,9 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use common::base::id::TableNo;
 use common::plan::{Plan, TablePlan};
+use common::protocol::context_extension::JobContextExtension;
 use common::protocol::messages::JobContext;
+use common::schema::Column;
+use tokio::sync::OnceCell;
 
 pub type TablePlans = BTreeMap<TableNo, TablePlan>;
+/// The columns that the plan does not write, by the full name of their target table.
+pub type TargetOnlyColumns = BTreeMap<String, Vec<Column>>;
 /// A modified copy of a whole plan, with the altered tables that it reflects.
 type DerivedPlan = (TablePlans, Arc<Plan>);
 
@@ -26,6 +31,9 @@ pub enum PlanScope {
 #[derive(Clone)]
 pub struct LoadedJob {
     context: Arc<JobContext>,
+    pub extension: Arc<JobContextExtension>,
+    /// Read when a work unit of this revision first saves rows.
+    pub target_only_columns: Arc<OnceCell<TargetOnlyColumns>>,
     /// The whole plan, or only its header if `own_tables` is set.
     pub plan: Option<Arc<Plan>>,
     pub own_tables: Option<TablePlans>,
@@ -42,10 +50,12 @@ impl Deref for LoadedJob {
 }
 
 impl LoadedJob {
-    pub fn from_header(mut context: JobContext) -> LoadedJob {
+    pub fn from_header(mut context: JobContext, extension: JobContextExtension) -> LoadedJob {
         LoadedJob {
             plan: context.plan.take().map(Arc::new),
             context: Arc::new(context),
+            extension: Arc::new(extension),
+            target_only_columns: Arc::default(),
             own_tables: Some(TablePlans::new()),
             derived: Arc::default(),
         }

@@ -10,6 +10,7 @@ use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::{CONTEXT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::pagination::PlanPage;
 use common::plan::{Plan, TablePlan};
+use common::protocol::context_extension::JobContextExtension;
 use common::protocol::lease::Lease;
 use common::protocol::messages::JobContext;
 use common::schema::Catalog;
@@ -80,7 +81,7 @@ impl TransferClient {
         &self,
         job: JobId,
         uid: &JobUid,
-    ) -> RpcResult<(JobContext, Option<Plan>)> {
+    ) -> RpcResult<(JobContext, JobContextExtension, Option<Plan>)> {
         let request = v1::FetchJobRequest {
             job: job.0,
             job_uid: uid.to_string(),
@@ -91,10 +92,12 @@ impl TransferClient {
             reply =
                 with_timeout(leader_discovery::client(self.channel()?).fetch_job(request)).await;
         }
-        let mut context: JobContext = proto::from_json("context", &reply?.into_inner().context)?;
+        let json = reply?.into_inner().context;
+        let mut context: JobContext = proto::from_json("context", &json)?;
+        let extension = proto::from_json("context", &json)?;
         let header = context.plan.as_ref().map(Plan::header);
         let plan = std::mem::replace(&mut context.plan, header);
-        Ok((context.as_planned(), plan.filter(|_| is_whole)))
+        Ok((context.as_planned(), extension, plan.filter(|_| is_whole)))
     }
 
     /// Fetches all pages of a job's plan and appends them to its header, `plan`.

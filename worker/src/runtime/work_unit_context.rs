@@ -25,6 +25,7 @@ use super::job_cache::JobContextCache;
 use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
 use super::metrics::WorkerMetrics;
 use super::progress_meter::{ProgressMeter, WaitOn};
+use super::saved_row_store::SavedRowStore;
 use super::server_instance_pins::ServerPins;
 use super::slot_in_use_session::SourcePresence;
 use super::snapshot_registry::SnapshotRegistry;
@@ -40,6 +41,7 @@ pub struct WorkerServices {
     /// The period for which this worker's leases are known to be valid.
     pub lease_validity: LeaseValidity,
     pub presence: SourcePresence,
+    pub saved_rows: SavedRowStore,
     pub snapshots: SnapshotRegistry,
     /// The throttles of the jobs that run on this worker.
     pub throttles: JobThrottles,

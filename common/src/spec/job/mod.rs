@@ -2,6 +2,7 @@
 //! validation.
 
 pub mod backup_options;
+mod extension;
 mod failure_remedies;
 mod notifications;
 mod option_diff;
@@ -13,6 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::backup_options::{BackupChainRole, IncrementalBase};
+pub use self::extension::{JobSpecExtension, RewriteOverrides, RewritePreview};
 pub use self::notifications::{NotifyEvent, NotifyOptions, WebhookUrl};
 pub use self::option_diff::{OptionChange, THROTTLE_KEY, diff_specs, is_same_migration};
 pub use super::endpoint::Endpoint;

@@ -13,12 +13,13 @@ use super::recovery_state::{Resync, ResyncStatus, ResyncStep};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::StartPosition;
+use crate::cdc::lineage::SourceOrigin;
 use crate::plan::TablePlan;
 use crate::protocol::lease::Epoch;
 use crate::protocol::recovery_task::{RecoveryResult, ResyncPart, ResyncTask};
 use crate::protocol::task::{CdcStopPoint, TaskKind, TaskResult};
 use crate::schema::KeyRange;
-use crate::spec::job::exact_pattern;
+use crate::spec::job::{JobSpec, RewriteOverrides, RewritePreview, exact_pattern};
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 
 /// Lane 0 applies changes and lane 1 spools them.
@@ -56,6 +57,32 @@ impl State {
         Ok(Applied::Done)
     }
 
+    /// Like [`State::request_resync`]. The `overrides` last until another resync begins.
+    pub(crate) fn request_resync_with(
+        &mut self,
+        id: JobId,
+        overrides: RewriteOverrides,
+    ) -> Result<Applied, Rejected> {
+        let applied = self.request_resync(id)?;
+        let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
+        let job = self.existing_job(id);
+        job.extension.overrides.merge(overrides);
+        job.revision += 1;
+        Ok(applied)
+    }
+
+    /// Returns the options of the job that a request would resync, and what its dry run must check.
+    pub fn resync_preview(&self, id: JobId) -> Result<(JobSpec, RewritePreview), Rejected> {
+        let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
+        let job = self.job(id).ok_or(Rejected::UnknownJob(id))?;
+        job.check_resync_allowed()?;
+        let preview = match job.source_origin(false) {
+            Some(origin) => RewritePreview::Resync(Box::new(origin)),
+            None => RewritePreview::Adoption,
+        };
+        Ok((job.spec.redacted(), preview))
+    }
+
     /// Starts a resync instead of failing the job, if the job asks for that. Returns whether it did.
     pub(crate) fn resync_automatically(&mut self, id: JobId, failure: &Failure) -> bool {
         let job = self.existing_job(id);
@@ -86,6 +113,8 @@ impl State {
             restarts: if interrupts { previous.restarts + 1 } else { 0 },
             ..Resync::default()
         }));
+        job.rewrite.restart(failure.is_some());
+        job.extension.overrides = RewriteOverrides::default();
         job.failover.abandon();
         self.stop_reading(id);
         self.log(Some(id), EventKind::ResyncStarted { failure });
@@ -142,7 +171,25 @@ impl Job {
             .any(|resync| resync.step != ResyncStep::Finished)
     }
 
-    pub(super) fn is_starting_resync(&self) -> bool {
+    pub(crate) fn source_origin(&self, is_automatic: bool) -> Option<SourceOrigin> {
+        Some(SourceOrigin {
+            start: self.secured.clone()?,
+            server: self.servers.as_ref().and_then(|it| it.source.clone()),
+            is_after_cutover: self.spec.reverse.is_some(),
+            is_automatic,
+        })
+    }
+
+    /// Returns the parts of replicated tables that are not repaired yet.
+    pub(crate) fn pending_resync_parts(&self) -> impl Iterator<Item = &ResyncPart> {
+        let parts = self
+            .resync
+            .iter()
+            .flat_map(|resync| resync.pending.values());
+        parts.filter(|part| !self.apart.aside.contains_key(&part.table))
+    }
+
+    pub(crate) fn is_starting_resync(&self) -> bool {
         self.resync
             .iter()
             .any(|resync| resync.step == ResyncStep::Starting)
@@ -290,8 +337,7 @@ impl Job {
 
     /// Adds a task for each pending part of a replicated table, or the `Seal` task if there is none.
     fn add_repair_round(&mut self) {
-        let mut parts: Vec<ResyncPart> = self.resync_mut().pending.values().cloned().collect();
-        parts.retain(|part| !self.apart.aside.contains_key(&part.table));
+        let parts: Vec<ResyncPart> = self.pending_resync_parts().cloned().collect();
         if parts.is_empty() {
             self.stop_log_retention();
             let seal = ResyncTask::Seal {

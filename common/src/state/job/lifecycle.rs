@@ -10,7 +10,7 @@ use crate::plan::Plan;
 use crate::protocol::lease::{Epoch, Lease, WorkUnit};
 use crate::protocol::snapshot_task::SnapshotResult;
 use crate::protocol::task::{TaskKind, TaskResult};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, JobSpecExtension};
 use crate::state::copy::two_phase_commit::check_job_running;
 use crate::state::{
     Applied, CopyConsistency, Ending, EventKind, Intent, Job, Partition, Phase, Rejected, State,
@@ -18,7 +18,12 @@ use crate::state::{
 };
 
 impl State {
-    pub(crate) fn submit_job(&mut self, uid: JobUid, spec: JobSpec) -> Result<Applied, Rejected> {
+    pub(crate) fn submit_job(
+        &mut self,
+        uid: JobUid,
+        spec: JobSpec,
+        extension: JobSpecExtension,
+    ) -> Result<Applied, Rejected> {
         // A retry of a request whose response was lost returns the same job.
         if let Some((id, _)) = self.jobs().find(|(_, job)| job.uid == uid) {
             return Ok(Applied::Job(id));
@@ -32,6 +37,7 @@ impl State {
         let id = JobId(self.next_job);
         let name = spec.name.clone();
         let mut job = Job::new(uid, spec, self.now);
+        job.extension = extension;
         job.begin_phase();
         self.jobs.insert(id, job);
         self.log(Some(id), EventKind::JobSubmitted { name });
@@ -290,8 +296,11 @@ impl State {
             if let Some(ending) = job.ending {
                 return self.enter_final_phase(id, ending);
             }
-            if job.batched(Job::add_resync_step) {
-                return;
+            match job.review_rewrite() {
+                Err(failure) => return self.fail(id, failure),
+                Ok(true) => continue,
+                Ok(false) if job.batched(Job::add_resync_step) => return,
+                Ok(false) => {}
             }
             let phase = job.phase;
             if phase == Phase::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))

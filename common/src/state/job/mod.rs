@@ -29,6 +29,7 @@ use self::task_state::{OpenTasks, set_membership};
 use super::cdc::recovery_state::{Resync, SourceFailover};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
+use super::verify::rewrite_plan::RewritePlan;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
@@ -40,7 +41,7 @@ use crate::protocol::task::TaskKind;
 use crate::row::digest::Digest;
 use crate::schema::server_identity::JobServers;
 use crate::schema::{Catalog, WriteCounters};
-use crate::spec::job::{JobSpec, NotifyEvent};
+use crate::spec::job::{JobSpec, JobSpecExtension, NotifyEvent};
 use crate::throttle::{ThrottleRecord, ThrottleSettings};
 use crate::verify::{DifferingRange, SchemaDifference, TableVerdict};
 
@@ -94,6 +95,8 @@ pub struct TableTotals {
 pub struct Job {
     pub uid: JobUid,
     pub spec: JobSpec,
+    #[serde(default, skip_serializing_if = "JobSpecExtension::is_default")]
+    pub(crate) extension: JobSpecExtension,
     /// The job file's limits, while `sterna set` overrides them in `spec`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared_throttle: Option<Box<ThrottleSettings>>,
@@ -139,6 +142,8 @@ pub struct Job {
     /// The running or the most recent resync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resync: Option<Box<Resync>>,
+    #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
+    pub(crate) rewrite: RewritePlan,
     /// Whether the user has requested completion of a live job.
     #[serde(default)]
     pub complete: bool,
@@ -312,6 +317,7 @@ impl Job {
         Job {
             uid,
             spec,
+            extension: JobSpecExtension::default(),
             declared_throttle: None,
             revision: 0,
             phase: Phase::Checking,
@@ -334,6 +340,7 @@ impl Job {
             failover: SourceFailover::default(),
             changed_hosts: ChangedHosts::default(),
             resync: None,
+            rewrite: RewritePlan::default(),
             complete: false,
             apart: UnreplicatedTables::default(),
             to_reload: BTreeSet::new(),

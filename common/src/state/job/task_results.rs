@@ -15,6 +15,9 @@ impl Job {
         kind: &TaskKind,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
+        let Some(result) = self.record_rewrite_report(kind, result) else {
+            return Ok(Ok(()));
+        };
         match (kind, result) {
             (TaskKind::Batch(members), TaskResult::Batch(results))
                 if members.len() == results.len() =>

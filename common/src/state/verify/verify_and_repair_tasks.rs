@@ -137,7 +137,7 @@ impl Job {
             .collect();
         let repairs = matches!(self.spec.purpose, JobPurpose::Repair(_));
         for range in self.ranges() {
-            if done.contains(&range) {
+            if done.contains(&range) && !self.rewrite.awaits_rewrite(range) {
                 continue;
             }
             self.add_task(if repairs {

@@ -273,6 +273,7 @@ fn apply_proposal(state: &mut State, proposal: Proposal) -> CommandResults {
     let Proposal {
         at,
         commands,
+        extended,
         audit,
         snapshot,
     } = proposal;
@@ -284,7 +285,10 @@ fn apply_proposal(state: &mut State, proposal: Proposal) -> CommandResults {
         let saved = snapshot_file::decode(&file).map_err(Rejected::Refused);
         return vec![saved.and_then(|saved| state.restore(saved, at))];
     }
-    state.apply_entry(Entry { at, commands })
+    match commands {
+        Some(commands) => state.apply_entry(Entry { at, commands }),
+        None => state.apply_commands(at, extended),
+    }
 }
 
 fn read_header(record: &[u8]) -> Result<SnapshotHeader, DiskError> {

@@ -17,6 +17,7 @@ mod read;
 
 use async_trait::async_trait;
 use common::base::id::{JobUid, PartitionNo};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
@@ -274,6 +275,10 @@ impl Connector for MysqlConnector {
         same_database::read_identity_markers(&self.host).await
     }
 
+    async fn configured_upstream(&self) -> Result<Vec<IdentityMarker>> {
+        same_database::configured_upstream(&self.host).await
+    }
+
     async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
         same_database::matches_identity_marker(&self.host, marker).await
     }
@@ -463,6 +468,10 @@ impl CdcSource for MysqlConnector {
 
     async fn continue_history(&self, _: &JobUid, history: &SourceHistory) -> Result<String> {
         cdc::failover::continue_history(&self.host, history).await
+    }
+
+    async fn lineage(&self, origin: &SourceOrigin) -> Result<Lineage> {
+        cdc::failover::lineage(&self.host, origin).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

@@ -17,6 +17,7 @@ mod read;
 
 use async_trait::async_trait;
 use common::base::id::{JobUid, PartitionNo};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
 use common::plan::page_ranges::HeapLayout;
@@ -474,6 +475,10 @@ impl CdcSource for Postgres {
 
     async fn continue_history(&self, _: &JobUid, history: &SourceHistory) -> Result<String> {
         cdc::failover::continue_history(&self.host, history).await
+    }
+
+    async fn lineage(&self, origin: &SourceOrigin) -> Result<Lineage> {
+        cdc::failover::lineage(&self.host, origin).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

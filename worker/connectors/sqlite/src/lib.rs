@@ -23,6 +23,7 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{JobUid, TableNo};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
@@ -574,6 +575,10 @@ impl CdcSource for SqliteConnector {
 
     async fn log_state(&self, job: &JobUid, position: &Position) -> Result<LogState> {
         cdc::log_state(&self.path, job, position).await
+    }
+
+    async fn lineage(&self, origin: &SourceOrigin) -> Result<Lineage> {
+        cdc::lineage(&self.path, origin).await
     }
 
     async fn log_position(&self, text: &str) -> Result<StartPosition> {

@@ -15,6 +15,7 @@ use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fenc
 use super::{spool, start_position};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::lineage;
 use crate::task::verify::repair::resync_part;
 
 pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
@@ -24,6 +25,14 @@ pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
             abandoned_lanes,
         } => {
             fence_lanes(ctx, &abandoned_lanes).await?;
+            let (_, current) = ctx
+                .shared
+                .contexts
+                .fetch_current(ctx.lease.job, &ctx.job)
+                .await?;
+            if let Some(origin) = &current.source_origin {
+                Box::pin(lineage::check_source(ctx, origin)).await?;
+            }
             let started = Box::pin(start(ctx, &apart)).await?;
             Ok(TaskResult::Recovered(Box::new(started)))
         }

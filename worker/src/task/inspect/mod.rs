@@ -3,6 +3,7 @@
 mod added_tables;
 pub(super) mod backup_base;
 mod key_sampling;
+pub(super) mod lineage;
 mod match_target_tables;
 pub(super) mod schema_drift;
 pub(crate) mod source_and_target;

@@ -26,7 +26,7 @@ use super::match_target_tables::{
     map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
 };
 use super::table_selection::{self, remove_dangling_keys};
-use super::{added_tables, backup_base};
+use super::{added_tables, backup_base, lineage};
 use crate::preflight::{self, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
@@ -54,6 +54,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(failure) = seen.target_conflict.take() {
         return Err(Error::refused(failure));
     }
+    Box::pin(lineage::check_new_job(ctx, &seen.tables)).await?;
     Box::pin(added_tables::ensure_absent_from_target(
         ctx,
         &*target,

@@ -9,7 +9,7 @@ use common::plan::TablePlan;
 use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
-use common::schema::{CellForm, Engine, KeyBound, KeyRange};
+use common::schema::{CellForm, Column, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
@@ -43,6 +43,8 @@ pub(crate) struct RangeReader<'a> {
     pub pinned: bool,
     /// Whether target rows get hashes that match no source row, so that all rows differ.
     pub distrusts_target: bool,
+    /// Further columns to read from the target, which follow the compared ones in each row.
+    pub target_only_columns: Vec<Column>,
 }
 
 impl<'a> RangeReader<'a> {
@@ -64,6 +66,7 @@ impl<'a> RangeReader<'a> {
             rows_per_second,
             pinned: false,
             distrusts_target: false,
+            target_only_columns: Vec::new(),
         })
     }
 
@@ -127,6 +130,9 @@ impl<'a> RangeReader<'a> {
         // In a migration, rows that the target's reader loses are reported as missing.
         request.counted = end == MonitoredSide::Source || !self.ctx.job.spec.purpose.is_migration();
         if end == MonitoredSide::Target {
+            for schema in [&mut request.table, &mut request.canonical] {
+                schema.columns.extend_from_slice(&self.target_only_columns);
+            }
             return self.ctx.target()?.read(request).await;
         }
         request.pinned = self.pinned;
@@ -206,7 +212,7 @@ impl<'a> RangeReader<'a> {
         let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
         let mut scan = RangeScan::open(self.ctx, end, self.rows_per_second, opening).await?;
         while let Some(batch) = scan.next_batch().await? {
-            self.check_width(&batch)?;
+            self.check_width(end, &batch)?;
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
             visit(&batch);
             if end == MonitoredSide::Source {
@@ -224,8 +230,11 @@ impl<'a> RangeReader<'a> {
 
     /// Fails if a batch has a different number of columns than the plan, which would misalign all
     /// values.
-    fn check_width(&self, batch: &RowBatch) -> Result<()> {
-        let columns = self.table.rows().copied_columns().count();
+    fn check_width(&self, end: MonitoredSide, batch: &RowBatch) -> Result<()> {
+        let mut columns = self.table.rows().copied_columns().count();
+        if end == MonitoredSide::Target {
+            columns += self.target_only_columns.len();
+        }
         if batch.columns() == columns {
             return Ok(());
         }

@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, TableNo};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
@@ -108,6 +109,13 @@ pub trait CdcSource: Send + Sync {
             Code::SourceOther,
             "the source was replaced, and its change log cannot be continued",
         ))
+    }
+
+    /// Returns how this server relates to the one that a job has replicated. Modifies nothing, and
+    /// does not need the change log that the job has read.
+    async fn lineage(&self, origin: &SourceOrigin) -> Result<Lineage> {
+        let _ = origin;
+        Ok(Lineage::Unknown)
     }
 
     /// Parses a position given with `--from` and combines it with this server's identity.

@@ -247,6 +247,12 @@ pub trait Connector: Send + Sync {
     /// Returns the markers that identify this database and the servers from which it replicates.
     async fn signs(&self) -> Result<DatabaseIdentity>;
 
+    /// Returns the markers of the servers from which this one is configured to replicate, on engines
+    /// whose [`Connector::signs`] omit them while replication is stopped.
+    async fn configured_upstream(&self) -> Result<Vec<IdentityMarker>> {
+        Ok(Vec::new())
+    }
+
     /// Returns whether an identity marker from another endpoint of the same engine also matches
     /// this database.
     async fn sees(&self, marker: &IdentityMarker) -> Result<bool>;

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use common::base::error_code::{Code, ErrorClass};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use connector_base::{Error, Probed, Result, Role, SourceHistory};
 
 use super::binlog::gtid_event::{is_gtid_event, parse_gtid_event};
@@ -33,6 +34,54 @@ pub async fn continue_history(host: &MysqlHost, history: &SourceHistory) -> Resu
             error.failure.code = Code::SourceOther;
         }
         error
+    })
+}
+
+/// Implements `CdcSource::lineage`.
+pub async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<Lineage> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    if server_status::server_identity(&mut session).await? == origin.start.identity {
+        let current = host.instance.as_ref().and_then(|pin| pin.instance());
+        return Ok(match current.zip(origin.server.as_ref()) {
+            // Unrelated servers with the same server ID assign the same GTIDs.
+            Some((current, previous)) if !current.is_same_server(previous) => Lineage::Unknown,
+            _ => Lineage::Descendant,
+        });
+    }
+    let start = BinlogPosition::parse(&origin.start.position.text)?;
+    let needed = start
+        .executed
+        .or(start.committed)
+        .unwrap_or_default()
+        .latest();
+    // MariaDB's binlog state has the last GTID of every server that has written in a domain.
+    let sql = match session.info.mariadb {
+        true => "SELECT CONCAT(@@gtid_binlog_state, ',', @@gtid_slave_pos)",
+        false => "SELECT @@GLOBAL.gtid_executed",
+    };
+    let applied = session.query_value(sql).await?.unwrap_or_default();
+    let applied = applied.split(',').filter_map(GtidSet::parse_printed);
+    let applied: Vec<Gtid> = applied.flat_map(|set| set.latest()).collect();
+    let reached = |gtid: &Gtid| {
+        let of_same_server = applied
+            .iter()
+            .filter(|it| **it == gtid.clone().with_number(it.number()));
+        of_same_server.map(Gtid::number).max()
+    };
+    Ok(if needed.is_empty() {
+        Lineage::Unknown
+    } else if needed
+        .iter()
+        .all(|gtid| reached(gtid) >= Some(gtid.number()))
+    {
+        Lineage::Descendant
+    } else if needed.iter().any(|gtid| reached(gtid).is_some()) {
+        Lineage::Outdated
+    } else if session.info.galera {
+        // Without wsrep_gtid_mode, each member numbers transactions itself.
+        Lineage::Unknown
+    } else {
+        Lineage::Unrelated
     })
 }
 

@@ -56,6 +56,35 @@ pub async fn read_identity_markers(host: &MysqlHost) -> Result<DatabaseIdentity>
     })
 }
 
+/// Implements `Connector::configured_upstream`.
+pub async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let is_configured = match (
+        replication_channels(&mut session).await?,
+        session.info.mariadb,
+    ) {
+        (Probed::Known(channels), false) => {
+            let uuids = channels
+                .iter()
+                .filter_map(|row| row.get(SOURCE_UUID)?.clone());
+            return Ok(uuids.map(IdentityMarker::Server).collect());
+        }
+        (Probed::Unknown(_), false) => false,
+        (Probed::Known(channels), true) => !channels.is_empty(),
+        // The account cannot tell a stopped replica from a promoted one.
+        (Probed::Unknown(_), true) => true,
+    };
+    if !is_configured {
+        return Ok(Vec::new());
+    }
+    let applied = session
+        .query_value("SELECT NULLIF(@@gtid_slave_pos, '')")
+        .await?;
+    Ok(Vec::from_iter(
+        applied.map(|gtids| origin_marker(vec![gtids])),
+    ))
+}
+
 pub async fn matches_identity_marker(host: &MysqlHost, marker: &IdentityMarker) -> Result<bool> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     Ok(match marker {

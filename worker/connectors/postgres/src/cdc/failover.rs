@@ -8,6 +8,7 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::remedy::{Action, Remedy};
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use connector_base::{Error, InstancePin, Result, Role, SourceHistory};
 
 use super::failover_slots::is_failover_slot;
@@ -71,6 +72,26 @@ pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Res
         ..expected
     };
     Ok(identity.encode())
+}
+
+/// Implements `CdcSource::lineage`.
+pub async fn lineage(host: &PgEndpoint, origin: &SourceOrigin) -> Result<Lineage> {
+    let expected = SlotIdentity::parse(&origin.start.identity)?;
+    let mut session = host.open_new(Role::Source, PgPurpose::Read).await?;
+    if timeline::system_identifier(&mut session, host).await? != expected.system {
+        return Ok(Lineage::Unrelated);
+    }
+    let (timelines, start) = (
+        TimelineHistory::read(host).await?,
+        origin.start.position.order.1,
+    );
+    let has_start = check_timelines(&expected, &timelines, Succession::Restarted, start).is_ok()
+        && standby::wal_end_lsn(&mut session).await? >= start;
+    Ok(if has_start {
+        Lineage::Descendant
+    } else {
+        Lineage::Outdated
+    })
 }
 
 const SLOT_HINT: &str = "a promoted standby has the slot only if it runs PostgreSQL 17 or newer and \

@@ -23,6 +23,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::{JobUid, TableNo};
 use common::base::limits;
 use common::base::shell_quoting::shell_word;
+use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::schema::{SchemaObject, TableSchema};
@@ -416,6 +417,23 @@ pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
             "no job is capturing changes in this database",
         )),
     }
+}
+
+/// Implements `CdcSource::lineage`. Only the change table identifies a file, and it can be dropped.
+pub async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
+    let mut session = open_session(path, OpenMode::Read).await?;
+    let others = format!("SELECT count(*) FROM {JOBS_TABLE} WHERE identity <> ?");
+    let is_same = has_change_table(&mut session).await?
+        && session
+            .query_i64(&others, args([&origin.start.identity]))
+            .await?
+            == Some(0);
+    session.close().await;
+    Ok(if is_same {
+        Lineage::Descendant
+    } else {
+        Lineage::Unknown
+    })
 }
 
 /// Parses a position and returns its sort order, or `None` if it is invalid.

@@ -1,26 +1,25 @@
 //! Repairs one key range of a target table to match the source, then compares it again.
 //!
-//! Differences are found as in a verify job and repaired in chunks. In each chunk, extra and
-//! differing rows are deleted before source rows are inserted, so a unique value can move between rows. Writes use the
-//! CDC applier, which is fenced and checks every row count. An interrupted repair can be repeated
-//! safely.
+//! Differences are found as in a verify job. An interrupted repair can be repeated safely.
 
 pub mod resync_part;
+mod rewrite;
 mod row_writer;
+mod saved_rows;
 mod staged_rows;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
+use common::protocol::context_extension::RewriteStage;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
+use common::verify::deletion_limit::{self, PlannedChanges};
 use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
-use self::row_writer::{RepairOperation, RepairWriter};
-use self::staged_rows::StagedRows;
-use super::mismatch_list::MismatchList;
-use super::range_comparison::compare_range;
+use self::row_writer::RepairWriter;
+use super::range_comparison::{FirstPass, compare_range};
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -34,21 +33,40 @@ pub async fn run(
         return Err(Error::permanent(Code::Internal, what));
     };
     let no = find_table_number(ctx, &spec.table)?;
-    let range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
+    let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
+    let mut writer = RepairWriter::new(&range, number);
+    let owns_target_rows = !range.scope.target.is_unknown();
+    let select = |mismatch: RowMismatch| {
+        let is_owned = owns_target_rows || mismatch.class == DifferenceKind::Missing;
+        (is_owned && should_repair(&mismatch, options, &spec.keys)).then_some(mismatch)
+    };
+    let needs_approval =
+        !options.dry_run && ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
+    if needs_approval && options.ranges.len() > 1 {
+        let found = Box::pin(FirstPass::read_rows(&range)).await?;
+        let counts = found.mismatches.filter_map(select).await?.counts;
+        return Ok(rewrite::comparison_report(found.at_target, counts, None));
+    }
     let (mut left, mismatches) = compare_range(&range).await?;
-    let select = |mismatch| should_repair(&mismatch, options, &spec.keys).then_some(mismatch);
     let selected = mismatches.filter_map(select).await?;
+    // The only range of a job knows the totals, which saves a pass.
+    if needs_approval {
+        let changes = PlannedChanges::new(left.at_target.rows, &selected.counts);
+        deletion_limit::check(&ctx.job.spec, [(&range.table, changes)]).map_err(Error::refused)?;
+    }
+    let mut note = None;
     if !options.dry_run && selected.counts.differing() > 0 {
-        let writer = RepairWriter::open(&range, no, number).await?;
-        repair_rows(&range, writer, &selected).await?;
+        writer.fence().await?;
+        note = Box::pin(rewrite::run(&mut range, writer, &selected, None)).await?;
         (left, _) = compare_range(&range).await?;
     }
-    Ok(TaskResult::Repaired(Box::new(RepairResult {
+    let result = TaskResult::Repaired(Box::new(RepairResult {
         inserted: selected.counts.missing,
         updated: selected.counts.different,
         deleted: selected.counts.extra,
         left,
-    })))
+    }));
+    Ok(rewrite::rewrite_report(ctx, note, result))
 }
 
 fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {
@@ -69,35 +87,4 @@ fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String
     };
     let by_class = options.only.is_empty() || options.only.contains(&class);
     by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
-}
-
-async fn repair_rows(
-    range: &RangeReader<'_>,
-    mut writer: RepairWriter<'_, '_>,
-    mismatches: &MismatchList,
-) -> Result<()> {
-    let (mut old, mut new) = StagedRows::read_both(range, mismatches).await?;
-    let (mut old_index, mut new_index) = (old.index.cursor(), new.index.cursor());
-    let mut chunks = mismatches.chunks();
-    while let Some(chunk) = chunks.next().await? {
-        writer
-            .run(
-                RepairOperation::Delete,
-                &chunk,
-                &mut old.file,
-                &mut old_index,
-            )
-            .await?;
-        writer
-            .run(
-                RepairOperation::Insert,
-                &chunk,
-                &mut new.file,
-                &mut new_index,
-            )
-            .await?;
-        writer.commit().await?;
-        writer.throttle().await;
-    }
-    Ok(())
 }

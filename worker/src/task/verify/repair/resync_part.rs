@@ -5,18 +5,21 @@
 //! it is compared and repaired from a single read. If a column cannot be compared, all rows are
 //! rewritten.
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
+use common::protocol::context_extension::RewriteStage;
 use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows};
 use common::protocol::task::TaskResult;
+use common::row::digest::Digest;
 use common::schema::CellForm;
 use common::throttle::MonitoredSide;
 use common::verify::DifferenceKind;
 use common::verify::checksum::RowHashes;
 use common::verify::row_diff::RowMismatch;
-use connector_base::Result;
+use connector_base::{Error, Result};
 
-use super::row_writer::{RepairOperation, RepairWriter};
+use super::rewrite;
+use super::row_writer::RepairWriter;
 use super::staged_rows::StagedRows;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -35,7 +38,7 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
     range.pinned = range.table.change_key().is_empty();
     range.distrusts_target = range.table.has_incomparable_column();
-    match repair(&range, &part).await {
+    match repair(&mut range, &part).await {
         Err(error) if error.failure.code == Code::SourceFailed => {
             Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await)
         }
@@ -43,70 +46,78 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     }
 }
 
-async fn repair(range: &RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult> {
+async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult> {
     let ctx = range.ctx;
-    let open = || Box::pin(RepairWriter::open(range, part.table, part.lane));
+    let mut writer = RepairWriter::new(range, part.lane);
+    if !range.pinned {
+        writer = writer.for_changing_source(part.displaces);
+    }
     // An earlier owner may still be writing, so it is fenced even if nothing differs.
-    let fenced = match part.is_new && ctx.lease.epoch == Epoch(1) {
-        true => None,
-        false => Some(open().await?),
-    };
+    if !part.is_new || ctx.lease.epoch != Epoch(1) {
+        writer.fence().await?;
+    }
     if !range.pinned
         && part.range.is_none()
         && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
     {
         return Ok(TaskResult::Cut(split));
     }
-    let (mismatches, old_rows, mut new_rows) = match range.pinned {
-        true => Box::pin(compare_in_snapshot(range)).await?,
-        false => Box::pin(compare_by_key(range)).await?,
+    let (at_target, found, mut source_rows) = if range.pinned {
+        Box::pin(compare_in_snapshot(range)).await?
+    } else {
+        // Server-side checksums would cost an extra scan of every part that has changed.
+        let pass = Box::pin(FirstPass::read_rows(range)).await?;
+        (pass.at_target, pass.mismatches, None)
     };
-    let (counts, snapshot) = (
-        mismatches.counts,
-        new_rows.snapshot.take().filter(|_| range.pinned),
-    );
-    if counts.differing() > 0 {
-        let mut writer = match fenced {
-            Some(writer) => writer,
-            None => open().await?,
-        };
-        if !range.pinned {
-            writer = writer.for_changing_source(part.displaces);
-        }
-        Box::pin(rewrite(writer, &mismatches, old_rows, new_rows)).await?;
+    let mismatches = stale_rows(range, &found).await?;
+    let counts = mismatches.counts;
+    if range.scope.target.is_unknown() && counts.extra + counts.different > 0 {
+        return Err(unowned_rows_error(range));
     }
+    let snapshot = source_rows.as_mut().and_then(|rows| rows.snapshot.take());
+    let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
+    let note = match counts.differing() {
+        0 => None,
+        _ if is_comparing => return Ok(rewrite::comparison_report(at_target, counts, None)),
+        _ => Box::pin(rewrite::run(range, writer, &mismatches, source_rows)).await?,
+    };
     let rows = RewrittenRows {
         inserted: counts.missing,
         updated: counts.different,
         deleted: counts.extra,
     };
     let read_until = ctx.read_until().await?;
-    Ok(TaskResult::Recovered(Box::new(RecoveryResult::Repaired {
+    let result = TaskResult::Recovered(Box::new(RecoveryResult::Repaired {
         rows,
         snapshot,
         read_until,
-    })))
+    }));
+    Ok(match is_comparing {
+        true => rewrite::comparison_report(at_target, counts, Some(result)),
+        false => rewrite::rewrite_report(ctx, note, result),
+    })
 }
 
-/// Returns the differences, with the target's and the source's rows of them.
-async fn compare_by_key(range: &RangeReader<'_>) -> Result<(MismatchList, StagedRows, StagedRows)> {
-    // Server-side checksums would cost an extra scan of every part that has changed.
-    let found = FirstPass::read_rows(range).await?.mismatches;
-    let mismatches = stale_rows(range, &found).await?;
-    let (old_rows, new_rows) = StagedRows::read_both(range, &mismatches).await?;
-    Ok((mismatches, old_rows, new_rows))
+fn unowned_rows_error(range: &RangeReader<'_>) -> Error {
+    let what = format!(
+        "rows of {} differ from the source, but the job's row filter does not show whether they belong to the job",
+        range.table.target.full_name()
+    );
+    let fix = "delete the job's outdated rows on the target and resume the job";
+    Error::refused(Failure::new(Code::TargetActive, what).fix(fix))
 }
 
-/// Like [`compare_by_key`], but stages all source rows, in the read that compares them.
+/// Returns the target's digest, the differences, and all source rows, which are staged in the read
+/// that compares them.
 async fn compare_in_snapshot(
     range: &RangeReader<'_>,
-) -> Result<(MismatchList, StagedRows, StagedRows)> {
+) -> Result<(Digest, MismatchList, Option<StagedRows>)> {
     let mut source_hashes = HashSpool::default();
     let hash = |row: RowHashes| {
         source_hashes.push([row.key, row.row, row.raw]);
         true
     };
-    let (new_rows, (_, target_hashes)) = tokio::try_join!(
+    let (new_rows, (target_sums, target_hashes)) = tokio::try_join!(
         Box::pin(StagedRows::read(range, MonitoredSide::Source, Some(hash))),
         Box::pin(hash_side(range, MonitoredSide::Target))
     )?;
@@ -114,9 +125,7 @@ async fn compare_in_snapshot(
     let target_hashes = target_hashes.into_sorted(|_| true).await?;
     let found = MismatchList::from_row_hashes(&source_hashes, &target_hashes).await?;
     let found = range.without_foreign_rows(found).await?;
-    let mismatches = stale_rows(range, &found).await?;
-    let old_rows = StagedRows::read_differing(range, MonitoredSide::Target, &mismatches).await?;
-    Ok((mismatches, old_rows, new_rows))
+    Ok((target_sums.digest(), found, Some(new_rows)))
 }
 
 /// Returns the mismatches to repair. Another representation of a value counts only if values are
@@ -132,27 +141,4 @@ async fn stale_rows(range: &RangeReader<'_>, found: &MismatchList) -> Result<Mis
         _ => Some(mismatch),
     };
     found.filter_map(select).await
-}
-
-/// Deletes all stale rows before it inserts any, so that their keys and unique values are free.
-async fn rewrite(
-    mut writer: RepairWriter<'_, '_>,
-    mismatches: &MismatchList,
-    old_rows: StagedRows,
-    new_rows: StagedRows,
-) -> Result<()> {
-    for (operation, mut rows) in [
-        (RepairOperation::Delete, old_rows),
-        (RepairOperation::Insert, new_rows),
-    ] {
-        let (mut chunks, mut index) = (mismatches.chunks(), rows.index.cursor());
-        while let Some(chunk) = chunks.next().await? {
-            writer
-                .run(operation, &chunk, &mut rows.file, &mut index)
-                .await?;
-            writer.commit().await?;
-            writer.throttle().await;
-        }
-    }
-    Ok(())
 }

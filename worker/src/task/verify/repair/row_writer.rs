@@ -1,56 +1,98 @@
-//! Deletes and inserts the rows of a repair.
+//! Deletes, updates and inserts the rows of a repair through the CDC applier, which is fenced.
 
 use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::base::limits::REPAIR_ROWS;
 use common::cdc::net_changes::NetChanges;
+use common::plan::TablePlan;
+use common::plan::scope::RowScope;
 use common::protocol::lease::WorkUnit;
 use common::row::batch::RowBatch;
 use common::throttle::MonitoredSide;
-use common::verify::DifferenceKind;
-use common::verify::row_diff::RowMismatch;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
 use tokio::time::Instant;
 
-use super::staged_rows::RowFile;
+use super::staged_rows::{RowFile, next_batch};
+use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::DisplacingApplier;
-use crate::task::verify::hash_spool::{HashSpool, SpoolCursor};
+use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
+
+/// The number of rows after which a transaction is committed, and throttling can take effect.
+const TRANSACTION_ROWS: u64 = 128 << 10;
 
 /// The operation that a repair applies to rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RepairOperation {
-    /// Deletes rows from the target.
     Delete,
-    /// Inserts source rows into the target.
+    /// Each batch of updates is committed, so that a deferred constraint rejects the right batch.
+    Update,
     Insert,
 }
 
-/// Writes the repairs of one range through an applier, and tracks the size of the open transaction.
-pub struct RepairWriter<'a, 'b> {
-    range: &'a RangeReader<'b>,
-    table: TableNo,
-    applier: Box<dyn TargetApplier>,
+/// Writes the repairs of one range, and tracks the size of the open transaction.
+pub struct RepairWriter<'a> {
+    ctx: &'a TaskContext,
+    table: TablePlan,
+    scope: RowScope,
+    lane: u32,
+    /// The columns that identify a row: its key, or else all columns.
+    identity: Vec<usize>,
+    width: usize,
+    /// `None` before the first write and after an error.
+    applier: Option<Box<dyn TargetApplier>>,
     /// Whether the target's rows must still be as they were compared.
     strict: bool,
-    rows: u64,
-    /// Time spent writing since the last throttle wait. `written` holds the rows and bytes of the
-    /// same period.
+    displaces: bool,
+    /// Time spent in the open transaction. `written` holds its rows and bytes.
     work_time: Duration,
     written: (u64, u64),
 }
 
-impl<'a, 'b> RepairWriter<'a, 'b> {
-    pub async fn open(
-        range: &'a RangeReader<'b>,
-        table: TableNo,
-        number: u32,
-    ) -> Result<RepairWriter<'a, 'b>> {
-        let ctx = range.ctx;
+impl<'a> RepairWriter<'a> {
+    pub fn new(range: &RangeReader<'a>, lane: u32) -> RepairWriter<'a> {
+        let (ctx, hasher) = (range.ctx, range.hasher());
+        RepairWriter {
+            ctx,
+            table: range.table.clone(),
+            scope: range.scope.target.clone(),
+            lane,
+            identity: match hasher.key_places() {
+                [] => (0..hasher.width()).collect(),
+                key => key.to_vec(),
+            },
+            width: hasher.width(),
+            applier: None,
+            strict: true,
+            displaces: false,
+            work_time: Duration::ZERO,
+            written: (0, 0),
+        }
+    }
+
+    /// Tolerates what the repairs of other parts do to this one, if they read the source at other
+    /// times: a row may be gone, and its key or unique values taken. The table must have a key.
+    pub fn for_changing_source(mut self, displaces: bool) -> Self {
+        // In a shared table, the holder of a unique value may be outside the job's scope.
+        self.displaces = displaces && self.scope.is_all();
+        self.strict = false;
+        self
+    }
+
+    /// Stops the earlier owners of the lane from writing.
+    pub async fn fence(&mut self) -> Result<()> {
+        self.applier = Some(Box::pin(self.take_applier()).await?);
+        Ok(())
+    }
+
+    async fn take_applier(&mut self) -> Result<Box<dyn TargetApplier>> {
+        if let Some(applier) = self.applier.take() {
+            return Ok(applier);
+        }
+        let ctx = self.ctx;
         let WorkUnit::Task(task) = ctx.lease.unit else {
             let what = format!(
                 "a repair requires a task lease, but work unit {} is a partition",
@@ -62,109 +104,67 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
             job: ctx.job.uid.clone(),
             task,
             epoch: ctx.lease.epoch,
-            lane: number,
-            tables: vec![ctx.table(table)?],
+            lane: self.lane,
+            tables: vec![self.table.clone()],
             current: ctx.lease_check(),
         };
         let mut applier = ctx.target()?.writable()?.applier(work).await?;
         applier.begin().await?;
-        Ok(RepairWriter {
-            range,
-            // The applier knows only this table.
-            table: TableNo(0),
-            applier,
-            strict: true,
-            rows: 0,
-            work_time: Duration::ZERO,
-            written: (0, 0),
-        })
-    }
-
-    /// Tolerates what the repairs of other parts do to this one, if they read the source at other
-    /// times: a row may be gone, and its key or unique values taken. The table must have a key.
-    pub fn for_changing_source(mut self, displaces: bool) -> Self {
-        if displaces {
-            let tables = ApplierTables::Owned(vec![self.range.table.clone()]);
-            self.applier = Box::new(DisplacingApplier::new(self.applier, tables));
+        if self.displaces {
+            let tables = ApplierTables::Owned(vec![self.table.clone()]);
+            applier = Box::new(DisplacingApplier::new(applier, tables));
         }
-        self.strict = false;
-        self
+        Ok(applier)
     }
 
-    /// Deletes or inserts the staged rows that `mismatches` call for, in the order in which they were
-    /// read. A row that was deleted before it could be staged is left to the next comparison.
-    pub async fn run(
+    pub async fn write_all(
         &mut self,
-        kind: RepairOperation,
-        mismatches: &[RowMismatch],
+        operation: RepairOperation,
         rows: &mut RowFile,
-        index: &mut SpoolCursor<'_>,
+        locations: &HashSpool,
     ) -> Result<()> {
-        let unaffected = match kind {
-            RepairOperation::Delete => DifferenceKind::Missing,
-            RepairOperation::Insert => DifferenceKind::Extra,
-        };
-        let mut locations = HashSpool::default();
-        for mismatch in mismatches {
-            if mismatch.class == unaffected {
-                continue;
-            }
-            for _ in 0..mismatch.copies {
-                if let Some([_, offset, length]) = index.next_with_key(mismatch.key).await? {
-                    locations.push([offset, length, length]);
-                }
-            }
-        }
-        let locations = locations.into_sorted(|_| true).await?;
         let mut locations = locations.cursor();
-        loop {
-            let mut batch = RowBatch::new(rows.columns);
-            while !batch.is_full()
-                && let Some([offset, length, _]) = locations.next().await?
-            {
-                rows.append_to(&mut batch, offset, length)?;
-            }
-            if batch.is_empty() {
-                return Ok(());
-            }
-            self.apply(kind, batch).await?;
+        while let Some(batch) = next_batch(&mut locations).await? {
+            self.write(operation, rows.read(&batch)?).await?;
         }
+        Ok(())
     }
 
-    async fn apply(&mut self, kind: RepairOperation, batch: RowBatch) -> Result<()> {
-        let key = self.range.hasher().key_places().len();
-        let width = self.range.hasher().width();
-        let keys = if key == 0 { width } else { key };
-        let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
-        self.rows += rows;
-        self.written = (self.written.0 + rows, self.written.1 + bytes);
-        let (deletes, inserts) = match kind {
-            RepairOperation::Delete => (batch, RowBatch::new(width)),
-            RepairOperation::Insert if self.strict => (RowBatch::new(keys), batch),
-            RepairOperation::Insert => (self.keys_of(&batch), batch),
+    /// Writes one batch. An error rolls back the open transaction, and leaves the writer usable.
+    pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
+        self.written.0 += batch.rows() as u64;
+        self.written.1 += batch.bytes() as u64;
+        let (deletes, inserts) = match operation {
+            RepairOperation::Delete => (self.keys_of(&batch), RowBatch::new(self.width)),
+            // In a shared table, a row outside the job's scope may have the key.
+            RepairOperation::Insert if self.strict || !self.scope.is_all() => {
+                (RowBatch::new(self.identity.len()), batch)
+            }
+            RepairOperation::Insert | RepairOperation::Update => (self.keys_of(&batch), batch),
         };
         let changes = NetChanges {
-            table: self.table,
+            // The applier knows only this table.
+            table: TableNo(0),
             truncate: false,
             deletes,
             inserts,
             patches: Vec::new(),
             strict: self.strict,
         };
-        let started = Instant::now();
-        self.applier.apply(changes).await?;
+        let (mut applier, started) = (Box::pin(self.take_applier()).await?, Instant::now());
+        applier.apply(changes).await?;
+        self.applier = Some(applier);
         self.work_time += started.elapsed();
-        if self.rows >= REPAIR_ROWS {
+        if operation == RepairOperation::Update || self.written.0 >= TRANSACTION_ROWS {
             self.commit().await?;
         }
         Ok(())
     }
 
     fn keys_of(&self, batch: &RowBatch) -> RowBatch {
-        let hasher = self.range.hasher();
-        let mut keys = RowBatch::new(hasher.key_places().len());
+        let mut keys = RowBatch::new(self.identity.len());
         for row in split_rows(batch) {
-            for at in hasher.key_places() {
+            for at in &self.identity {
                 match row[*at] {
                     Some(cell) => keys.push(cell),
                     None => keys.push_null(),
@@ -174,22 +174,29 @@ impl<'a, 'b> RepairWriter<'a, 'b> {
         keys
     }
 
-    pub async fn commit(&mut self) -> Result<()> {
-        if self.rows > 0 {
-            let started = Instant::now();
-            self.applier.commit(&[]).await?;
-            self.work_time += started.elapsed();
+    /// Commits the deletions of a resync, whose other parts may need the unique values even if this
+    /// part's inserts are rejected. A rejected repair is not retried, so it must keep its rows.
+    pub async fn release_unique_values(&mut self) -> Result<()> {
+        if self.strict {
+            Ok(())
+        } else {
+            self.commit().await
         }
-        self.rows = 0;
-        Ok(())
     }
 
-    /// Waits as throttling requires for the rows written. Call it only after a whole chunk is
-    /// committed, when no row is locked or awaiting reinsertion.
-    pub async fn throttle(&mut self) {
-        let worked = std::mem::take(&mut self.work_time);
+    /// Commits, and then waits as throttling requires, while no row is locked.
+    pub async fn commit(&mut self) -> Result<()> {
         let size = std::mem::take(&mut self.written);
-        let sides = [MonitoredSide::Target];
-        self.range.ctx.wait_for_throttle(worked, &sides, size).await;
+        let Some(mut applier) = self.applier.take_if(|_| size.0 > 0) else {
+            return Ok(());
+        };
+        let started = Instant::now();
+        applier.commit(&[]).await?;
+        self.applier = Some(applier);
+        let worked = std::mem::take(&mut self.work_time) + started.elapsed();
+        self.ctx
+            .wait_for_throttle(worked, &[MonitoredSide::Target], size)
+            .await;
+        Ok(())
     }
 }

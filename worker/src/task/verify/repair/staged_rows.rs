@@ -2,21 +2,21 @@
 
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
 
-use common::base::limits::REPAIR_BYTES;
+use common::base::limits::{BATCH_BYTES, REPAIR_BYTES};
 use common::row::batch::RowBatch;
 use common::throttle::MonitoredSide;
 use common::verify::checksum::RowHashes;
 use connector_base::Result;
 use tempfile::SpooledTempFile;
 
-use crate::task::verify::hash_spool::{HashSpool, temporary_file_error};
+use crate::task::verify::hash_spool::{HashSpool, Record, SpoolCursor, temporary_file_error};
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_hashing::RangeReader;
 
 /// The encoded length of a NULL cell. `limits::CELL_BYTES_MAX` keeps real lengths below it.
 const NULL: u32 = u32::MAX;
 
-/// Some rows of one side. Target rows are reduced to their key.
+/// Some rows of one side.
 pub struct StagedRows {
     pub file: RowFile,
     /// The key hash, offset and length of each row, sorted.
@@ -28,7 +28,7 @@ pub struct StagedRows {
 /// Rows whose cells are each preceded by their length.
 pub struct RowFile {
     file: SpooledTempFile,
-    pub columns: usize,
+    columns: usize,
 }
 
 impl StagedRows {
@@ -70,11 +70,10 @@ impl StagedRows {
         side: MonitoredSide,
         filter: Option<impl FnMut(RowHashes) -> bool>,
     ) -> Result<StagedRows> {
-        let hasher = range.hasher();
-        let columns: Vec<usize> = match (side, hasher.key_places()) {
-            (MonitoredSide::Source, _) | (_, []) => (0..hasher.width()).collect(),
-            (_, key) => key.to_vec(),
-        };
+        let mut columns = range.hasher().width();
+        if side == MonitoredSide::Target {
+            columns += range.target_only_columns.len();
+        }
         let mut file = BufWriter::new(SpooledTempFile::new(REPAIR_BYTES / 2));
         let (mut index, mut end): (_, io::Result<u128>) = (HashSpool::default(), Ok(0));
         let mut snapshot = None;
@@ -83,7 +82,7 @@ impl StagedRows {
                 if let Ok(offset) = end
                     && filter(row)
                 {
-                    end = write_row(&mut file, columns.iter().map(|at| cells[*at])).map(|length| {
+                    end = write_row(&mut file, cells.iter().copied()).map(|length| {
                         index.push([row.key, offset, length]);
                         offset + length
                     });
@@ -94,7 +93,7 @@ impl StagedRows {
         end.map_err(temporary_file_error)?;
         let file = RowFile {
             file: file.into_inner().map_err(temporary_file_error)?,
-            columns: columns.len(),
+            columns,
         };
         let index = index.into_sorted(|_| true).await?;
         Ok(StagedRows {
@@ -106,8 +105,16 @@ impl StagedRows {
 }
 
 impl RowFile {
-    /// Appends a row that the index refers to.
-    pub fn append_to(&mut self, batch: &mut RowBatch, offset: u128, length: u128) -> Result<()> {
+    /// Reads the rows at `locations`, each of which starts with an offset and a length.
+    pub fn read(&mut self, locations: &[Record]) -> Result<RowBatch> {
+        let mut batch = RowBatch::new(self.columns);
+        for [offset, length, _] in locations {
+            self.append_to(&mut batch, *offset, *length)?;
+        }
+        Ok(batch)
+    }
+
+    fn append_to(&mut self, batch: &mut RowBatch, offset: u128, length: u128) -> Result<()> {
         let mut row = vec![0; length as usize];
         self.file
             .seek(SeekFrom::Start(offset as u64))
@@ -128,6 +135,18 @@ impl RowFile {
         }
         Ok(())
     }
+}
+
+/// Returns the locations of the next batch of rows, or `None` at the end.
+pub async fn next_batch(locations: &mut SpoolCursor<'_>) -> Result<Option<Vec<Record>>> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCH_BYTES
+        && let Some(location @ [_, length, _]) = locations.next().await?
+    {
+        batch.push(location);
+        bytes += length as usize + size_of::<Record>();
+    }
+    Ok((!batch.is_empty()).then_some(batch))
 }
 
 /// Returns the number of bytes written.

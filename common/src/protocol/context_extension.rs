@@ -1,0 +1,35 @@
+//! The job data for workers that `JobContext` cannot hold, because its fields are released. Both
+//! are encoded in one JSON object.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::JobUid;
+use crate::cdc::lineage::SourceOrigin;
+use crate::spec::job::JobSpecExtension;
+
+/// Further job data. An older coordinator sends none, which yields the default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobContextExtension {
+    pub options: JobSpecExtension,
+    pub rewrite_stage: RewriteStage,
+    /// Set while a resync is starting, which does not change the job's revision.
+    pub source_origin: Option<SourceOrigin>,
+    /// The unfinished jobs that have this job's source and target swapped.
+    pub opposite_jobs: Vec<JobUid>,
+}
+
+/// What the task for one part of a resync or repair does.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RewriteStage {
+    /// Write, and return only the result, because a coordinator may be of an older version.
+    #[default]
+    Unplanned,
+    /// Return a `Batch` of `Examined`, followed by the result if the part needs no writes.
+    Comparing,
+    /// Write. If rows were saved, return a `Batch` of `Noted` and the result.
+    Approved,
+}

@@ -1,0 +1,92 @@
+//! The options of a job that [`JobSpec`] cannot hold, because its fields are released.
+
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Endpoint, JobSpec};
+use crate::base::id::JobUid;
+use crate::cdc::lineage::SourceOrigin;
+use crate::engine::server_url::{names_same_database, shares_host};
+
+/// Further options of a job. The default is not serialized.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct JobSpecExtension {
+    #[serde(skip_serializing_if = "RewriteOverrides::is_default")]
+    pub overrides: RewriteOverrides,
+    /// An unfinished job of another cluster that has this job's source and target swapped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opposite_job: Option<JobUid>,
+    /// Makes a verification job the dry run of a resync.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub preview: Option<RewritePreview>,
+}
+
+/// The safeguards that the user has disabled for one resync, adoption or repair.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RewriteOverrides {
+    #[serde(skip_serializing_if = "Not::not")]
+    pub allow_mass_delete: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub no_save_rows: bool,
+    #[serde(skip_serializing_if = "Not::not")]
+    pub trust_source: bool,
+}
+
+/// The operation whose checks a dry run performs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum RewritePreview {
+    Adoption,
+    Resync(Box<SourceOrigin>),
+}
+
+impl JobSpecExtension {
+    pub fn is_default(&self) -> bool {
+        *self == JobSpecExtension::default()
+    }
+}
+
+impl RewriteOverrides {
+    pub fn is_default(&self) -> bool {
+        *self == RewriteOverrides::default()
+    }
+
+    pub(crate) fn merge(&mut self, other: RewriteOverrides) {
+        self.allow_mass_delete |= other.allow_mass_delete;
+        self.no_save_rows |= other.no_save_rows;
+        self.trust_source |= other.trust_source;
+    }
+}
+
+impl JobSpec {
+    /// Returns whether this job migrates from the target of `other` to the source of `other`.
+    pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
+        let is_same = |one: &Endpoint, two: &Endpoint| {
+            names_same_database(&one.url, &two.url) && shares_host(&one.url, &two.url)
+        };
+        self.purpose.is_migration()
+            && is_same(&self.source, &other.target)
+            && is_same(&self.target, &other.source)
+    }
+
+    /// Returns the advice to repeat this job's resync or repair with `flag` in order to reach `goal`.
+    pub fn override_advice(&self, goal: &str, flag: &str) -> Vec<String> {
+        if !self.purpose.is_migration() {
+            return vec![format!("{goal}, add {flag}")];
+        }
+        let request = format!("sterna resync -j {} {flag}", self.name);
+        if self.reverse.is_some() {
+            return vec![format!("{goal}: {request}")];
+        }
+        vec![
+            format!("{goal}, run `sterna clone` again with --resync {flag}"),
+            format!("or, on a cluster: {request}"),
+        ]
+    }
+}

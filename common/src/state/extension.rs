@@ -1,0 +1,65 @@
+//! The commands that [`Command`] cannot hold, because its variants are released, and the job data
+//! that they give to workers.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Applied, Command, Job, Phase, Rejected, State};
+use crate::base::id::{JobId, JobUid};
+use crate::protocol::context_extension::JobContextExtension;
+use crate::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+
+/// Any command of the replicated state.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ExtendedCommand {
+    Released(Box<Command>),
+    SubmitJob {
+        uid: JobUid,
+        spec: Box<JobSpec>,
+        extension: JobSpecExtension,
+    },
+    Resync {
+        job: JobId,
+        overrides: RewriteOverrides,
+    },
+}
+
+impl From<Command> for ExtendedCommand {
+    fn from(command: Command) -> ExtendedCommand {
+        ExtendedCommand::Released(Box::new(command))
+    }
+}
+
+impl State {
+    pub(super) fn apply_extended(&mut self, command: ExtendedCommand) -> Result<Applied, Rejected> {
+        match command {
+            ExtendedCommand::Released(command) => self.apply(*command),
+            ExtendedCommand::SubmitJob {
+                uid,
+                spec,
+                extension,
+            } => self.submit_job(uid, *spec, extension),
+            ExtendedCommand::Resync { job, overrides } => self.request_resync_with(job, overrides),
+        }
+    }
+
+    /// Returns what the workers of `job` need besides its `JobContext`.
+    pub fn context_extension(&self, job: &Job) -> JobContextExtension {
+        let opposite = self.jobs.values().filter(|other| {
+            !matches!(
+                other.phase,
+                Phase::CutOver | Phase::Completed | Phase::Cancelled
+            ) && other.spec.is_opposite_of(&job.spec)
+        });
+        let opposite = opposite
+            .map(|other| &other.uid)
+            .chain(&job.extension.opposite_job);
+        let origin = job.source_origin(job.rewrite.is_automatic);
+        JobContextExtension {
+            options: job.extension.clone(),
+            rewrite_stage: job.rewrite_stage(),
+            source_origin: origin.filter(|_| job.is_starting_resync()),
+            opposite_jobs: opposite.cloned().collect(),
+        }
+    }
+}

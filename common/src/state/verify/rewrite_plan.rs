@@ -1,0 +1,179 @@
+//! The two passes of a resync, adoption or repair. The first compares every part and writes nothing.
+//! The second rewrites the parts that differ, once their deletions are known to be within the limit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::error_code::Failure;
+use crate::base::id::TableNo;
+use crate::protocol::context_extension::RewriteStage;
+use crate::protocol::task::{TaskKind, TaskResult};
+use crate::spec::job::JobPurpose;
+use crate::state::{Job, Phase};
+use crate::verify::deletion_limit::{self, PlannedChanges};
+
+/// The number of notes about saved rows, of which each worker host contributes one.
+const NOTES_MAX: usize = 256;
+
+/// What the first pass has found.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct RewritePlan {
+    /// Whether the job started the resync itself.
+    pub is_automatic: bool,
+    is_approved: bool,
+    /// The compared parts that await the second pass, by lane or range number.
+    differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
+    /// The totals of the parts that need no second pass.
+    equal: BTreeMap<TableNo, PlannedChanges>,
+    /// Where the workers have saved rows, in this or an earlier resync.
+    notes: BTreeSet<String>,
+}
+
+impl RewritePlan {
+    pub fn is_unused(&self) -> bool {
+        *self == RewritePlan::default()
+    }
+
+    pub fn restart(&mut self, is_automatic: bool) {
+        *self = RewritePlan {
+            is_automatic,
+            notes: std::mem::take(&mut self.notes),
+            ..RewritePlan::default()
+        };
+    }
+
+    pub fn awaits_rewrite(&self, part: u32) -> bool {
+        self.differing.contains_key(&part)
+    }
+}
+
+impl Job {
+    pub(crate) fn rewrite_stage(&self) -> RewriteStage {
+        // The automatic resync of an older job may start during a rolling upgrade.
+        let is_older = self
+            .plan
+            .iter()
+            .any(|plan| !plan.strategy.plans_automatic_resyncs);
+        if self.rewrite.is_automatic && is_older {
+            RewriteStage::Unplanned
+        } else if self.rewrite.is_approved || self.extension.overrides.allow_mass_delete {
+            RewriteStage::Approved
+        } else {
+            RewriteStage::Comparing
+        }
+    }
+
+    /// Records what a part's task reports besides its result; see [`RewriteStage`]. Returns the
+    /// result, or `None` if the part awaits the second pass. Other tasks' results pass through.
+    pub(crate) fn record_rewrite_report(
+        &mut self,
+        kind: &TaskKind,
+        result: TaskResult,
+    ) -> Option<TaskResult> {
+        let part = match kind {
+            TaskKind::Repair { range, .. } => {
+                self.table_of_range(*range).map(|table| (*range, table))
+            }
+            _ => kind.resync_part().map(|part| (part.lane, part.table)),
+        };
+        let Some((part, table)) = part else {
+            return Some(result);
+        };
+        let plan = &mut self.rewrite;
+        let reports = match &result {
+            TaskResult::Batch(reports) => reports.as_slice(),
+            result => std::slice::from_ref(result),
+        };
+        let (last, earlier) = match reports {
+            [TaskResult::Examined(found)] => {
+                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
+                plan.differing.insert(part, (table, changes));
+                return None;
+            }
+            [
+                earlier @ ..,
+                last @ (TaskResult::Repaired(_) | TaskResult::Recovered(_) | TaskResult::Cut(_)),
+            ] => (last, earlier),
+            _ => return Some(result),
+        };
+        match earlier {
+            [TaskResult::Examined(found)] => {
+                let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
+                plan.equal.entry(table).or_default().merge(changes);
+            }
+            [TaskResult::Noted(notes)] if plan.notes.len() < NOTES_MAX => {
+                plan.notes.extend(notes.iter().cloned())
+            }
+            _ => {}
+        }
+        plan.differing.remove(&part);
+        Some(last.clone())
+    }
+
+    /// Approves the second pass if the first is complete, and returns whether it did. Call it when
+    /// no task is running.
+    pub(crate) fn review_rewrite(&mut self) -> Result<bool, Failure> {
+        let rewrite = &self.rewrite;
+        let is_due = !rewrite.is_approved
+            && !rewrite.differing.is_empty()
+            && self
+                .pending_resync_parts()
+                .all(|part| rewrite.awaits_rewrite(part.lane));
+        if !is_due {
+            return Ok(false);
+        }
+        let mut totals = rewrite.equal.clone();
+        for (table, changes) in rewrite.differing.values() {
+            totals.entry(*table).or_default().merge(*changes);
+        }
+        totals.retain(|table, _| !self.apart.aside.contains_key(table));
+        let verdict = self.check_deletions(totals);
+        if self.is_resyncing() {
+            // The parts stay pending, so a resumed job compares them again.
+            self.rewrite.differing.clear();
+        }
+        verdict?;
+        self.rewrite.equal.clear();
+        self.rewrite.is_approved = true;
+        self.revision += 1;
+        if self.phase == Phase::Repairing {
+            self.add_range_tasks();
+        }
+        Ok(true)
+    }
+
+    fn check_deletions(
+        &self,
+        totals: impl IntoIterator<Item = (TableNo, PlannedChanges)>,
+    ) -> Result<(), Failure> {
+        match &self.plan {
+            Some(plan) if !self.extension.overrides.allow_mass_delete => {
+                let tables = totals
+                    .into_iter()
+                    .map(|(no, changes)| (plan.table(no), changes));
+                deletion_limit::check(&self.spec, tables)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns where rows were saved or, for a dry run, why the real run would stop.
+    pub(crate) fn rewrite_notes(&self) -> Vec<String> {
+        let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
+        let is_dry_run = self.extension.preview.is_some() || (is_repair && self.only_reads());
+        if !is_dry_run {
+            return self.rewrite.notes.iter().cloned().collect();
+        }
+        let totals = self.verdicts.iter().map(|verdict| {
+            let mut counts = verdict.counts;
+            if is_repair {
+                (counts.extra, counts.missing) = (verdict.deleted, verdict.inserted);
+            }
+            PlannedChanges::new(verdict.at_target.rows, &counts)
+        });
+        let refusal = self.check_deletions((0..).map(TableNo).zip(totals)).err();
+        Vec::from_iter(refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)))
+    }
+}

@@ -1,0 +1,95 @@
+//! The gRPC calls for job options that the admin API would ignore.
+
+use common::base::error_code::Code;
+use common::base::id::JobUid;
+use common::base::limits::MESSAGE_BYTES_MAX;
+use common::spec::job::JobSpecExtension;
+use common::state::ExtendedCommand;
+use proto::v1;
+use proto::v1::jobs_client::JobsClient;
+use serde::de::DeserializeOwned;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use super::admin_service::{AdminService, Reply, json_reply};
+use super::leader_forwarding::{LeaderRouter, routed};
+use super::request_validation::invalid_request;
+use crate::shared_context::{CoordinatorContext, rejection_status};
+
+/// Implements `sterna.v1.Jobs`.
+pub(crate) struct JobsService {
+    shared: CoordinatorContext,
+    router: LeaderRouter,
+    admin: AdminService,
+}
+
+fn leader_client(channel: Channel) -> JobsClient<Channel> {
+    JobsClient::new(channel)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+#[tonic::async_trait]
+impl v1::jobs_server::Jobs for JobsService {
+    async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Reply {
+        routed!(audited self, request, submit, submit_job)
+    }
+
+    async fn resync_job(&self, request: Request<v1::JobRequest>) -> Reply {
+        routed!(audited self, request, resync, resync_job)
+    }
+
+    async fn get_resync_preview(&self, request: Request<v1::GetJobRequest>) -> Reply {
+        routed!(self, request, preview, get_resync_preview)
+    }
+}
+
+impl JobsService {
+    pub fn new(shared: CoordinatorContext) -> JobsService {
+        JobsService {
+            router: LeaderRouter::new(shared.clone()),
+            admin: AdminService::new(shared.clone()),
+            shared,
+        }
+    }
+
+    async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
+        let extension: JobSpecExtension = decode("spec", &request.spec)?;
+        // Workers use the uid in SQL statements.
+        if extension
+            .opposite_job
+            .iter()
+            .any(|uid| JobUid::parse(&uid.0).is_none())
+        {
+            let what = "opposite_job must consist of 32 hexadecimal digits";
+            return Err(invalid_request(Code::Usage, what.to_owned()));
+        }
+        self.admin.submit_with(request, extension).await
+    }
+
+    async fn resync(&self, request: v1::JobRequest) -> Reply {
+        let overrides = decode("options", &request.options)?;
+        self.shared.confirm_leadership().await?;
+        let job = self.admin.find_job(&request.job)?;
+        self.shared
+            .propose(ExtendedCommand::Resync { job, overrides })
+            .await?;
+        self.admin.job_status_reply(job)
+    }
+
+    async fn preview(&self, request: v1::GetJobRequest) -> Reply {
+        self.shared.confirm_leadership().await?;
+        let job = self.admin.find_job(&request.job)?;
+        let preview = self
+            .shared
+            .consensus
+            .with_state(|state| state.resync_preview(job));
+        Ok(json_reply(
+            &preview.map_err(|rejected| rejection_status(&rejected))?,
+        ))
+    }
+}
+
+fn decode<T: DeserializeOwned>(field: &'static str, json: &[u8]) -> Result<T, Status> {
+    proto::from_json(field, json).map_err(|error| invalid_request(Code::Usage, error.to_string()))
+}
