@@ -30,4 +30,5 @@ mod resync;
 mod row_changes;
 mod schema_changes;
 mod source_lifecycle;
+mod synchronous_replication;
 mod unsupported_sources;

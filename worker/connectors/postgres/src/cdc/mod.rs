@@ -248,6 +248,7 @@ impl ChangeStream for PgChangeStream {
                 return Ok(event);
             }
             if self.transaction.is_none() {
+                self.advance_slot().await?;
                 if self.poller.is_due() {
                     if self.is_standby {
                         let session = self.catalog.session().await?;
@@ -293,6 +294,22 @@ impl ChangeStream for PgChangeStream {
 }
 
 impl PgChangeStream {
+    /// Lets the server remove the WAL that has been confirmed. No transaction may be open.
+    async fn advance_slot(&mut self) -> Result<()> {
+        if !self.receiver.is_flush_due() {
+            return Ok(());
+        }
+        let session = self.catalog.session().await?;
+        self.receiver.flush(session).await?;
+        if self.receiver.is_reopen_due() {
+            self.receiver
+                .reopen(&self.host, &self.identity, self.position, session)
+                .await?;
+            self.start_lsn = self.position;
+        }
+        Ok(())
+    }
+
     async fn handle_event(&mut self, event: ReplicationEvent) -> Result<()> {
         match event {
             ReplicationEvent::Begin {

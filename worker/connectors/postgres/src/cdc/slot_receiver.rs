@@ -1,5 +1,8 @@
 //! Receives raw events from a replication slot and acknowledges positions. The connection has the
 //! same value format settings as the table reader. This module does not interpret the events.
+//!
+//! While `synchronous_standby_names` matches Sterna, the slot advances only when a connection starts,
+//! so the receiver asks to be reopened from time to time. See [`FlushReport`].
 
 use std::time::Duration;
 
@@ -23,6 +26,7 @@ use crate::connection::replication;
 use crate::connection::session::instance_identity::RUNTIME_ID_QUERY;
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::connection::session_settings::SERVER_SPECIFIC_SETTINGS;
+use crate::connection::startup::replication_relay::FlushReport;
 use crate::connection::version::Feature;
 
 /// Interval between standby status updates to the server. Keepalive requests are answered
@@ -35,12 +39,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time to wait before terminating another session that uses the replication slot. A dead worker's
 /// session ends immediately, and a short lookup by another task finishes within this time.
 const SLOT_GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// Minimum interval between flush reports, each of which costs a query.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// A new connection decodes the WAL of all open transactions again. It is kept for this multiple of
+/// the time until its first change, within the following bounds.
+const REOPEN_FACTOR: u32 = 10;
+const REOPEN_AFTER_MIN: Duration = Duration::from_secs(10);
+const REOPEN_AFTER_MAX: Duration = Duration::from_secs(300);
+const MAY_BE_SYNCHRONOUS: &str = "SELECT (pg_catalog.current_setting('synchronous_standby_names') \
+    ~* '[*]|[[:<:]]sterna[[:>:]]')::text";
 
 /// An active logical replication connection.
 pub struct SlotReceiver {
     client: ReplicationClient,
     name: String,
     retains_wal: bool,
+    flush: FlushReport,
+    /// The LSN up to which the slot may advance, and the last one that was reported as flushed.
+    confirmed: u64,
+    flushed: u64,
+    /// The time and the result of the last check of `synchronous_standby_names`.
+    checked_at: Option<Instant>,
+    may_be_synchronous: bool,
+    opened_at: Instant,
+    start_lsn: u64,
+    /// The time that the server took to decode beyond `start_lsn`.
+    startup_time: Option<Duration>,
     _relay: Relay,
 }
 
@@ -104,7 +128,14 @@ impl SlotReceiver {
             },
         };
         match received {
-            Ok(Some(event)) => Ok(Some(event)),
+            Ok(Some(event)) => {
+                let is_old = matches!(&event, ReplicationEvent::KeepAlive { wal_end, .. }
+                    if wal_end.as_u64() <= self.start_lsn);
+                if self.startup_time.is_none() && !is_old {
+                    self.startup_time = Some(self.opened_at.elapsed());
+                }
+                Ok(Some(event))
+            }
             Ok(None) => {
                 let what = format!("{}: the replication stream ended unexpectedly", self.name);
                 Err(Error::transient(Code::Unreachable, what))
@@ -115,10 +146,58 @@ impl SlotReceiver {
 
     /// Acknowledges `lsn`, so that the server can remove older WAL. Does nothing if the slot must
     /// not advance.
-    pub fn confirm(&self, lsn: u64) {
+    pub fn confirm(&mut self, lsn: u64) {
         if !self.retains_wal {
+            self.confirmed = self.confirmed.max(lsn);
             self.client.update_applied_lsn(Lsn::from_u64(lsn));
         }
+    }
+
+    pub fn is_flush_due(&self) -> bool {
+        self.confirmed > self.flushed
+            && self
+                .checked_at
+                .is_none_or(|at| at.elapsed() >= FLUSH_INTERVAL)
+    }
+
+    /// Advances the slot to the confirmed LSN, unless a commit could take that for a standby's
+    /// acknowledgement. The setting is read after those commits, so a later change cannot affect them.
+    pub async fn flush(&mut self, session: &mut PgSession) -> Result<()> {
+        let matches = session.scalar(MAY_BE_SYNCHRONOUS).await?;
+        self.may_be_synchronous = matches.as_deref() != Some("false");
+        self.checked_at = Some(Instant::now());
+        if !self.may_be_synchronous {
+            self.flush.request(self.confirmed);
+            self.flushed = self.confirmed;
+        }
+        Ok(())
+    }
+
+    pub fn is_reopen_due(&self) -> bool {
+        let lifetime = self.startup_time.unwrap_or_default() * REOPEN_FACTOR;
+        self.may_be_synchronous
+            && self.opened_at.elapsed() >= lifetime.clamp(REOPEN_AFTER_MIN, REOPEN_AFTER_MAX)
+    }
+
+    /// Advances the slot through a new connection. `from` must lie between transactions.
+    pub async fn reopen(
+        &mut self,
+        host: &PgEndpoint,
+        identity: &SlotIdentity,
+        from: u64,
+        session: &mut PgSession,
+    ) -> Result<()> {
+        self.client.abort();
+        let start = ReplicationStart {
+            host,
+            identity,
+            publication: identity.publication_name(),
+            from,
+            retain_from: Some(self.confirmed),
+        };
+        *self = Box::pin(SlotReceiver::open(start, session)).await?;
+        self.retains_wal = false;
+        Ok(())
     }
 }
 
@@ -146,9 +225,15 @@ async fn try_open(
 ) -> std::result::Result<SlotReceiver, StartReplicationError> {
     let name = start.host.name.clone();
     let named = |error: PgWireError| classify_stream_error(&error, &name);
-    let (mut client, relay) = replication::connect_replication(start.host, streaming_config(start))
-        .await
-        .map_err(Error::from)?;
+    let (flush, confirmed) = (
+        FlushReport::default(),
+        start.retain_from.unwrap_or(start.from),
+    );
+    flush.request(confirmed);
+    let (mut client, relay) =
+        replication::connect_replication(start.host, streaming_config(start), flush.clone())
+            .await
+            .map_err(Error::from)?;
     let settings = format!("{VALUE_FORMAT_SETTINGS}; {SERVER_SPECIFIC_SETTINGS}");
     let requests = if session.server.has(Feature::ReplicationScripts) {
         vec![settings.as_str()]
@@ -173,6 +258,14 @@ async fn try_open(
             client: *client,
             name,
             retains_wal: start.retain_from.is_some(),
+            flush,
+            confirmed,
+            flushed: confirmed,
+            checked_at: None,
+            may_be_synchronous: false,
+            opened_at: Instant::now(),
+            start_lsn: start.from,
+            startup_time: None,
             _relay: relay,
         }),
         Err(PgWireError::Server(message)) if message.contains("55006") => {

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::position::{self, SlotIdentity};
 use crate::connection::replication;
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::startup::replication_relay::FlushReport;
 
 /// Query for the timeline of a primary, or NULL on a standby. It uses the current WAL file name,
 /// because the last checkpoint may be on an older timeline.
@@ -64,7 +65,8 @@ impl TimelineHistory {
 /// Reads the system identifier and the timeline history through a replication connection.
 async fn identify_system(host: &PgEndpoint) -> Result<(String, TimelineHistory)> {
     let config = replication::replication_config(host, "none", "none");
-    let (mut client, _relay) = replication::connect_replication(host, config).await?;
+    let (mut client, _relay) =
+        replication::connect_replication(host, config, FlushReport::default()).await?;
     let reading = async {
         let system = client.identify_system().await?;
         let file = match system.timeline {

@@ -11,6 +11,7 @@ use pgwire_replication::error::PgWireError;
 use tokio::time::timeout;
 
 use super::session::PgEndpoint;
+use super::startup::replication_relay::FlushReport;
 use super::startup::{ConnectError, Protocol, RELAY_PORT};
 use crate::error::PgError;
 
@@ -23,13 +24,14 @@ pub const POOLER_REMEDY: &str =
 pub async fn connect_replication(
     host: &PgEndpoint,
     mut config: ReplicationConfig,
+    flush: FlushReport,
 ) -> Result<(Box<ReplicationClient>, Relay), PgError> {
     let connecting = Box::pin(async {
         let (directory, relay) = host
             .options
             .connect(Protocol::Replication)
             .await?
-            .relay(Protocol::Replication)?;
+            .relay(Some(flush))?;
         config.host = directory.to_string_lossy().into_owned();
         let client = ReplicationClient::connect_gated(config.with_port(RELAY_PORT)).await;
         let client = Box::new(client.map_err(std::io::Error::other)?);
@@ -63,7 +65,8 @@ pub fn replication_config(host: &PgEndpoint, slot: &str, publication: &str) -> R
 pub async fn detect_pooler_rejection(host: &PgEndpoint) -> Option<String> {
     // protocol_violation, feature_not_supported
     const UNSUPPORTED_SQLSTATES: [&str; 2] = ["08P01", "0A000"];
-    let message = match connect_replication(host, replication_config(host, "none", "none")).await {
+    let config = replication_config(host, "none", "none");
+    let message = match connect_replication(host, config, FlushReport::default()).await {
         Err(failed) if UNSUPPORTED_SQLSTATES.contains(&failed.sqlstate.as_str()) => {
             failed.error.failure.what
         }

@@ -3,6 +3,7 @@
 //! [`Relay`], so they never see the host name or the password.
 
 mod authentication;
+pub mod replication_relay;
 
 use std::io;
 use std::net::IpAddr;
@@ -13,15 +14,16 @@ use bytes::BytesMut;
 use connector_base::Role;
 use connector_base::shared::connection::buffered_socket::{BufferedSocket, Keepalive};
 use connector_base::shared::connection::secrets::Password;
-use connector_base::shared::connection::socket_relay::{LocalSocket, Relay, forward};
+use connector_base::shared::connection::socket_relay::{LocalSocket, Relay};
 use connector_base::shared::tls;
 use pgwire_replication::protocol::messages::ErrorFields;
 use postgres_protocol::message::frontend;
 use sqlx::ConnectOptions;
 use sqlx::postgres::{PgConnectOptions, PgConnection, PgSslMode};
 
+use self::replication_relay::FlushReport;
 use super::tls_options::{PgTlsSettings, SecurityPolicy};
-use super::version::{Feature, ServerVersion};
+use super::version::ServerVersion;
 use crate::error::{PgError, classify, classify_response};
 
 /// The port in the name of a relay's socket file.
@@ -169,7 +171,7 @@ impl PostgresConnectOptions {
         let announced_pid = key_data
             .and_then(|message| Some(i32::from_be_bytes(*message[HEADER_BYTES..].first_chunk()?)));
         let version = connection.version();
-        let (directory, relay) = connection.relay(Protocol::Sql)?;
+        let (directory, relay) = connection.relay(None)?;
         let options = PgConnectOptions::new_without_pgpass()
             .socket(directory)
             .port(RELAY_PORT)
@@ -252,10 +254,10 @@ impl AuthenticatedConnection {
     }
 
     /// Returns a socket directory for a driver, and a future that completes once the driver has connected there. To
-    /// the driver, the relay looks like a server that requires no password.
+    /// the driver, the relay looks like a server that requires no password. Only a replication connection has `flush`.
     pub fn relay(
         self,
-        protocol: Protocol,
+        flush: Option<FlushReport>,
     ) -> io::Result<(PathBuf, impl Future<Output = io::Result<Relay>>)> {
         let socket = LocalSocket::bind(&format!(".s.PGSQL.{RELAY_PORT}"))?;
         Ok((socket.directory(), async move {
@@ -265,43 +267,14 @@ impl AuthenticatedConnection {
             driver
                 .send(&[&AUTHENTICATION_OK[..], &self.greeting.concat()].concat())
                 .await?;
-            if protocol == Protocol::Replication && !self.version().has(Feature::PgoutputMessages) {
-                return Ok(Relay::run(forward_without_messages_option(
-                    driver, self.wire,
-                )));
-            }
-            Ok(Relay::start(driver, self.wire))
+            let version = self.version();
+            Ok(match flush {
+                Some(flush) => Relay::run(replication_relay::forward(
+                    driver, self.wire, version, flush,
+                )),
+                None => Relay::start(driver, self.wire),
+            })
         }))
-    }
-}
-
-/// Relays a replication connection, and removes the option that the client always adds to
-/// START_REPLICATION. Sterna ignores logical messages.
-async fn forward_without_messages_option(mut driver: BufferedSocket, mut server: BufferedSocket) {
-    let until_started = async {
-        loop {
-            let length = tokio::select! {
-                length = wait_for_message(&mut driver, 1) => length?,
-                received = server.fill_to(1) => {
-                    received?;
-                    driver.send(server.buffered()).await?;
-                    server.consume(server.buffered().len());
-                    continue;
-                }
-            };
-            let mut message = BytesMut::from(&driver.buffered()[..length]);
-            driver.consume(length);
-            let body = String::from_utf8_lossy(&message[HEADER_BYTES..]).into_owned();
-            if let Some(command) = body.strip_suffix(", messages 'true')\0") {
-                message.clear();
-                frontend::query(&format!("{command})"), &mut message)?;
-                return server.send(&message).await;
-            }
-            server.send(&message).await?;
-        }
-    };
-    if until_started.await.is_ok() {
-        forward(driver, server).await;
     }
 }
 
