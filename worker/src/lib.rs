@@ -201,6 +201,7 @@ async fn start_with(
         saved_rows: SavedRowStore::default(),
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
+        lock_yields: runtime::lock_yields::LockYields::default(),
         throttles: JobThrottles::default(),
         connection_monitor: ConnectionMonitor::default(),
         load_monitor: LoadMonitor::new(config.asks.reads, Arc::clone(&policy)),

@@ -83,6 +83,18 @@ pub const CATALOG_DEADLINE_MS: u64 = 180_000;
 /// Lock timeout on the target while raising the fence. After it, the worker runs recovery and
 /// retries.
 pub const LOCK_WAIT_MS: u64 = 3_000;
+/// Interval at which a worker looks for sessions that wait behind its locks.
+pub const LOCK_POLL_MS: u64 = 250;
+/// Time for which a blocking session may try to finish. With the three polls that noticing and
+/// ending the session can take, the application waits less than two seconds.
+pub const LOCK_GRACE_MS: u64 = 900;
+/// Number of times that the same work yields after [`LOCK_GRACE_MS`]. The grace then doubles each
+/// time, so that work which never fits between two lock requests still finishes.
+pub const PROMPT_YIELDS: u32 = 5;
+/// Size of the temporary file into which a work unit or a snapshot reads contended tables.
+pub const READ_AHEAD_BYTES_MAX: u64 = 1 << 30;
+/// Number of key ranges that a snapshot reads ahead, which its directive must list.
+pub const READ_AHEAD_RANGES_MAX: usize = 4_096;
 /// Time that a writer spends resolving a partition's older transactions before it returns the work
 /// unit.
 pub const BEGIN_DEADLINE_MS: u64 = 60_000;

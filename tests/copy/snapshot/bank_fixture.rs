@@ -29,6 +29,10 @@ pub struct Bank {
 impl Bank {
     /// Starts a server and fills the database. Returns `None` if that engine is disabled.
     pub async fn open(lab: &TestEnv, kind: Kind) -> Option<Bank> {
+        Box::pin(Bank::open_with(lab, kind, &["--skip-log-bin"])).await
+    }
+
+    pub async fn open_with(lab: &TestEnv, kind: Kind, mariadb_options: &[&str]) -> Option<Bank> {
         let (mut name, url, server): (String, String, Box<dyn Any + Send + Sync>);
         name = "bank".to_owned();
         match kind {
@@ -41,7 +45,7 @@ impl Bank {
                 (url, server) = (started.url(&name), Box::new(started));
             }
             Kind::Mariadb => {
-                let started = mariadb::MariadbServer::start(&["--skip-log-bin"]).await;
+                let started = mariadb::MariadbServer::start(mariadb_options).await;
                 (url, server) = (started.create(&name).await, Box::new(started));
             }
             Kind::Mysql9 => {

@@ -2,5 +2,6 @@
 
 mod bank_fixture;
 mod concurrent_writes;
+mod lock_yielding;
 mod recopy;
 mod standby;

@@ -168,13 +168,7 @@ impl Run<'_> {
     async fn deploy(&mut self, deployment: Deployment) -> Checked {
         self.has_ddl_after_switch |= self.has_switched();
         let mut writer = self.application.suspend().await;
-        let mut deployed = Box::pin(writer.deploy(deployment));
-        if let Ok(result) = tokio::time::timeout(Duration::from_secs(1), &mut deployed).await {
-            return result;
-        }
-        // DDL may wait for a read that the fault point has interrupted.
-        self.job.hold = None;
-        deployed.await
+        Box::pin(writer.deploy(deployment)).await
     }
 
     /// Damages target rows that the application never changes, and has `verify` plan their repair.

@@ -25,6 +25,7 @@ use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::table_schema;
 use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::lock_yield::repeat_after_yield;
 use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
@@ -76,7 +77,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
         let source = &**source;
         checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, &tables).await);
-        checks.extend(source.check_rows(tables.clone(), to).await);
+        checks.extend(repeat_after_yield(|| source.check_rows(tables.clone(), to)).await);
         checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
     checks.extend(others);

@@ -31,11 +31,16 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
     let result = if spec.shares_tables() {
         let claimed = claim_rows(target, spec, &plan, catalog).await;
-        claimed.map(|check| spec.has_filters().then_some(check))
+        claimed.map(|check| (spec.has_filters() || may_block_ddl(&plan)).then_some(check))
     } else {
         check_overwrite(target, spec, &plan).await
     };
     result.unwrap_or_else(|error| Some(check_not_run(NAME, CheckScope::Target, error)))
+}
+
+/// A snapshot does not yield its locks if the rows that it has copied cannot be replaced.
+fn may_block_ddl(plan: &Plan) -> bool {
+    plan.snapshot && !plan.source.engine.facts().is_file
 }
 
 async fn claim_rows(
@@ -74,10 +79,13 @@ async fn claim_rows(
         let found = "the job will own the target rows that match its filters";
         return Ok(Check::passed(NAME, CheckScope::Target, found));
     }
-    let found = format!(
+    let mut found = format!(
         "the job's rows cannot be told from others in {}",
         format_name_list(&unclaimed)
     );
+    if may_block_ddl(plan) {
+        found += "; DDL on the source may therefore wait until the copy ends";
+    }
     let check = if spec.auto_resync {
         Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
             .fix("-- omit --auto-resync")

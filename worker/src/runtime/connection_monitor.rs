@@ -21,6 +21,9 @@ use crate::connector;
 const REFUSALS_TOLERATED: Duration = Duration::from_secs(3_600);
 /// Time without a refusal after which earlier ones are forgotten.
 const REFUSALS_FORGOTTEN: Duration = Duration::from_secs(60);
+/// Connections set aside for the lock monitors of a source and a target on one server. They connect
+/// only during long statements, so a measurement often misses them.
+const LOCK_MONITOR_CONNECTIONS: i64 = 2;
 
 /// The endpoints for which the leader keeps a connection budget.
 #[derive(Default)]
@@ -138,6 +141,7 @@ async fn measure(
             Ok(connector) => connector.spare_connections().await,
             Err(error) => Err(error),
         };
+        let result = result.map(|spare| spare.map(|spare| spare - LOCK_MONITOR_CONNECTIONS));
         let spare = result.unwrap_or_else(|error| {
             tracing::debug!(job = %directive.job, %error, "cannot count the server's free connections");
             connection_limit::is_refusal(&endpoint.url, &error.failure).then_some(-1)

@@ -8,6 +8,7 @@ pub(crate) mod leader_discovery;
 pub(crate) mod leader_session;
 pub(crate) mod loaded_job;
 pub(crate) mod lock_wait_monitor;
+pub(crate) mod lock_yields;
 pub(crate) mod metrics;
 pub(crate) mod progress_meter;
 mod replication_lag;

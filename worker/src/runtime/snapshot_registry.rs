@@ -10,6 +10,7 @@ use common::protocol::messages::{Directive, WorkOrder};
 use common::protocol::snapshot_task::SnapshotTask;
 use connector_base::Result;
 use connector_base::api::snapshot::{Snapshot, snapshot_lost_error};
+use connector_base::shared::lock_yield::LockOwner;
 
 /// The source snapshots that this worker holds, keyed by lease.
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub struct SnapshotRegistry(Mutex<BTreeMap<Lease, SnapshotEntry>>);
 
 struct SnapshotEntry {
     snapshot: Arc<dyn Snapshot>,
+    /// The owner of the snapshot's sessions, which passes from the opening task to the Hold task.
+    lock_owner: Option<Arc<LockOwner>>,
     /// Whether the leader has confirmed this worker as a holder of the snapshot. Until then, the
     /// snapshot is not read.
     is_confirmed: bool,
@@ -35,6 +38,7 @@ impl SnapshotRegistry {
     pub fn insert(&self, opening: Lease, snapshot: Box<dyn Snapshot>) {
         let entry = SnapshotEntry {
             snapshot: snapshot.into(),
+            lock_owner: LockOwner::current(),
             is_confirmed: false,
         };
         self.entries().insert(hold_lease(opening), entry);
@@ -49,6 +53,14 @@ impl SnapshotRegistry {
         found
             .map(|(_, entry)| Arc::clone(&entry.snapshot))
             .ok_or_else(|| snapshot_lost_error("this worker has closed the snapshot"))
+    }
+
+    pub fn lock_owner(&self, job: JobId) -> Option<Arc<LockOwner>> {
+        let entries = self.entries();
+        let found = entries
+            .iter()
+            .find(|(lease, entry)| lease.job == job && entry.is_confirmed);
+        found?.1.lock_owner.clone()
     }
 
     /// Closes the snapshots that `directives` does not name. Must be called before its units are started.

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 use super::connection_monitor::ConnectionMonitor;
 use super::job_cache::JobContextCache;
 use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
+use super::lock_yields::LockYields;
 use super::metrics::WorkerMetrics;
 use super::progress_meter::{ProgressMeter, WaitOn};
 use super::saved_row_store::SavedRowStore;
@@ -43,6 +44,7 @@ pub struct WorkerServices {
     pub presence: SourcePresence,
     pub saved_rows: SavedRowStore,
     pub snapshots: SnapshotRegistry,
+    pub(crate) lock_yields: LockYields,
     /// The throttles of the jobs that run on this worker.
     pub throttles: JobThrottles,
     pub connection_monitor: ConnectionMonitor,

@@ -47,11 +47,11 @@ use self::verify::{
 };
 use crate::connector;
 use crate::runtime::loaded_job::{LoadedJob, TablePlans};
-use crate::runtime::lock_wait_monitor;
 use crate::runtime::server_instance_pins::ServerPins;
 use crate::runtime::work_unit_context::{
     TaskContext, UnitExit, UnitInput, WorkerServices, exit_with_error,
 };
+use crate::runtime::{lock_wait_monitor, lock_yields};
 use crate::throttle::rate_limiter::UnitThrottle;
 
 /// Time for which a work unit keeps its lease after a full server refused it. Meanwhile the leader
@@ -137,6 +137,7 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
                 WorkOrder::Run { task } => run_task(&ctx, task).await,
             }
         };
+        let work = lock_yields::run_yielding(&ctx, task.as_ref(), work.boxed());
         tokio::select! {
             biased;
             ended = work => retry_with_new_password(&ctx, ended),

@@ -109,6 +109,9 @@ impl Job {
 
     /// Returns the extent of a partition that can still be split, or `None` if it has started.
     pub(crate) fn splittable_extent(&self, no: PartitionNo) -> Option<PartitionExtent> {
+        if self.is_protected(self.table_of(no)?) {
+            return None;
+        }
         let (table, _, buckets) = self.index.layout.get(no.0 as usize)?;
         let buckets = buckets.len() as u32;
         let untouched = self.partition(no)?.epoch == Epoch(0);

@@ -34,7 +34,7 @@ pub(crate) struct SnapshotState {
     pub(super) members: BTreeMap<WorkerId, TaskNo>,
     /// Workers that could not import this snapshot.
     pub(super) declined: BTreeSet<WorkerId>,
-    /// Tables that invalidated an earlier snapshot and are now locked against that change.
+    /// Tables whose DDL ended an earlier snapshot, and which later ones therefore read first.
     pub(super) protected: BTreeSet<TableNo>,
     /// Snapshots lost through errors since the job was started or resumed.
     pub(super) failures: u16,

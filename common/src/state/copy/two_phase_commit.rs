@@ -258,7 +258,9 @@ impl State {
             ErrorClass::Transient | ErrorClass::Fenced => attempt >= attempts_max,
         };
         if let Some(worker) = holder {
-            stop |= self.job_mut(lease.job)?.lose_holder(worker, &failure);
+            stop |= self
+                .job_mut(lease.job)?
+                .lose_holder(worker, lease.unit, &failure);
         }
         let is_fatal = stop
             && !self.suspend_failed_table(lease, &failure)

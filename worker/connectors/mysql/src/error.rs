@@ -13,6 +13,7 @@ pub const XA_RBROLLBACK: u16 = 1402;
 /// ER_PARSE_ERROR: the server cannot parse the statement.
 pub const SYNTAX_ERROR: u16 = 1064;
 pub const LOCK_WAIT_TIMEOUT: u16 = 1205;
+pub const QUERY_INTERRUPTED: u16 = 1317;
 pub const DUPLICATE_KEY: u16 = 1062;
 /// Server error: a value was truncated or is not a member of its `ENUM`.
 pub const DATA_TRUNCATED: u16 = 1265;
@@ -78,6 +79,11 @@ impl MysqlError {
             ),
         }
     }
+}
+
+/// Returns whether `KILL QUERY` ended a statement, which leaves its transaction intact.
+pub fn is_cancellation(error: &Error) -> bool {
+    error.has_server_code(&ServerCode::Number(QUERY_INTERRUPTED.into()))
 }
 
 /// Classifies a driver error from `endpoint`, which has the given role in the job.

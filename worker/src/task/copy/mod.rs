@@ -2,6 +2,7 @@
 
 pub(super) mod large_objects;
 pub(super) mod partition;
+pub(crate) mod read_ahead;
 pub(super) mod row_digest;
 pub(super) mod snapshot;
 pub(super) mod source_write_check;

@@ -22,6 +22,7 @@ use common::protocol::messages::WorkUnitOutcome;
 use common::row::batch::RowBatch;
 use connector_base::shared::commit_and_stop_signals::{UnitSignal, UnitStopReason, wait_for_stop};
 use connector_base::shared::fault_injection;
+use connector_base::shared::lock_yield::LockOwner;
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, RecoveryOutcome, Result, SourceReader,
     TargetWriter,
@@ -32,6 +33,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::read_ahead;
 use super::row_digest::DigestBuilder;
 use super::transforming_reader;
 use crate::runtime::metrics::RowStage;
@@ -154,7 +156,8 @@ async fn prepare(
     writer.keep_to(ctx.throttle.batch_size.clone());
     let (sender, mut queue) = mpsc::channel(limits::BATCH_QUEUE);
     let mut reading = JoinSet::new();
-    reading.spawn(read_tables(reads, ctx.throttle.batch_size.clone(), sender));
+    let owner = LockOwner::current().expect("partitions run under a lock owner");
+    reading.spawn(owner.run(read_tables(reads, ctx.throttle.batch_size.clone(), sender).boxed()));
     let outcome = load_and_prepare(ctx, writer, &mut queue, specs.len(), current).await;
     reading.shutdown().await;
     outcome
@@ -233,15 +236,9 @@ fn plan_read(ctx: &TaskContext, spec: PartitionSpec) -> Result<Option<TableRead>
         return Ok(None);
     }
     let table = ctx.table(spec.table)?;
-    let reservation = MemoryReservation::for_rows_of(&table.source);
     let fingerprint = DigestBuilder::new(&table);
-    let condition = row_scope::source_condition(ctx, &row_scope::table_scope(ctx, &table)?);
-    let mut request = ReadRequest::source(&table, spec.columns, spec.ranges).matching(condition);
-    request.binary = table.binary;
-    request.portion = ctx.throttle.batch_size.clone();
-    request.room = reservation.clone();
-    request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
-    request.counted = needs_count(ctx.plan()?, &table);
+    let request = read_request(ctx, &table, spec)?;
+    let reservation = request.room.clone();
     let transform = transforming_reader::compile_transform(ctx, &table)?;
     let (shared, unit_throttle) = (Arc::clone(&ctx.shared), Arc::clone(&ctx.throttle));
     let left_out = move |(rows, bytes)| {
@@ -250,10 +247,25 @@ fn plan_read(ctx: &TaskContext, spec: PartitionSpec) -> Result<Option<TableRead>
     };
     let opening = transforming_reader::read_for_copy(ctx, request, transform, left_out)?;
     Ok(Some(TableRead {
-        opening: opening.boxed(),
+        opening: read_ahead::after_yield(ctx, opening.boxed()).boxed(),
         fingerprint,
         reservation,
     }))
+}
+
+pub(super) fn read_request(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    spec: PartitionSpec,
+) -> Result<ReadRequest> {
+    let condition = row_scope::source_condition(ctx, &row_scope::table_scope(ctx, table)?);
+    let mut request = ReadRequest::source(table, spec.columns, spec.ranges).matching(condition);
+    request.binary = table.binary;
+    request.portion = read_ahead::batch_size(ctx);
+    request.room = MemoryReservation::for_rows_of(&table.source);
+    request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
+    request.counted = needs_count(ctx.plan()?, table);
+    Ok(request)
 }
 
 /// Returns whether the server must count each partition as it is read. With CDC, verification

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::mismatch_list::MismatchList;
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::copy::transforming_reader;
+use crate::task::copy::{read_ahead, transforming_reader};
 use crate::task::row_scope;
 
 /// Number of times that a range without a snapshot is read again before a row count mismatch is an
@@ -125,7 +125,7 @@ impl<'a> RangeReader<'a> {
         filtered: Arc<AtomicU64>,
     ) -> Result<Box<dyn SourceReader>> {
         let mut request = self.request(end);
-        request.portion = self.ctx.throttle.batch_size.clone();
+        request.portion = read_ahead::batch_size(self.ctx);
         request.room = reservation.clone();
         // In a migration, rows that the target's reader loses are reported as missing.
         request.counted = end == MonitoredSide::Source || !self.ctx.job.spec.purpose.is_migration();

@@ -18,7 +18,7 @@ use super::throttled_range_reader::RangeScan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::row_digest::DigestBuilder;
-use crate::task::copy::transforming_reader;
+use crate::task::copy::{read_ahead, transforming_reader};
 use crate::task::row_scope;
 
 /// The part of a table whose digest is computed.
@@ -127,7 +127,7 @@ async fn compute_digest(
 ) -> Result<Digest> {
     let mut fingerprint = DigestBuilder::new(table);
     request.binary = table.binary;
-    request.portion = ctx.throttle.batch_size.clone();
+    request.portion = read_ahead::batch_size(ctx);
     request.room = MemoryReservation::for_rows_of(&table.source);
     let mut scan = if at_source {
         let transform = transforming_reader::compile_transform(ctx, table)?;

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::runtime::metrics::RowStage;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::read_ahead;
 
 /// Longest pause for the rate limit. A server disconnects a stalled reader after about 60 seconds.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
@@ -41,6 +42,7 @@ impl<'a> RangeScan<'a> {
             MonitoredSide::Source => WaitOn::Source,
             MonitoredSide::Target => WaitOn::Target,
         };
+        let opening = read_ahead::after_yield(ctx, opening);
         let reader = ctx.meter.timed(wait, opening).await?;
         let started = Instant::now();
         Ok(Self {

@@ -140,7 +140,15 @@ impl Job {
 
     /// Handles a failure found by [`Job::failed_holder`]. One that names a table invalidates the snapshot on all
     /// workers. Returns whether the job has lost too many snapshots to continue.
-    pub(crate) fn lose_holder(&mut self, worker: WorkerId, failure: &Failure) -> bool {
+    pub(crate) fn lose_holder(
+        &mut self,
+        worker: WorkerId,
+        unit: WorkUnit,
+        failure: &Failure,
+    ) -> bool {
+        // A Hold task names a table only if it has yielded the table's lock, which is not an error.
+        let hold = self.snapshot.members.get(&worker).copied();
+        let has_yielded = failure.table.is_some() && hold.map(WorkUnit::Task) == Some(unit);
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         let table = failure
             .table
@@ -151,7 +159,10 @@ impl Job {
             .extend(table.map(|at| TableNo(at as u32)));
         self.remove_holder(worker);
         if table.is_some() || self.holders().next().is_none() {
-            self.snapshot.failures = self.snapshot.failures.saturating_add(1);
+            self.snapshot.failures = self
+                .snapshot
+                .failures
+                .saturating_add(u16::from(!has_yielded));
             self.close_snapshot();
         }
         self.snapshot.failures >= limits::ATTEMPTS_MAX
@@ -193,6 +204,33 @@ impl Job {
                 .filter_map(|(_, opened)| opened.export.clone())
                 .collect(),
             protected: self.snapshot.protected.clone(),
+        }
+    }
+
+    /// Returns whether holders store the table's partitions, which must then keep their ranges.
+    pub(crate) fn is_protected(&self, table: TableNo) -> bool {
+        self.snapshot.protected.contains(&table)
+    }
+
+    /// Adds the partitions of the protected tables that a worker can store, smallest table first.
+    pub(super) fn list_protected_partitions(&self, request: &mut OpenSnapshotRequest) {
+        let Some(plan) = &self.plan else { return };
+        let with_size = |no: &TableNo| (plan.table(*no).source.bytes_estimate, *no);
+        let mut tables = Vec::from_iter(request.protected.iter().map(with_size));
+        tables.sort_unstable();
+        let (mut bytes, mut ranges) = (0, 0);
+        for (size, table) in tables {
+            let layout = (0u32..).map(PartitionNo).zip(&self.index.layout);
+            let own = layout.filter(|(_, (no, ..))| *no == table);
+            let specs = Vec::from_iter(own.filter_map(|(no, _)| self.partition_spec(no)));
+            bytes = size.saturating_add(bytes);
+            ranges += specs.iter().map(|spec| spec.ranges.len()).sum::<usize>();
+            if bytes > limits::READ_AHEAD_BYTES_MAX || ranges > limits::READ_AHEAD_RANGES_MAX {
+                return;
+            }
+            for spec in &specs {
+                request.add_protected_partition(spec);
+            }
         }
     }
 

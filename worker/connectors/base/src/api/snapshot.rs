@@ -16,7 +16,8 @@ pub struct SnapshotRequest {
     pub sessions: u32,
     /// Import this [`Snapshot::export`] instead of taking a new snapshot.
     pub import: Option<String>,
-    /// Tables to lock, for the snapshot's lifetime, against changes that would invalidate it.
+    /// Tables to lock against changes that would invalidate the snapshot, until
+    /// [`Snapshot::unlock_protected`].
     pub protected: Vec<TableSchema>,
     /// Tables whose writers may be blocked briefly to synchronize the sessions.
     pub lockable: Vec<TableSchema>,
@@ -49,6 +50,17 @@ pub trait Snapshot: Send + Sync {
     /// Reads the next chunks of large objects in the snapshot. See `Connector::pieces`.
     async fn pieces(&self, _: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         Ok(Vec::new())
+    }
+
+    /// Releases the locks on [`SnapshotRequest::protected`], after which the snapshot can be exported.
+    /// Call it at most once, and with no reader open.
+    async fn unlock_protected(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    /// The alternative to [`Snapshot::unlock_protected`] that keeps the locks until the snapshot ends.
+    async fn keep_protected(&mut self) -> Result<()> {
+        Ok(())
     }
 
     /// Uses each idle session once; fails if no session is left.

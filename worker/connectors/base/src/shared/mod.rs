@@ -8,6 +8,7 @@ pub mod connection;
 pub mod date_conversion;
 pub mod fault_injection;
 pub mod lease_validity;
+pub mod lock_yield;
 pub mod preflight;
 pub mod read;
 pub mod recovery;

@@ -13,7 +13,8 @@ use common::row::batch::RowBatch;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, PoolTicket};
-use connector_base::shared::connection::server_instance_pin::InstanceObservation;
+use connector_base::shared::connection::server_instance_pin::{InstanceObservation, number_column};
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::{MemoryReservation, Result, Role};
 use futures::FutureExt;
 use mysql_async::consts::{CapabilityFlags, StatusFlags};
@@ -26,6 +27,7 @@ use super::packet_framing::{
 };
 use super::session::instance_identity::{GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
 use super::session::{self, MysqlHost, SessionUse, session_setup_sql};
+use super::table_tracking::watch_statement;
 use crate::error::{MysqlError, classify};
 
 const COM_QUIT: u8 = 1;
@@ -45,6 +47,8 @@ pub struct TextProtocolClient {
     instance: Option<InstanceObservation>,
     /// The server's status after the last complete result.
     status: StatusFlags,
+    connection_id: u64,
+    pub(crate) watch: SessionWatch,
 }
 
 /// A pooled client. Dropping it sends `COM_QUIT`, so that the server logs no aborted connection.
@@ -73,6 +77,7 @@ impl TextProtocolClient {
             && rows.confirm_instance(host).await.is_some()
         {
             (rows.role, rows.ticket) = (role, Some(ticket));
+            rows.watch = SessionWatch::new(host, rows.connection_id);
             return Some(rows);
         }
         TextProtocolClient::connect(host, role).await
@@ -95,13 +100,21 @@ impl TextProtocolClient {
             ticket: None,
             instance: None,
             status: StatusFlags::empty(),
+            connection_id: 0,
+            watch: SessionWatch::default(),
         };
         let mariadb = version.contains("MariaDB");
         let settings = session_setup_sql(mariadb, &version, SessionUse::Read, "READ COMMITTED");
         let galera = session::may_be_galera(&version).then_some(session::GALERA_SYNC_WAIT);
         let statements: Vec<&str> = settings.iter().map(String::as_str).chain(galera).collect();
-        rows.start(&statements.join("; ")).await.ok()?;
-        for _ in 1..settings.len() {
+        // A proxy invents the ID in the greeting. LIMIT overrides `sql_select_limit`.
+        let sql = format!("SELECT CONNECTION_ID() LIMIT 1; {}", statements.join("; "));
+        let id = rows
+            .row_with_timeout(&sql, 1, limits::STATEMENT_DEADLINE_MS)
+            .await
+            .ok()?;
+        rows.connection_id = number_column(&id, 0);
+        for _ in 0..settings.len() {
             rows.read_response().await.ok()?;
         }
         if galera.is_some() {
@@ -110,6 +123,7 @@ impl TextProtocolClient {
             let _ = rows.read_response().await;
         }
         rows.confirm_instance(host).await?;
+        rows.watch = SessionWatch::new(host, rows.connection_id);
         rows.ticket = Some(host.pool.new_ticket());
         Some(rows)
     }
@@ -127,6 +141,7 @@ impl TextProtocolClient {
 
     /// Sends a statement and reads the response up to the first row.
     pub async fn start(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
+        watch_statement(&self.watch, sql);
         self.ticket.take_if(|_| pool::changes_session(sql));
         let mut command = Vec::with_capacity(sql.len() + 1);
         command.push(COM_QUERY);
@@ -255,6 +270,7 @@ impl TextProtocolClient {
     /// Ends any transaction in the background and returns the connection to the pool. The last
     /// result must have been read to its end.
     pub fn return_to_pool(mut self) {
+        self.watch = SessionWatch::default();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();
         let ticket = self.ticket.take();

@@ -3,18 +3,23 @@
 //!
 //! After each read the session rolls back to a savepoint. That releases the table's metadata lock, so DDL is not blocked
 //! for the whole copy, and it proves that the transaction is still the same.
+//!
+//! MariaDB with a binlog keeps the locks until the transaction ends. There, an additional session reads the protected
+//! tables and is then closed.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::base::limits;
 use common::protocol::snapshot_task::TableCount;
 use common::row::batch::RowBatch;
 use common::schema::{Engine, TableSchema};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
+use connector_base::shared::lock_yield::LockOwner;
 use connector_base::shared::read::row_count;
 use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
@@ -28,21 +33,38 @@ use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::capacity;
 use crate::connection::quote::table_name;
 use crate::connection::session::{MysqlHost, SessionUse};
+use crate::error::is_cancellation;
 
 /// ER_TABLE_DEF_CHANGED: the table was rebuilt after the snapshot was taken.
 const DEFINITION_CHANGED: u16 = 1412;
 /// Timeout in milliseconds for acquiring the table locks, and separately for holding them.
 const LOCK_MS: u64 = 1_000;
+/// Attempts to begin sessions at one binlog position, and the number of them in which InnoDB must
+/// also have been idle.
+const POSITION_ATTEMPTS: u32 = 200;
+const IDLE_ATTEMPTS: u32 = 20;
+const POSITION_READINGS: usize = 3;
+const BEGIN: &str = "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY";
 
-/// A pooled connection. It is `None` while in use, and permanently after a failure.
-type SessionSlot = Option<ReadConnection>;
+/// A pooled session.
+struct SessionSlot {
+    /// `None` while in use, and permanently after a failure.
+    link: Option<ReadConnection>,
+    /// Whether the session still has metadata locks after a rollback to its savepoint.
+    keeps_locks: bool,
+}
+
 type Reply<T> = oneshot::Sender<Result<T>>;
 
 /// A pool of sessions that each hold a consistent snapshot open.
 pub struct MysqlSnapshot {
     host: MysqlHost,
     pool: Arc<SnapshotPool<SessionSlot>>,
-    began_under_lock: bool,
+    /// The sessions that replace the pool after the protected tables have been read.
+    successors: Option<Arc<SnapshotPool<SessionSlot>>>,
+    is_synchronized: bool,
+    /// Whether the server keeps metadata locks until the transaction ends.
+    keeps_locks: bool,
     /// Background tasks that run the queries, so that cancelling a read does not lose its session.
     reads: Mutex<JoinSet<()>>,
 }
@@ -54,6 +76,8 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
         .await?
         .unwrap_or(i64::MAX)
         / 2;
+    let keeps_locks = session.info.mariadb
+        && session.query_value("SELECT @@log_bin").await?.as_deref() == Some("1");
     drop(session);
     let mut conns = vec![connect(host).await?];
     let more = 1..i64::from(request.sessions).min(spare + 1);
@@ -63,24 +87,101 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
             .into_iter()
             .flatten(),
     );
-    let began_under_lock = conns.len() > 1 && !request.lockable.is_empty();
-    if began_under_lock {
+    let (wanted, has_protected) = (conns.len(), !request.protected.is_empty());
+    if keeps_locks && has_protected {
+        conns.extend(connect(host).await.ok());
+    }
+    let is_synchronized = if conns.len() > 1 && !request.lockable.is_empty() {
         begin_under_lock(host, &request.lockable, &mut conns).await?;
+        true
+    } else if conns.len() > wanted {
+        begin_at_one_position(&mut conns).await?
     } else {
         begin(&mut conns).await?;
+        false
+    };
+    if !is_synchronized {
+        conns.truncate(wanted);
     }
-    for conn in &mut conns {
-        for table in &request.protected {
-            lock_definition(conn, host, table).await?;
+    let mut successors = None;
+    if conns.len() > wanted {
+        successors = Some(new_pool(conns.split_off(1), keeps_locks).await?);
+    }
+    if has_protected {
+        for conn in &mut conns {
+            conn.run("SAVEPOINT unlocked").await?;
+            for table in &request.protected {
+                lock_definition(conn, host, table).await?;
+            }
         }
-        conn.run("SAVEPOINT sterna").await?;
     }
     Ok(MysqlSnapshot {
         host: host.clone(),
-        pool: SnapshotPool::new(conns.into_iter().map(Some).collect(), Option::is_some),
-        began_under_lock,
+        pool: new_pool(conns, keeps_locks || has_protected).await?,
+        successors,
+        is_synchronized,
+        keeps_locks,
         reads: Mutex::default(),
     })
+}
+
+async fn new_pool(
+    links: Vec<ReadConnection>,
+    keeps_locks: bool,
+) -> Result<Arc<SnapshotPool<SessionSlot>>> {
+    let mut slots = Vec::new();
+    for mut link in links {
+        link.run("SAVEPOINT sterna").await?;
+        if !keeps_locks {
+            link.watch().set_idle();
+        }
+        slots.push(SessionSlot {
+            link: Some(link),
+            keeps_locks,
+        });
+    }
+    Ok(SnapshotPool::new(slots, |slot| slot.link.is_some()))
+}
+
+/// Begins the transactions repeatedly until MariaDB reports one binlog position for all of them, and
+/// returns whether it did. The position counts only if InnoDB was idle or the binlog is receiving the
+/// writes, which is not the case on every replica.
+async fn begin_at_one_position(links: &mut [ReadConnection]) -> Result<bool> {
+    let (mut first, mut previous) = (None, Vec::new());
+    for attempt in 0..POSITION_ATTEMPTS {
+        begin(links).await?;
+        // Another session's SHOW STATUS can overwrite a reading, so each must be repeated.
+        let mut rows = Vec::new();
+        for at in 0..POSITION_READINGS * links.len() {
+            rows.push(snapshot_position(&mut links[at / POSITION_READINGS]).await?);
+        }
+        let Some(Some(position)) = rows[0].first().cloned() else {
+            break;
+        };
+        let is_shared = rows.iter().all(|row| row.first() == rows[0].first());
+        let is_idle = rows.iter().all(|row| *row == previous);
+        let is_logging = *first.get_or_insert_with(|| position.clone()) != position;
+        if is_idle || (is_shared && is_logging && attempt >= IDLE_ATTEMPTS) {
+            return Ok(true);
+        }
+        previous = rows.swap_remove(0);
+    }
+    Ok(false)
+}
+
+/// Returns the binlog position of the session's snapshot, and InnoDB's current transaction counter.
+async fn snapshot_position(link: &mut ReadConnection) -> Result<Vec<Option<String>>> {
+    let sql = "SELECT GROUP_CONCAT(IF(variable_name LIKE 'BINLOG%', variable_value, NULL) ORDER BY \
+               variable_name), MAX(IF(variable_name LIKE 'INNODB%', variable_value, NULL)) FROM \
+               information_schema.session_status WHERE variable_name IN ('BINLOG_SNAPSHOT_FILE', \
+               'BINLOG_SNAPSHOT_POSITION', 'INNODB_MAX_TRX_ID')";
+    match link {
+        ReadConnection::Direct(rows) => {
+            rows.row_with_timeout(sql, 2, limits::STATEMENT_DEADLINE_MS)
+                .await
+        }
+        ReadConnection::Driver(session) => Ok(session.query_row(sql).await?.unwrap_or_default()),
+    }
 }
 
 async fn connect(host: &MysqlHost) -> Result<ReadConnection> {
@@ -96,7 +197,7 @@ async fn connect(host: &MysqlHost) -> Result<ReadConnection> {
 async fn begin(links: &mut [ReadConnection]) -> Result<()> {
     let mut beginning = Vec::new();
     for link in links {
-        beginning.push(link.run("START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY"));
+        beginning.push(link.run(BEGIN));
     }
     try_join_all(beginning).await?;
     Ok(())
@@ -160,7 +261,7 @@ async fn count_together(
     host: &MysqlHost,
     requests: &[ReadRequest],
 ) -> Option<Vec<u64>> {
-    let mut link = slot.take()?;
+    let mut link = slot.link.take()?;
     let locks = Vec::from_iter(
         requests
             .iter()
@@ -182,8 +283,17 @@ async fn count_together(
 }
 
 async fn return_connection(slot: &mut SessionSlot, mut link: ReadConnection) {
-    if link.run("ROLLBACK TO SAVEPOINT sterna").await.is_ok() {
-        *slot = Some(link);
+    let rollback = "ROLLBACK TO SAVEPOINT sterna";
+    let result = match link.run(rollback).await {
+        // The cancellation was meant for the read.
+        Err(failed) if is_cancellation(&failed.error) => link.run(rollback).await,
+        result => result,
+    };
+    if result.is_ok() {
+        if !slot.keeps_locks {
+            link.watch().set_idle();
+        }
+        slot.link = Some(link);
     }
 }
 
@@ -192,12 +302,18 @@ async fn open_reader(
     host: &MysqlHost,
     request: &ReadRequest,
 ) -> Result<MysqlReader> {
-    let mut link = slot.take().ok_or_else(session_closed_error)?;
+    let mut link = slot.link.take().ok_or_else(session_closed_error)?;
     if let Err(error) = lock_definition(&mut link, host, &request.table).await {
         return_connection(slot, link).await;
         return Err(error);
     }
-    MysqlReader::in_transaction(link, host, request).await
+    match link.count(host, request).await {
+        Err(error) if is_cancellation(&error) => {
+            return_connection(slot, link).await;
+            Err(error)
+        }
+        count => MysqlReader::in_transaction(link, host, request, count?).await,
+    }
 }
 
 /// Reads batches on request, and returns the session to the pool when the caller drops its reader.
@@ -221,7 +337,12 @@ async fn serve_reads(
     while let Some(reply) = receiver.recv().await {
         let batch = reader.next().await;
         let is_broken = batch.is_err();
+        let is_cancelled = batch.as_ref().is_err_and(is_cancellation);
         drop(reply.send(batch));
+        if is_cancelled {
+            reader.mark_cancelled();
+            break;
+        }
         if is_broken {
             return;
         }
@@ -261,7 +382,10 @@ impl MysqlSnapshot {
     fn spawn(&self, read: impl Future<Output = ()> + Send + 'static) {
         let mut reads = self.reads.lock().unwrap_or_else(PoisonError::into_inner);
         while reads.try_join_next().is_some() {}
-        reads.spawn(read);
+        match LockOwner::current() {
+            Some(borrower) => reads.spawn(borrower.scope(read)),
+            None => reads.spawn(read),
+        };
     }
 
     /// Counts the tables together if possible, and otherwise separately, so that an error names its table.
@@ -297,7 +421,7 @@ impl Snapshot for MysqlSnapshot {
     }
 
     fn is_synchronized(&self) -> bool {
-        self.began_under_lock || self.sessions() == 1
+        self.is_synchronized || self.sessions() == 1
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
@@ -318,9 +442,34 @@ impl Snapshot for MysqlSnapshot {
         Ok(counts)
     }
 
+    async fn unlock_protected(&mut self) -> Result<()> {
+        if let Some(successors) = self.successors.take() {
+            self.pool = successors;
+            return Ok(());
+        }
+        let mut links = Vec::new();
+        while let Ok(mut slot) = self.pool.borrow().await {
+            links.extend(slot.link.take());
+        }
+        if links.is_empty() {
+            return Err(session_closed_error());
+        }
+        for link in &mut links {
+            link.run("ROLLBACK TO SAVEPOINT unlocked").await?;
+        }
+        self.pool = new_pool(links, self.keeps_locks).await?;
+        Ok(())
+    }
+
+    async fn keep_protected(&mut self) -> Result<()> {
+        // Other sessions would wait behind the DDL that the locking session blocks.
+        self.successors = None;
+        Ok(())
+    }
+
     async fn keep_alive(&self) -> Result<()> {
         for mut slot in self.pool.borrow_idle() {
-            if let Some(link) = slot.take() {
+            if let Some(link) = slot.link.take() {
                 return_connection(&mut slot, link).await;
             }
         }

@@ -5,6 +5,7 @@ pub(crate) mod capacity;
 pub mod copy_format;
 pub(crate) mod load_probe;
 pub(crate) mod lock_holders;
+mod lock_probe;
 pub(crate) mod managed_services;
 pub(crate) mod pg_stat_visibility;
 pub(crate) mod quote;

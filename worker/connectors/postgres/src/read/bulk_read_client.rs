@@ -12,7 +12,8 @@ use common::base::limits;
 use connector_base::shared::connection::buffered_socket::BufferedSocket;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, PoolTicket};
-use connector_base::shared::connection::server_instance_pin::InstanceObservation;
+use connector_base::shared::connection::server_instance_pin::{InstanceObservation, number_column};
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::{MemoryReservation, Result, Role};
 use pgwire_replication::protocol::framing;
 use tokio::time::{Instant, timeout};
@@ -46,6 +47,9 @@ pub struct PgBulkConnection {
     is_modified: bool,
     /// Statements to send with the next query, each followed by a semicolon.
     deferred: String,
+    /// The backend's process ID.
+    pid: u64,
+    watch: SessionWatch,
 }
 
 /// The reason why [`PgBulkConnection::fill`] returned.
@@ -95,6 +99,8 @@ impl PgBulkConnection {
             instance: None,
             is_modified: true,
             deferred: String::new(),
+            pid: 0,
+            watch: SessionWatch::default(),
         };
         rows.configure(host).await
     }
@@ -105,17 +111,21 @@ impl PgBulkConnection {
         let pin = host.instance.as_ref().filter(|pin| !pin.is_unidentified());
         if self.is_modified || (pin.is_some() && self.instance.is_none()) {
             let settings = session_settings(PgPurpose::Read, Role::Source);
-            let mut sql = format!("RESET ALL; {settings}; {RESTORE_SEARCH_PATH}");
-            if pin.is_some() {
-                sql = format!("{sql}; COPY ({RUNTIME_ID_QUERY}) TO STDOUT");
-            }
+            let identity = pin.map_or("SELECT NULL, NULL", |_| RUNTIME_ID_QUERY);
+            let sql = format!(
+                "RESET ALL; {settings}; {RESTORE_SEARCH_PATH}; COPY ({identity}, \
+                 pg_catalog.pg_backend_pid()) TO STDOUT"
+            );
             let row = self
                 .copied_row(&sql, limits::STATEMENT_DEADLINE_MS)
                 .await
                 .ok()?;
             self.instance = pin.map(|_| InstanceObservation::parse(&row));
+            self.pid = number_column(&row, 2);
             self.is_modified = false;
         }
+        self.watch = SessionWatch::new(host, self.pid);
+        self.watch.set_active();
         match pin {
             Some(pin) if !pin.recognizes(self.instance.as_ref()?) => None,
             _ => Some(self),
@@ -326,6 +336,7 @@ impl PgBulkConnection {
 
     /// Returns the connection to the pool. Every statement must have been read to its end.
     pub fn return_to_pool(mut self) {
+        self.watch = SessionWatch::default();
         self.deferred.clear();
         self.set_read_deadline(limits::TRANSFER_DEADLINE_MS);
         self.wire.reservation = MemoryReservation::default();

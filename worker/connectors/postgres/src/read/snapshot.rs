@@ -4,8 +4,8 @@
 //!
 //! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table.
 //! Locking every table for the whole copy would queue the application behind any DDL statement, so
-//! each read checks its table instead. Only protected tables are locked. The holding session reads
-//! those, because another session would wait behind blocked DDL.
+//! each read checks its table instead. Protected tables are normally locked until they have been read.
+//! The holding session reads those, because another session would wait behind blocked DDL.
 //!
 //! An older standby can export a snapshot without its transactions in progress. An importing session
 //! then marks their rows as aborted, which hides these rows on the standby even after the commit.
@@ -50,9 +50,10 @@ const EXPORT_IF_IDLE_QUERY: &str = "SELECT pg_catalog.pg_export_snapshot() FROM 
 /// A snapshot and the session that keeps it alive.
 pub struct PostgresSnapshot {
     host: PgEndpoint,
-    /// The identifier for imports, or `None` if the snapshot cannot be exported safely.
+    /// The identifier for imports, or `None` if the holding session must read.
     id: Option<String>,
     holder: Arc<SnapshotPool<PgSession>>,
+    /// The tables that the holding session has locked.
     protected: Vec<TableRef>,
     version: ServerVersion,
 }
@@ -64,14 +65,14 @@ pub async fn open_snapshot(
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     let mut id = begin_and_export(&mut session, host, request).await?;
     for _ in 1..EXPORT_ATTEMPTS {
-        if id.is_some() {
+        if id.is_some() || !request.protected.is_empty() {
             break;
         }
         session.run("ROLLBACK").await?;
         sleep(EXPORT_PAUSE).await;
         id = begin_and_export(&mut session, host, request).await?;
     }
-    if id.is_none() {
+    if id.is_none() && request.protected.is_empty() {
         tracing::warn!("this standby cannot export its snapshot safely, so one session reads it");
     }
     session.run("SAVEPOINT held").await?;
@@ -95,6 +96,10 @@ async fn begin_and_export(
         None => (BEGIN_SNAPSHOT.to_owned(), ""),
     };
     session.run(&begin).await?;
+    if request.protected.is_empty() {
+        return export_if_safe(session).await;
+    }
+    session.run("SAVEPOINT unlocked").await?;
     // LOCK does not take the transaction's snapshot.
     for table in &request.protected {
         let name = qualified_name(host, table);
@@ -102,6 +107,12 @@ async fn begin_and_export(
             .run(&format!("LOCK TABLE {name} IN ACCESS SHARE MODE{wait}"))
             .await?;
     }
+    // This takes the snapshot, which a subtransaction cannot export.
+    session.run("SELECT 1").await?;
+    Ok(None)
+}
+
+async fn export_if_safe(session: &mut PgSession) -> Result<Option<String>> {
     let server = &session.server;
     let export = if server.in_recovery && !server.version_num.exports_standby_snapshots() {
         EXPORT_IF_IDLE_QUERY
@@ -123,10 +134,23 @@ fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
 }
 
 impl PostgresSnapshot {
-    /// Returns the snapshot to import for a read, or `None` if the holding session must read.
-    fn import_id(&self, request: &ReadRequest) -> Option<&str> {
-        let is_protected = self.protected.contains(&request.table.place());
-        self.id.as_deref().filter(|_| !is_protected)
+    /// Returns the snapshot to import for reads, or `None` if the holding session must read.
+    fn import_id(&self, requests: &[ReadRequest]) -> Option<&str> {
+        let is_locked = |request: &ReadRequest| self.protected.contains(&request.table.place());
+        self.id
+            .as_deref()
+            .filter(|_| !requests.iter().any(is_locked))
+    }
+
+    /// Leaves the subtransaction that locked the protected tables, and exports the snapshot.
+    async fn export_after(&mut self, rollback: &str) -> Result<()> {
+        let mut session = self.holder.borrow().await?;
+        session
+            .run(&format!("{rollback}; RELEASE unlocked"))
+            .await?;
+        self.id = export_if_safe(&mut session).await?;
+        session.run("SAVEPOINT held").await?;
+        Ok(())
     }
 
     async fn holding_session(&self) -> Result<BorrowedSession<PgSession>> {
@@ -266,7 +290,7 @@ impl Snapshot for PostgresSnapshot {
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let host = &self.host;
-        let Some(id) = self.import_id(&request) else {
+        let Some(id) = self.import_id(std::slice::from_ref(&request)) else {
             let mut session = self.holding_session().await?;
             self.check_table(&mut session, &request).await?;
             return Ok(Box::new(
@@ -296,24 +320,23 @@ impl Snapshot for PostgresSnapshot {
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
         let mut counts = Vec::with_capacity(requests.len());
-        let runs = Vec::from_iter(requests.chunk_by(|a, b| self.import_id(a) == self.import_id(b)));
-        for run in runs {
-            let mut imported = match self.import_id(&run[0]) {
-                Some(id) => Some(self.imported_session(id).await?),
-                None => None,
-            };
-            for batch in batches(run, |request| &request.table) {
-                counts.extend(match &mut imported {
-                    Some(session) => self.count_tables(session, batch).await?,
-                    None => {
-                        let mut holder = self.holding_session().await?;
-                        self.count_tables(&mut holder, batch).await?
-                    }
-                });
-            }
-            if let Some(mut session) = imported {
-                session.run("COMMIT").await?;
-            }
+        let mut imported = match self.import_id(requests) {
+            Some(id) => Some(self.imported_session(id).await?),
+            None => None,
+        };
+        for batch in batches(requests, |request| &request.table) {
+            counts.extend(match &mut imported {
+                Some(session) => self.count_tables(session, batch).await?,
+                None => {
+                    let mut holder = self.holding_session().await?;
+                    let counts = self.count_tables(&mut holder, batch).await?;
+                    holder.run(RELEASE_READ_LOCKS).await?;
+                    counts
+                }
+            });
+        }
+        if let Some(mut session) = imported {
+            session.run("COMMIT").await?;
         }
         Ok(counts)
     }
@@ -327,6 +350,15 @@ impl Snapshot for PostgresSnapshot {
         let chunks = large_objects::read_chunks(&mut session, read).await?;
         session.run("COMMIT").await?;
         Ok(chunks)
+    }
+
+    async fn unlock_protected(&mut self) -> Result<()> {
+        self.protected.clear();
+        self.export_after("ROLLBACK TO unlocked").await
+    }
+
+    async fn keep_protected(&mut self) -> Result<()> {
+        self.export_after(RELEASE_READ_LOCKS).await
     }
 
     async fn keep_alive(&self) -> Result<()> {

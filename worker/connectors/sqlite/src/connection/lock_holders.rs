@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 const LISTED_MAX: usize = 3;
 /// Offset of the bytes that SQLite locks in a database file. See
 /// <https://www.sqlite.org/fileformat.html#the_lock_byte_page>.
-const LOCK_PAGE_OFFSET: u64 = 1 << 30;
+pub(super) const LOCK_PAGE_OFFSET: u64 = 1 << 30;
 /// Offset of the byte in the `-shm` file that a writer locks in WAL mode. See
 /// <https://www.sqlite.org/walformat.html#locks>.
 const WAL_WRITE_LOCK_OFFSET: u64 = 120;

@@ -5,8 +5,8 @@
 //! session therefore remains usable after a call times out or its future is dropped.
 //!
 //! Never open a database file with `std::fs`: closing that descriptor would release all POSIX locks
-//! that this process holds on the file, including those of a running transaction. Write detection
-//! is the only exception, and it keeps its descriptors open.
+//! that this process holds on the file, including those of a running transaction. Use
+//! `database_file`, which keeps its descriptors open.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::limits;
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::{Error, Result, Role};
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, InterruptHandle, OpenFlags, params_from_iter};
@@ -22,6 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lock_holders::LockWaitGuard;
+use super::lock_probe::SqliteLockProbe;
 use super::reuse::{self, ReuseTicket};
 use super::value_types::SqliteValue;
 pub use super::value_types::{SqliteParams, SqliteRow, args, bind, cell};
@@ -114,6 +116,7 @@ pub struct SqliteSession {
     row_buffer: usize,
     /// Present if the connection enters the pool when the session ends.
     ticket: Option<Box<ReuseTicket>>,
+    _watch: SessionWatch,
 }
 
 impl SqliteSession {
@@ -147,6 +150,7 @@ impl SqliteSession {
                         context,
                         row_buffer,
                         ticket: None,
+                        _watch: watch_reader(path, access),
                     });
                 }
                 // Another connection is opening, closing or recovering the WAL.
@@ -175,6 +179,7 @@ impl SqliteSession {
             return Ok(SqliteSession {
                 interrupt: conn.get_interrupt_handle(),
                 owner: ConnectionOwner::Idle(Mutex::new(conn)),
+                _watch: watch_reader(&path, access),
                 context: SqliteErrorContext { role, path },
                 row_buffer,
                 ticket: Some(ticket),
@@ -454,6 +459,15 @@ impl SqliteRowStream {
             },
         }
     }
+}
+
+fn watch_reader(path: &Path, access: OpenMode) -> SessionWatch {
+    if access != OpenMode::Read {
+        return SessionWatch::default();
+    }
+    let watch = SessionWatch::new(&SqliteLockProbe(path.to_owned()), 0);
+    watch.set_active();
+    watch
 }
 
 fn connect(path: &Path, access: OpenMode) -> rusqlite::Result<Connection> {

@@ -1,8 +1,10 @@
 //! Read transactions that stay open for the whole copy.
 //!
 //! Without a WAL a read transaction blocks every writer. Such a file is therefore first read without one, for as long
-//! as it does not change. A write invalidates that snapshot, and the next one holds the lock.
+//! as it does not change. A write invalidates that snapshot, and the next one is a temporary copy of the file.
 
+use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -14,15 +16,19 @@ use connector_base::api::snapshot::{
 };
 use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{ReadRequest, Result, Role, SourceReader};
+use tempfile::NamedTempFile;
 
 use super::reader::{SqliteReader, row_count};
 use super::source_write_detection;
+use crate::connection::database_file;
 use crate::connection::session::{OpenMode, SqliteSession};
 
 /// A consistent view of a SQLite database: either open read transactions, or a change marker that
 /// must stay the same.
 pub enum SqliteSnapshot {
     Held(Arc<SnapshotPool<SqliteSession>>),
+    /// Read transactions on a copy that has no name any more.
+    Copied(Arc<SnapshotPool<SqliteSession>>),
     WhileUnchanged {
         path: PathBuf,
         mark: WriteCounters,
@@ -32,7 +38,8 @@ pub enum SqliteSnapshot {
 
 pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<SqliteSnapshot> {
     let mut first = open_snapshot_session(path).await?;
-    if request.protected.is_empty() && !first.is_wal_mode().await? {
+    let is_wal = first.is_wal_mode().await?;
+    if request.protected.is_empty() && !is_wal {
         let marker = source_write_detection::change_marker(path).await?;
         first.close().await;
         return Ok(SqliteSnapshot::WhileUnchanged {
@@ -41,12 +48,41 @@ pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<Sql
             sessions: request.sessions,
         });
     }
+    // Without space for a copy, the snapshot holds the lock.
+    if !is_wal && let Ok(copy) = copy_file(path).await {
+        first.close().await;
+        let mut sessions = Vec::new();
+        for _ in 0..request.sessions.max(1) {
+            sessions.push(open_snapshot_session(copy.path()).await?);
+        }
+        return Ok(SqliteSnapshot::Copied(SnapshotPool::new(sessions, |_| {
+            true
+        })));
+    }
     let mut sessions = vec![first];
     for _ in 1..request.sessions {
         sessions.push(open_snapshot_session(path).await?);
     }
     // A cancelled call leaves a session usable.
     Ok(SqliteSnapshot::Held(SnapshotPool::new(sessions, |_| true)))
+}
+
+/// Copies a database without a WAL. The caller must hold a read transaction.
+async fn copy_file(path: &Path) -> io::Result<NamedTempFile> {
+    let file = database_file::open(path)?;
+    let (mut copy, mut offset) = (NamedTempFile::new()?, 0);
+    // Copy in steps, so that dropping the future stops the work.
+    while offset < file.metadata()?.len() {
+        let file = Arc::clone(&file);
+        let step = tokio::task::spawn_blocking(move || {
+            let mut buffer = vec![0; 4 << 20];
+            let read = file.read_at(&mut buffer, offset)?;
+            copy.write_all(&buffer[..read])?;
+            io::Result::Ok((copy, offset + read as u64))
+        });
+        (copy, offset) = step.await??;
+    }
+    Ok(copy)
 }
 
 async fn open_snapshot_session(path: &Path) -> Result<SqliteSession> {
@@ -60,7 +96,7 @@ impl SqliteSnapshot {
     /// valid.
     async fn session(&self, request: &ReadRequest) -> Result<BorrowedSession<SqliteSession>> {
         let pool = match self {
-            SqliteSnapshot::Held(pool) => Arc::clone(pool),
+            SqliteSnapshot::Held(pool) | SqliteSnapshot::Copied(pool) => Arc::clone(pool),
             SqliteSnapshot::WhileUnchanged { path, mark, .. } => {
                 let session = open_snapshot_session(path).await?;
                 if source_write_detection::change_marker(path).await? != *mark {
@@ -85,13 +121,13 @@ impl SqliteSnapshot {
 impl Snapshot for SqliteSnapshot {
     fn sessions(&self) -> u32 {
         match self {
-            SqliteSnapshot::Held(pool) => pool.size(),
+            SqliteSnapshot::Held(pool) | SqliteSnapshot::Copied(pool) => pool.size(),
             SqliteSnapshot::WhileUnchanged { sessions, .. } => *sessions,
         }
     }
 
     fn is_synchronized(&self) -> bool {
-        matches!(self, SqliteSnapshot::WhileUnchanged { .. }) || self.sessions() == 1
+        !matches!(self, SqliteSnapshot::Held(_)) || self.sessions() == 1
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {

@@ -2,22 +2,17 @@
 //! markers prove that nothing was committed in between. Different markers do not prove a change,
 //! because a WAL checkpoint also alters them.
 
-use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use common::base::error_code::Code;
 use common::schema::WriteCounters;
 use connector_base::{Error, Result};
 
-/// Open descriptors for reading file headers, one per device and inode. Each stays open until its
-/// file is deleted: closing it would release all POSIX locks that this process holds on the file,
-/// and let another process write during a Sterna transaction.
-static HEADER_FILES: Mutex<BTreeMap<(u64, u64), File>> = Mutex::new(BTreeMap::new());
+use crate::connection::database_file;
 
 /// Minimum age of a trustworthy modification time. File timestamps advance in steps of several
 /// milliseconds, so a second write within one step leaves them unchanged.
@@ -64,7 +59,7 @@ fn read_stable_state(path: &Path) -> io::Result<String> {
 
 fn read_file_state(path: &Path) -> io::Result<(String, SystemTime)> {
     let main = std::fs::metadata(path)?;
-    let header = read_header(path, &main)?;
+    let header = read_header(path)?;
     let mut newest = main.modified()?;
     let wal_path = with_suffix(path, "-wal");
     // Treat an empty WAL as absent, because merely reading the database can create one.
@@ -106,20 +101,15 @@ fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// happens after the WAL is written and synced.
 fn visible_frames(path: &Path) -> io::Result<String> {
     let index = with_suffix(path, "-shm");
-    match std::fs::metadata(&index).and_then(|known| read_header(&index, &known)) {
+    match read_header(&index) {
         Ok(header) => Ok(hex(header.get(16..20).unwrap_or_default())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(error),
     }
 }
 
-fn read_header(path: &Path, known: &Metadata) -> io::Result<Vec<u8>> {
-    let mut headers = HEADER_FILES.lock().unwrap_or_else(PoisonError::into_inner);
-    headers.retain(|_, file| !file.metadata().is_ok_and(|file| file.nlink() == 0));
-    let file = match headers.entry((known.dev(), known.ino())) {
-        std::collections::btree_map::Entry::Occupied(entry) => entry.into_mut(),
-        std::collections::btree_map::Entry::Vacant(entry) => entry.insert(File::open(path)?),
-    };
+fn read_header(path: &Path) -> io::Result<Vec<u8>> {
+    let file = database_file::open(path)?;
     let mut header = vec![0; 100];
     let read = file.read_at(&mut header, 0)?;
     header.truncate(read);

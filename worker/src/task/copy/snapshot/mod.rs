@@ -2,3 +2,4 @@
 
 pub(crate) mod hold_and_recheck;
 mod open;
+mod protected_tables;

@@ -12,6 +12,7 @@ use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::{Connector, Result};
 use tokio::time::sleep;
 
+use super::protected_tables;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -23,11 +24,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
 
 pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
-    match ctx
-        .meter
-        .timed(WaitOn::Source, take_any(ctx, options))
-        .await
-    {
+    ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job);
+    let taking = Box::pin(async {
+        let (snapshot, marker) = take_any(ctx, options).await?;
+        let snapshot = protected_tables::read_and_unlock(ctx, options, snapshot).await?;
+        Result::Ok((snapshot, marker))
+    });
+    match ctx.meter.timed(WaitOn::Source, taking).await {
         Ok(taken) => Ok(register_snapshot(ctx, taken)),
         Err(error) => Err(schema_drift::explain_snapshot_error(ctx, error).await),
     }
@@ -84,7 +87,12 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
 /// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
 /// workers.
 pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
-    let mut exports: Vec<Option<String>> = options.exports.iter().cloned().map(Some).collect();
+    // The session to which this worker has yielded may rely on the end of that snapshot, as CREATE
+    // INDEX CONCURRENTLY does.
+    if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job) {
+        return Ok(SnapshotResult::NotImported);
+    }
+    let mut exports = Vec::from_iter(options.export_ids().into_iter().map(Some));
     if exports.is_empty() {
         exports.push(None);
     }
@@ -113,7 +121,11 @@ async fn import_from(
     let snapshot = source.snapshot(&request).await?;
     let is_same =
         request.import.is_some() || marker_if_unchanged(&*source, &options.mark).await.is_some();
-    Ok(is_same.then(|| (snapshot, options.mark.clone())))
+    if !is_same {
+        return Ok(None);
+    }
+    let snapshot = Box::pin(protected_tables::read_and_unlock(ctx, options, snapshot)).await?;
+    Ok(Some((snapshot, options.mark.clone())))
 }
 
 /// Returns the source's change marker if it is known to equal `before`.

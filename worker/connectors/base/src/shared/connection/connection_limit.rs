@@ -68,6 +68,13 @@ pub fn record_refusal(url: &str, failure: &Failure) {
     );
 }
 
+/// Returns whether the endpoint's server has refused a connection within the last seconds.
+pub(super) fn was_just_refused(url: &str) -> bool {
+    let shortages = SHORTAGES.lock().unwrap_or_else(PoisonError::into_inner);
+    let refusal = shortages.get(url).and_then(|found| found.refusal.as_ref());
+    refusal.is_some_and(|(at, _)| at.elapsed() < SCARCE_FOR)
+}
+
 /// Returns whether `failure` has the same cause as the endpoint's last recorded refusal.
 pub fn is_refusal(url: &str, failure: &Failure) -> bool {
     let shortages = SHORTAGES.lock().unwrap_or_else(PoisonError::into_inner);

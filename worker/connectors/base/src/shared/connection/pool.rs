@@ -149,6 +149,11 @@ impl ConnectionPool {
         connection_limit::record_refusal(&self.url, &error.failure);
     }
 
+    /// Returns whether a refusal was recorded within the last seconds.
+    pub fn was_just_refused(&self) -> bool {
+        connection_limit::was_just_refused(&self.url)
+    }
+
     /// Handles a "too many connections" error, and returns whether to connect again. Retries last
     /// until the idle connections of other workers have expired.
     pub async fn wait_for_free_slot(&self, error: &Error, first_attempt: Instant) -> bool {

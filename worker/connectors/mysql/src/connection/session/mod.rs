@@ -21,16 +21,19 @@ use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, ConnectionPool, PoolTicket, RecentSetup};
 use connector_base::shared::connection::query_batch::BatchSession;
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
 use futures::FutureExt;
+use mysql_async::consts::StatusFlags;
 use mysql_async::prelude::Queryable;
 use mysql_async::{Conn, Params, QueryResult, Statement, TextProtocol, Value};
 use tokio::time::{sleep, timeout};
 
 use super::handshake::MysqlConnectOptions;
 use super::quote::sql_to_utf8;
+use super::table_tracking::watch_statement;
 use crate::error::{CANNOT_CONVERT_STRING, MysqlError, classify};
 
 /// The strict `sql_mode` of Sterna's sessions. It allows zero and invalid dates, and preserves 0 in
@@ -132,6 +135,7 @@ pub struct MysqlSession {
     streaming: bool,
     /// Whether a driver call is running or was interrupted.
     is_busy: bool,
+    pub(crate) watch: SessionWatch,
     /// Timeout for each response while streaming rows, in milliseconds.
     pub read_deadline_ms: u64,
     pub info: MysqlServerInfo,
@@ -191,8 +195,9 @@ impl MysqlSession {
         self.metadata.clone()
     }
 
-    /// Notes the effects of `sql` on the reuse of this session.
+    /// Notes the effects of `sql` on the locks and the reuse of this session.
     fn track_state(&mut self, sql: &str) {
+        watch_statement(&self.watch, sql);
         self.is_modified = self.is_modified || pool::changes_session(sql);
         self.ticket
             .take_if(|_| sql.contains("GET_LOCK(") || sql.contains("LOCK TABLES"));
@@ -468,7 +473,12 @@ impl MysqlSession {
     ) -> Result<T, MysqlError> {
         self.is_busy = false;
         match answer {
-            Ok(Ok(value)) => Ok(value),
+            Ok(Ok(value)) => {
+                if !self.streaming && self.is_outside_transaction() {
+                    self.watch.set_idle();
+                }
+                Ok(value)
+            }
             Ok(Err(error)) => {
                 // A partition's session is pooled only after its commit, which shows that the error was harmless.
                 self.ticket.take_if(|_| !self.may_be_killed);
@@ -483,6 +493,14 @@ impl MysqlSession {
                 Err(MysqlError::timed_out(&self.name, &what))
             }
         }
+    }
+
+    fn is_outside_transaction(&self) -> bool {
+        let last = self.conn.as_ref().and_then(Conn::last_ok_packet);
+        last.is_some_and(|ok| {
+            !ok.status_flags()
+                .contains(StatusFlags::SERVER_STATUS_IN_TRANS)
+        })
     }
 
     /// Closes the socket immediately, abandoning any statement in progress.
@@ -600,6 +618,7 @@ impl MysqlSession {
         named: &str,
     ) -> Result<StatementOutcome, MysqlError> {
         own_statement_counts::record_statement(&self.name);
+        watch_statement(&self.watch, named);
         let conn = self.conn()?;
         let deadline = Duration::from_millis(limits::TRANSFER_DEADLINE_MS);
         // The driver would copy a plain vector.

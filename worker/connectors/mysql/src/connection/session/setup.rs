@@ -14,6 +14,7 @@ use connector_base::shared::connection::pool::{self, RecentSetup, Reservation};
 use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::{Error, Role};
 use futures::FutureExt;
 use mysql_async::Conn;
@@ -196,6 +197,7 @@ impl MysqlSession {
             role,
             streaming: false,
             is_busy: false,
+            watch: SessionWatch::default(),
             global_variables: None,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             info: MysqlServerInfo::default(),
@@ -213,6 +215,7 @@ impl MysqlSession {
         self.host = Some(Box::new(host.clone()));
         let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
         if purpose == SessionUse::Read && self.read_setup.as_ref().is_some_and(is_valid) {
+            self.watch = SessionWatch::new(host, self.info.connection_id);
             return Ok(());
         }
         if self.is_modified {
@@ -250,6 +253,7 @@ impl MysqlSession {
         self.read_setup = Some(RecentSetup::new(InstanceObservation::parse(&instance)));
         let sighting = InstanceObservation::parse(&instance);
         instance_identity::verify_instance(host, self, sighting).await?;
+        self.watch = SessionWatch::new(host, self.info.connection_id);
         self.info.local_infile &= !host.no_infile;
         self.is_modified = purpose != SessionUse::Read;
         Ok(())

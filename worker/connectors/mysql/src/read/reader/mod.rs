@@ -14,6 +14,7 @@ use common::row::batch::RowBatch;
 use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyBound, KeyRange};
 use common::verify::split::slice_condition;
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::read::row_count::deadline_ms as scan_deadline_ms;
 use connector_base::shared::read::row_count::parse_each;
 use connector_base::{
@@ -26,7 +27,7 @@ use crate::catalog::type_mapping;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::quote::{push_hex, quote_ident, table_name};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
-use crate::error::MysqlError;
+use crate::error::{MysqlError, is_cancellation};
 
 /// Maximum number of bytes of a value shown in an error message.
 const MAX_DISPLAY_BYTES: usize = 40;
@@ -64,6 +65,13 @@ pub enum ReadConnection {
 }
 
 impl ReadConnection {
+    pub fn watch(&self) -> &SessionWatch {
+        match self {
+            ReadConnection::Direct(rows) => &rows.watch,
+            ReadConnection::Driver(session) => &session.watch,
+        }
+    }
+
     /// Runs a statement that returns no rows.
     pub async fn run(&mut self, sql: &str) -> std::result::Result<(), MysqlError> {
         match self {
@@ -109,7 +117,7 @@ impl ReadConnection {
     }
 
     /// Returns the server's row count if the request asks for it.
-    async fn count(&mut self, host: &MysqlHost, request: &ReadRequest) -> Result<Option<u64>> {
+    pub async fn count(&mut self, host: &MysqlHost, request: &ReadRequest) -> Result<Option<u64>> {
         match self {
             _ if !request.counted => Ok(None),
             ReadConnection::Direct(rows) => row_count::count_on_direct_client(rows, host, request)
@@ -226,25 +234,38 @@ impl MysqlReader {
         Ok(reader)
     }
 
-    /// Reads in the open transaction of `link`.
+    /// Reads in the open transaction of `link`, in which the server counted `server_count` rows.
     pub async fn in_transaction(
         link: ReadConnection,
         host: &MysqlHost,
         request: &ReadRequest,
+        server_count: Option<u64>,
     ) -> Result<MysqlReader> {
-        let mut link = link.with_budget(request.room.clone()).await;
+        let link = link.with_budget(request.room.clone()).await;
         Ok(MysqlReader {
             is_borrowed: true,
-            server_count: link.count(host, request).await?,
+            server_count,
             ..MysqlReader::new(link, &host.database, request)?
         })
+    }
+
+    /// Records that the server has ended the current query with an error.
+    pub fn mark_cancelled(&mut self) {
+        self.running = false;
     }
 
     /// Discards the remaining rows of the current query and returns the borrowed connection, or
     /// `None` if it failed.
     pub async fn into_connection(mut self) -> Option<ReadConnection> {
         self.pending.clear();
-        while self.next().await.ok()?.is_some() {}
+        loop {
+            match self.next().await {
+                Ok(Some(_)) => {}
+                Ok(None) => break,
+                Err(error) if is_cancellation(&error) => break,
+                Err(_) => return None,
+            }
+        }
         Some(self.link?.with_budget(MemoryReservation::default()).await)
     }
 

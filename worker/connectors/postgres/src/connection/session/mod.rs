@@ -18,6 +18,7 @@ use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::connection::pool::{self, PoolTicket, RecentSetup};
 use connector_base::shared::connection::query_batch::BatchSession;
+use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::recovery::StatementOutput;
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
 use connector_base::{Error, Role};
@@ -71,6 +72,7 @@ pub struct PgSession {
     /// sent in this state.
     busy: bool,
     in_transaction: bool,
+    watch: SessionWatch,
     /// The permission to return to the pool, or `None` if the session is closed after use.
     ticket: Option<PoolTicket>,
     /// True if recovery may terminate this session because of unfinished work. Such a session is
@@ -114,6 +116,7 @@ impl PgSession {
             busy: false,
             read_deadline_ms: limits::TRANSFER_DEADLINE_MS,
             in_transaction: false,
+            watch: SessionWatch::default(),
             ticket: None,
             may_be_killed: false,
             needs_cleanup: false,
@@ -346,6 +349,7 @@ impl PgSession {
         match &mut self.conn {
             Some(conn) => {
                 self.busy = true;
+                self.watch.set_active();
                 Ok(conn)
             }
             None => {
@@ -362,6 +366,9 @@ impl PgSession {
         answer: Result<sqlx::Result<T>, tokio::time::error::Elapsed>,
         what: &str,
     ) -> Result<T, PgError> {
+        if !self.in_transaction {
+            self.watch.set_idle();
+        }
         let failed = match answer {
             Ok(Ok(value)) => {
                 self.busy = false;

@@ -5,6 +5,7 @@ use connector_base::shared::connection::pool::RecentSetup;
 use connector_base::shared::connection::server_instance_pin::{
     InstanceObservation, number_column, text_column,
 };
+use connector_base::shared::lock_yield::SessionWatch;
 
 use super::instance_identity::{self, RUNTIME_ID_QUERY};
 use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow};
@@ -42,6 +43,7 @@ impl PgSession {
         })?;
         let is_valid = |setup: &RecentSetup| setup.is_valid_for(host.instance.as_ref());
         if purpose == PgPurpose::Read && self.read_setup.as_ref().is_some_and(is_valid) {
+            self.watch = SessionWatch::new(host, self.server.pid);
             return Ok(true);
         }
         let mut sql = self.setup_statements(host, purpose, is_reused).join("; ");
@@ -72,6 +74,7 @@ impl PgSession {
             return Err(PgError::unreachable(what));
         }
         self.server = parse_server_info(&info);
+        self.watch = SessionWatch::new(host, self.server.pid);
         if purpose == PgPurpose::Read && !is_reused && self.server.has_sql_functions {
             self.run(RESTORE_SEARCH_PATH).await?;
         }

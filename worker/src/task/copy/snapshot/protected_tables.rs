@@ -1,0 +1,126 @@
+//! Reads the tables that cost an earlier snapshot as soon as a new one is open, and then unlocks
+//! them. Later reads and counts of these tables use the stored results, so DDL neither waits for the
+//! snapshot nor invalidates it.
+//!
+//! A snapshot that the job could not replace keeps its locks instead.
+
+use std::collections::BTreeMap;
+
+use async_trait::async_trait;
+use common::plan::Plan;
+use common::protocol::snapshot_task::{OpenSnapshotRequest, TableCount};
+use common::schema::{KeyRange, TableRef};
+use common::spec::job::JobSpec;
+use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::snapshot::Snapshot;
+use connector_base::shared::lock_yield::LockOwner;
+use connector_base::{BatchSize, ReadRequest, Result, SourceReader};
+
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::partition;
+use crate::task::copy::read_ahead::{ReadAheadFile, StoredRead};
+
+struct SnapshotWithTables {
+    snapshot: Box<dyn Snapshot>,
+    partitions: Vec<(TableRef, Vec<KeyRange>, StoredRead)>,
+    counts: BTreeMap<TableRef, TableCount>,
+}
+
+pub async fn read_and_unlock(
+    ctx: &TaskContext,
+    options: &OpenSnapshotRequest,
+    mut snapshot: Box<dyn Snapshot>,
+) -> Result<Box<dyn Snapshot>> {
+    if ctx.job.spec.shares_tables() && cannot_replace_rows(&*ctx.whole_plan().await?, &ctx.job.spec)
+    {
+        keep_locks("appended rows cannot be copied again");
+    }
+    if options.protected.is_empty() {
+        return Ok(snapshot);
+    }
+    let mut file = ReadAheadFile::create()?;
+    let (mut partitions, mut tables) = (Vec::new(), BTreeMap::<TableRef, ReadRequest>::new());
+    for spec in options.protected_partitions() {
+        let (table, ranges) = (ctx.table(spec.table)?, spec.ranges.clone());
+        let mut request = partition::read_request(ctx, &table, spec)?;
+        request.portion = BatchSize::default();
+        let mut reader = snapshot.read(request).await?;
+        let stored = file.store(&mut *reader).await?;
+        if !stored.is_complete {
+            // An unfinished read would close the session that holds the snapshot.
+            while reader.next().await?.is_some() {}
+            tables.remove(&table.source.place());
+            break;
+        }
+        partitions.push((table.source.place(), ranges, stored));
+        let all_rows = ReadRequest::source(&table, Vec::new(), Vec::new());
+        tables.insert(table.source.place(), all_rows);
+    }
+    let (names, requests): (Vec<_>, Vec<_>) = tables.into_iter().unzip();
+    let counts = snapshot.count(&requests).await?;
+    if names.len() == options.protected.len() {
+        snapshot.unlock_protected().await?;
+    } else {
+        keep_locks("a table that ended an earlier snapshot is too large to be read ahead");
+        snapshot.keep_protected().await?;
+    }
+    Ok(Box::new(SnapshotWithTables {
+        snapshot,
+        partitions,
+        counts: names.into_iter().zip(counts).collect(),
+    }))
+}
+
+fn cannot_replace_rows(plan: &Plan, spec: &JobSpec) -> bool {
+    plan.tables
+        .iter()
+        .any(|table| plan.scope(spec, table).target.is_unknown())
+}
+
+fn keep_locks(reason: &str) {
+    tracing::warn!("DDL on the source may wait until the copy ends, because {reason}");
+    if let Some(owner) = LockOwner::current() {
+        owner.keep_locks();
+    }
+}
+
+#[async_trait]
+impl Snapshot for SnapshotWithTables {
+    fn sessions(&self) -> u32 {
+        self.snapshot.sessions()
+    }
+
+    fn export(&self) -> Option<String> {
+        self.snapshot.export()
+    }
+
+    async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let (name, mut partitions) = (request.table.place(), self.partitions.iter());
+        // A table that snapshots do not cover is read twice in order to detect writes.
+        let is_stable = self.counts.get(&name).is_some_and(|it| it.in_snapshot);
+        match partitions.find(|(table, ranges, _)| *table == name && *ranges == request.ranges) {
+            Some((.., stored)) if is_stable => {
+                let reader = stored.clone().reader(request.portion, request.room);
+                Ok(Box::new(reader))
+            }
+            _ => self.snapshot.read(request).await,
+        }
+    }
+
+    async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let stored = |request: &ReadRequest| self.counts.get(&request.table.place()).copied();
+        let mut others = requests.to_vec();
+        others.retain(|request| stored(request).is_none());
+        let mut counted = self.snapshot.count(&others).await?.into_iter();
+        let count = |request| stored(request).or_else(|| counted.next());
+        Ok(requests.iter().filter_map(count).collect())
+    }
+
+    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        self.snapshot.pieces(read).await
+    }
+
+    async fn keep_alive(&self) -> Result<()> {
+        self.snapshot.keep_alive().await
+    }
+}
