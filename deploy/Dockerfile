@@ -24,6 +24,7 @@ COPY --from=build --chown=10001:10001 /out/var /var/lib/sterna
 # Numeric, so that Kubernetes can verify runAsNonRoot. The Helm chart uses the same IDs.
 USER 10001:10001
 WORKDIR /var/lib/sterna
+ENV STERNA_SAVED_ROWS_DIR=/var/lib/sterna/saved-rows
 # 7400: coordinators, workers and clients. 7461: the dashboard, /metrics, /healthz, /readyz.
 EXPOSE 7400 7461
 VOLUME /var/lib/sterna

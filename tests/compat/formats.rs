@@ -13,6 +13,7 @@ use common::plan::data_loss::Loss;
 use common::plan::partitioner::TableSplit;
 use common::plan::preflight_result::Check;
 use common::plan::split_and_loss_summary::SplitSummary;
+use common::protocol::context_extension::JobContextExtension;
 use common::protocol::lease::TxnId;
 use common::protocol::messages::{Directives, JobContext, WorkerReport};
 use common::protocol::task::{TaskKind, TaskResult};
@@ -20,7 +21,9 @@ use common::row::conversion::Conversion;
 use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
-use common::state::{Applied, CutoverStep, Entry, EventKind, Phase, Rejected, State};
+use common::state::{
+    Applied, CutoverStep, Entry, EventKind, ExtendedCommand, Phase, Rejected, State,
+};
 use common::status::{
     DifferingRangeStatus, JobStatus, JobsStatus, PeersStatus, SpecStatus, TransactionsStatus,
     WorkersStatus,
@@ -62,6 +65,7 @@ fn serialized_formats_match_golden_files() {
         .message_pack::<TaskKind>("protocol/task")
         .message_pack::<TaskResult>("protocol/task_result")
         .json::<JobContext>("protocol/job_context")
+        .json::<JobContextExtension>("protocol/job_context_extension")
         .json::<FollowProgress>("protocol/cdc_progress")
         .json::<ThrottleDirectives>("protocol/throttle_directives")
         .json::<ThrottleReport>("protocol/throttle_report")
@@ -69,6 +73,7 @@ fn serialized_formats_match_golden_files() {
         .json::<WorkerReport>("protocol/worker_report")
         .json::<HookCall>("protocol/hook_call")
         .message_pack::<Entry>("raft/commands")
+        .message_pack::<ExtendedCommand>("raft/extended_command")
         .message_pack::<State>("raft/state")
         .message_pack::<Applied>("raft/command_result")
         .message_pack::<Rejected>("raft/command_rejection")

@@ -213,3 +213,31 @@ async fn a_state_directory_follows_its_server_to_another_port() {
     wait_for_second_row(&mut job, &target).await;
     job.kill().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_resync_from_an_unrelated_server_needs_permission() {
+    let (server, unrelated) = (postgres_with_shop(), postgres_with_shop());
+    unrelated.sql("shop", "DELETE FROM item");
+    let address = Proxy::to(server.port).await;
+    let job = FollowingJob::start(
+        &url("postgres://postgres", &[address.port]),
+        "auto_resync = true",
+    )
+    .await;
+    address.switch_to(unrelated.port);
+    address.disconnect_all();
+    job.until_failed(Code::SourceOther).await;
+    job.run("resync").await;
+    job.until_failed(Code::SourceOther).await;
+
+    let resync = |flags: &[&str]| job.cluster.sterna(&["resync", "-j", "shop"]).args(flags);
+    let refused = resync(&["--dry-run"]).run().await;
+    assert!(refused.stderr.contains("--trust-source"), "{refused}");
+    let preview = resync(&["--dry-run", "--trust-source", "-o", "json"])
+        .ok()
+        .await;
+    assert_eq!(preview.json()["tables"][0]["deleted"], 1, "{preview}");
+    resync(&["--trust-source", "--no-save-rows"]).ok().await;
+    job.until_rows(0).await;
+    assert!(!job.cluster.dir.path().join("saved-rows").exists());
+}

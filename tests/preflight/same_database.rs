@@ -123,4 +123,9 @@ async fn replica_and_its_primary_are_rejected() {
     })
     .await;
     assert_pair_rejected(&dir, &source, &shop).await;
+
+    replica.exec("", &["STOP SLAVE"]).await;
+    let swapped = ["clone", &source, &shop, "--target-mode", "recreate"];
+    let refused = Sterna::new(dir.path(), &swapped).run().await;
+    assert!(refused.stderr.contains("ST3009"), "{refused}");
 }

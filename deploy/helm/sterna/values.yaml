@@ -57,6 +57,9 @@ worker:
   # The volume at /tmp, where verification and incremental backups write temporary files.
   # Default: an emptyDir.
   tmpVolume: {}
+  # The volume for the rows that a resync deletes or overwrites. Default: an emptyDir, which is lost
+  # with its pod. Use a ReadWriteMany claim to keep the rows.
+  savedRowsVolume: {}
   resources:
     requests: { cpu: "1", memory: 256Mi }
     limits: { memory: 1Gi }

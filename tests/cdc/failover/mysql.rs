@@ -399,3 +399,44 @@ engines! {
     mariadb_starts_from_gtids: starts_from_gtids, Mariadb;
     mysql9_starts_from_gtids: starts_from_gtids, Mysql9;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverse_replication_does_not_resync_from_a_replica_that_missed_the_cutover() {
+    let pair = ReplicaPair::start(Kind::Mariadb, &[])
+        .await
+        .expect("available");
+    pair.primary.exec(&["CREATE DATABASE shop"]).await;
+    let (old, address) = (
+        mariadb::MariadbServer::start(&[]).await,
+        Proxy::to(pair.primary.port()).await,
+    );
+    let source = old.create(SHOP).await;
+    old.exec(SHOP, &["CREATE TABLE item (id INT PRIMARY KEY)"])
+        .await;
+    let cluster = Cluster::start(1, 1).await;
+    accounts::use_superuser(cluster.dir.path(), "the target is reached through a proxy");
+    let target = format!("mysql://root@127.0.0.1:{}/{SHOP}", address.port);
+    cluster.apply(JOB, &source, &target, LIVE).await.expect_ok();
+    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    cluster.wait_status(JOB, "CDC", short_wait(), in_sync).await;
+    pair.detach_replica().await;
+    old.exec(SHOP, &["INSERT INTO item VALUES (1)"]).await;
+    cluster
+        .sterna(&["cutover", "-j", JOB, "--yes", "--wait"])
+        .ok()
+        .await;
+
+    address.switch_to(pair.replica.port());
+    address.disconnect_all();
+    let has_failed = |status: &Value| status["cutover"]["reverse"]["phase"] == "Failed";
+    cluster
+        .wait_status(JOB, "the failure", short_wait(), has_failed)
+        .await;
+    cluster.sterna(&["resync", "-j", JOB]).ok().await;
+    let status = cluster
+        .wait_status(JOB, "the refusal", short_wait(), has_failed)
+        .await;
+    assert!(status.to_string().contains("--trust-source"), "{status:#}");
+    let dry_run = ["resync", "-j", JOB, "--dry-run", "--trust-source"];
+    assert_eq!(cluster.json(&dry_run).await["tables"][0]["deleted"], 1);
+}

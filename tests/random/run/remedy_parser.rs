@@ -81,15 +81,23 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     if let Some(tables) = option_value(line, "--reload ") {
         return Some(RemedyAction::Once(vec![format!("--reload={tables}")]));
     }
+    // These tests run `sterna clone`, which exits when its job fails.
+    if line.starts_with("or, on a cluster") {
+        return None;
+    }
+    let mut overrides = options(&["--allow-mass-delete", "--trust-source"]);
+    overrides.retain(|flag| line.contains(flag.as_str()));
     if line.contains("with --resync") {
-        return Some(RemedyAction::Once(options(&["--resync"])));
+        return Some(RemedyAction::Once(
+            [options(&["--resync"]), overrides].concat(),
+        ));
     }
     if line.contains("--no-reverse") {
         return Some(RemedyAction::NoReverse);
     }
     for verb in ["reload", "resync", "verify", "resume"] {
         if let Some(job) = option_value(line, &format!(" {verb} -j ")) {
-            let mut command = options(&[verb, "-j", &job]);
+            let mut command = [options(&[verb, "-j", &job]), overrides].concat();
             if let Some(tables) = option_value(line, " -t ") {
                 command.extend(options(&["-t", &tables]));
             }

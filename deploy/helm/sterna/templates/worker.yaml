@@ -46,6 +46,7 @@ spec:
             - { name: http, containerPort: {{ .Values.network.httpPort }} }
           volumeMounts:
             - { name: tmp, mountPath: /tmp }
+            - { name: saved-rows, mountPath: /var/lib/sterna/saved-rows }
             - { name: policy, mountPath: /etc/sterna/policy, readOnly: true }
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /etc/sterna/tls, readOnly: true }
@@ -59,6 +60,8 @@ spec:
       volumes:
         - name: tmp
           {{- .Values.worker.tmpVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}
+        - name: saved-rows
+          {{- .Values.worker.savedRowsVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}
         - name: policy
           configMap:
             name: {{ $name }}-worker-policy

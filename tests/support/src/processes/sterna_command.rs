@@ -103,6 +103,7 @@ impl Sterna {
         // Tests share servers, so automatic throttling would make them slow each other down.
         command.env("STERNA_NO_GOVERNOR", "true");
         command.env("STERNA_TIMER_SCHEMA_POLL_MS", "5000");
+        command.env("STERNA_SAVED_ROWS_DIR", dir.join("saved-rows"));
         command.current_dir(dir).kill_on_drop(true);
         Sterna {
             command,

@@ -130,7 +130,8 @@ fn bytes_to_json(bytes: &[u8]) -> Value {
 }
 
 fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname");
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname")
+        .or_else(|_| std::fs::read_to_string("/etc/hostname"));
     name.map_or_else(
         |_| "the worker's host".to_owned(),
         |name| name.trim().to_owned(),
