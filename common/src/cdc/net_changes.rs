@@ -24,13 +24,14 @@
 
 use std::collections::BTreeMap;
 
+use super::table_changes::TableChanges;
 use super::{ChangeBatch, ChangeOp};
 use crate::base::id::TableNo;
 use crate::row::batch::RowBatch;
 
 /// The net effect on one table of whole transactions, or of part of one. The target applies
-/// `truncate`, `deletes`, `inserts` and `patches`, in that order. An updated row appears as a
-/// delete and an insert; deleting all old rows first avoids transient unique key violations.
+/// `truncate`, `deletes`, `inserts` and `patches`, in that order. Outside of
+/// [`TableChanges`], an updated row appears as a delete and an insert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NetChanges {
     pub table: TableNo,
@@ -102,6 +103,8 @@ struct KeyEntry {
     was_deleted: bool,
     /// Whether the row had a different key before; see [`RowPatch::came`].
     key_changed: bool,
+    /// The entry under whose key the target has this row, unless the row is new.
+    origin: Option<usize>,
     state: KeyState,
 }
 
@@ -119,8 +122,14 @@ pub struct NetChangeBuilder {
     /// For a table without a key, the net number of inserts (positive) or deletes (negative) of
     /// each row.
     keyless_counts: BTreeMap<OwnedRow, i64>,
+    /// For a table without a key, the target rows that updates have turned into each row.
+    keyless_origins: BTreeMap<OwnedRow, Vec<OwnedRow>>,
+    /// Whether updates stay apart from deletes and inserts.
+    keeps_updates: bool,
+    /// Whether no target row is newer than the changes. Unlike in strict mode, rows may be missing.
+    exact: bool,
     bytes: usize,
-    /// In strict mode, a key update that omits some values. It must be applied separately from
+    /// For an exact target, a key update that omits some values. It must be applied separately from
     /// other changes.
     key_update: Option<RowPatch>,
     /// Whether patches keep their change log order.
@@ -140,6 +149,9 @@ impl NetChangeBuilder {
             entry_by_key: BTreeMap::new(),
             entries: Vec::new(),
             keyless_counts: BTreeMap::new(),
+            keyless_origins: BTreeMap::new(),
+            keeps_updates: false,
+            exact: strict,
             bytes: 0,
             key_update: None,
             in_order: false,
@@ -153,6 +165,18 @@ impl NetChangeBuilder {
     pub fn in_order(mut self) -> NetChangeBuilder {
         self.in_order = true;
         self
+    }
+
+    /// Makes [`NetChangeBuilder::take_changes`] return updates. `exact` is whether no target row is
+    /// newer than the changes.
+    pub fn with_updates(mut self, exact: bool) -> NetChangeBuilder {
+        self.keeps_updates = true;
+        self.exact |= exact;
+        self
+    }
+
+    pub fn is_exact(&self) -> bool {
+        self.exact
     }
 
     pub fn is_strict(&self) -> bool {
@@ -180,7 +204,7 @@ impl NetChangeBuilder {
         };
         let (from, to) = (self.key_of(old), self.key_of(new));
         let known = self.entry_by_key.get(&pack_key(&from)).copied();
-        if from != to && self.strict {
+        if from != to && self.exact {
             let is_full =
                 known.is_some_and(|at| matches!(self.entries[at].state, KeyState::Row(_)));
             return self.is_empty() || (is_full && self.last_patched.is_none());
@@ -195,6 +219,7 @@ impl NetChangeBuilder {
         !self.truncate
             && self.entries.is_empty()
             && self.keyless_counts.is_empty()
+            && self.keyless_origins.is_empty()
             && self.key_update.is_none()
     }
 
@@ -210,18 +235,13 @@ impl NetChangeBuilder {
         new: Option<OwnedRow>,
         unchanged: &[u32],
     ) -> Result<(), InconsistentChange> {
-        let size = |row: &Option<OwnedRow>| -> usize {
-            let cells = row.iter().flatten();
-            cells
-                .map(|cell| 24 + cell.as_ref().map_or(0, |cell| cell.len()))
-                .sum()
-        };
-        let bytes = size(&old) + size(&new);
+        let bytes: usize = old.iter().chain(&new).map(owned_row_bytes).sum();
         match (op, old, new) {
             (ChangeOp::Truncate, _, _) => {
                 self.entries.clear();
                 self.entry_by_key.clear();
                 self.keyless_counts.clear();
+                self.keyless_origins.clear();
                 self.last_patched = None;
                 self.truncate = true;
             }
@@ -229,19 +249,64 @@ impl NetChangeBuilder {
                 self.count_keyless_row(new, 1)
             }
             (ChangeOp::Delete, Some(old), _) if self.key_columns.is_empty() => {
-                self.count_keyless_row(old, -1)
+                let origin = self.take_keyless_origin(&old);
+                self.count_keyless_row(origin.unwrap_or(old), -1)
             }
             (ChangeOp::Update, Some(old), Some(new)) if self.key_columns.is_empty() => {
-                self.count_keyless_row(old, -1);
-                self.count_keyless_row(new, 1);
+                self.update_keyless_row(old, new)
             }
-            (ChangeOp::Insert, _, Some(new)) => self.insert(new)?,
-            (ChangeOp::Delete, Some(old), _) => self.delete(&old)?,
+            (ChangeOp::Insert, _, Some(new)) => {
+                self.insert(new)?;
+            }
+            (ChangeOp::Delete, Some(old), _) => {
+                self.delete(&old)?;
+            }
             (ChangeOp::Update, Some(old), Some(new)) => self.update(&old, new, unchanged)?,
             _ => {}
         }
         self.bytes += bytes;
         Ok(())
+    }
+
+    /// Adds (old row, new row) pairs that take effect together, so that rows may exchange keys. The
+    /// requirements and errors are those of [`NetChangeBuilder::add`].
+    pub fn add_updates(
+        &mut self,
+        updates: Vec<(OwnedRow, OwnedRow)>,
+    ) -> Result<(), InconsistentChange> {
+        let mut removed = Vec::new();
+        for (old, new) in updates {
+            self.bytes += owned_row_bytes(&old) + owned_row_bytes(&new);
+            if self.key_columns.is_empty() {
+                self.update_keyless_row(old, new);
+            } else {
+                removed.push((self.delete(&old)?, new));
+            }
+        }
+        for (origin, new) in removed {
+            self.insert(new)?.origin = origin;
+        }
+        Ok(())
+    }
+
+    fn take_keyless_origin(&mut self, row: &OwnedRow) -> Option<OwnedRow> {
+        self.keyless_origins.get_mut(row)?.pop()
+    }
+
+    fn update_keyless_row(&mut self, old: OwnedRow, new: OwnedRow) {
+        let is_new = self
+            .keyless_counts
+            .get(&old)
+            .is_some_and(|count| *count > 0);
+        if is_new || !self.keeps_updates {
+            self.count_keyless_row(old, -1);
+            self.count_keyless_row(new, 1);
+            return;
+        }
+        let origin = self.take_keyless_origin(&old).unwrap_or(old);
+        if origin != new {
+            self.keyless_origins.entry(new).or_default().push(origin);
+        }
     }
 
     fn count_keyless_row(&mut self, row: OwnedRow, by: i64) {
@@ -265,6 +330,7 @@ impl NetChangeBuilder {
                 existed_before: false,
                 was_deleted: false,
                 key_changed: false,
+                origin: (self.keeps_updates && !self.truncate).then_some(index),
                 state: KeyState::Deleted,
             });
         }
@@ -280,17 +346,23 @@ impl NetChangeBuilder {
         }
     }
 
-    fn insert(&mut self, new: OwnedRow) -> Result<(), InconsistentChange> {
+    fn insert(&mut self, new: OwnedRow) -> Result<&mut KeyEntry, InconsistentChange> {
         let (index, first) = self.entry(self.key_of(&new));
         let exists = !first && !matches!(self.entries[index].state, KeyState::Deleted);
         if self.strict && exists {
             return Err(self.inconsistency(index, "a second insert"));
         }
-        self.entries[index].state = KeyState::Row(new);
-        Ok(())
+        let entry = &mut self.entries[index];
+        if self.strict {
+            // In non-strict mode, the copy may have brought the row already.
+            entry.origin = None;
+        }
+        entry.state = KeyState::Row(new);
+        Ok(entry)
     }
 
-    fn delete(&mut self, old: &OwnedRow) -> Result<(), InconsistentChange> {
+    /// Returns the origin of the deleted row.
+    fn delete(&mut self, old: &OwnedRow) -> Result<Option<usize>, InconsistentChange> {
         let (index, first) = self.entry(self.key_of(old));
         if first {
             self.entries[index].existed_before = !self.truncate;
@@ -299,6 +371,12 @@ impl NetChangeBuilder {
         }
         self.entries[index].state = KeyState::Deleted;
         self.entries[index].was_deleted = true;
+        Ok(self.entries[index].origin.take())
+    }
+
+    fn change_key(&mut self, old: &OwnedRow, new: OwnedRow) -> Result<(), InconsistentChange> {
+        let origin = self.delete(old)?;
+        self.insert(new)?.origin = origin;
         Ok(())
     }
 
@@ -314,8 +392,7 @@ impl NetChangeBuilder {
             return self.add_partial_key_update(old, from, new, unchanged);
         }
         if moves {
-            self.delete(old)?;
-            return self.insert(new);
+            return self.change_key(old, new);
         }
         let (index, first) = self.entry(to);
         if first {
@@ -350,19 +427,22 @@ impl NetChangeBuilder {
         mut new: OwnedRow,
         unchanged: &[u32],
     ) -> Result<(), InconsistentChange> {
-        let (index, _) = self.entry(from.clone());
+        let (index, is_first) = self.entry(from.clone());
         let mut cells = match &mut self.entries[index].state {
             KeyState::Row(before) => {
                 fill_unchanged(&mut new, before, unchanged);
-                self.delete(old)?;
-                return self.insert(new);
+                return self.change_key(old, new);
             }
             KeyState::Patched(cells) => std::mem::take(cells),
             KeyState::Deleted => BTreeMap::new(),
         };
         let to = self.key_of(&new);
         cells.extend(logged_cells(new, unchanged));
-        if self.strict {
+        if self.exact {
+            if is_first {
+                self.entries.pop();
+                self.entry_by_key.remove(&pack_key(&from));
+            }
             self.key_update = Some(build_patch(from, cells, false));
             return Ok(());
         }
@@ -371,34 +451,39 @@ impl NetChangeBuilder {
         let entry = &mut self.entries[index];
         entry.was_deleted |= !first;
         entry.key_changed = true;
+        entry.origin = None;
         entry.state = KeyState::Patched(cells);
         Ok(())
     }
 
     /// Returns the net changes and leaves the compactor empty.
     pub fn take(&mut self) -> NetChanges {
-        let mut net = NetChanges {
-            table: self.table,
-            truncate: std::mem::take(&mut self.truncate),
-            deletes: RowBatch::new(if self.key_columns.is_empty() {
-                self.columns
-            } else {
-                self.key_columns.len()
-            }),
-            inserts: RowBatch::new(self.columns),
-            patches: Vec::new(),
-            strict: self.strict,
+        self.take_changes().into_net()
+    }
+
+    /// Like [`NetChangeBuilder::take`], with the updates of [`NetChangeBuilder::with_updates`].
+    pub fn take_changes(&mut self) -> TableChanges {
+        let key_columns = match self.key_columns.len() {
+            0 => self.columns,
+            count => count,
         };
+        let mut changes = TableChanges::new(self.table, key_columns, self.columns, self.strict);
+        let is_updated = self.take_updates(&mut changes);
+        let net = &mut changes.net;
+        net.truncate = std::mem::take(&mut self.truncate);
         net.patches.extend(self.key_update.take());
         self.last_patched = None;
         self.entry_by_key.clear();
         self.bytes = 0;
-        for entry in std::mem::take(&mut self.entries) {
+        for (entry, is_updated) in std::mem::take(&mut self.entries)
+            .into_iter()
+            .zip(is_updated)
+        {
             let needs_delete = match entry.state {
                 KeyState::Patched(_) => entry.was_deleted,
                 _ => entry.existed_before || !self.strict,
             };
-            if needs_delete && !net.truncate {
+            if needs_delete && !is_updated && !net.truncate {
                 for cell in &entry.key {
                     net.deletes.push(cell);
                 }
@@ -422,8 +507,42 @@ impl NetChangeBuilder {
                 push_row(into, &row);
             }
         }
-        net
+        changes
     }
+
+    /// Moves the updates into `changes`, in the order in which their rows first changed. Returns for
+    /// each entry whether the target row with its key is updated.
+    fn take_updates(&mut self, changes: &mut TableChanges) -> Vec<bool> {
+        let mut by_origin: Vec<Option<OwnedRow>> = vec![None; self.entries.len()];
+        for entry in &mut self.entries {
+            if let (Some(origin), KeyState::Row(row)) = (entry.origin, &mut entry.state) {
+                by_origin[origin] = Some(std::mem::take(row));
+                entry.state = KeyState::Deleted;
+            }
+        }
+        let is_updated = by_origin.iter().map(Option::is_some).collect();
+        for (entry, row) in self.entries.iter().zip(by_origin) {
+            let Some(row) = row else { continue };
+            for cell in &entry.key {
+                changes.updated_keys.push(cell);
+            }
+            changes.updates.push_cells(&row);
+        }
+        for (row, origins) in std::mem::take(&mut self.keyless_origins) {
+            for origin in origins {
+                changes.updated_keys.push_cells(&origin);
+                changes.updates.push_cells(&row);
+            }
+        }
+        is_updated
+    }
+}
+
+/// Returns the approximate memory of a row.
+pub fn owned_row_bytes(row: &OwnedRow) -> usize {
+    row.iter()
+        .map(|cell| 24 + cell.as_ref().map_or(0, |cell| cell.len()))
+        .sum()
 }
 
 fn pack_key(key: &[Vec<u8>]) -> Box<[u8]> {
@@ -469,12 +588,7 @@ fn push_row(batch: &mut RowBatch, row: &OwnedRow) {
     if row.is_empty() {
         batch.push_bare_row();
     }
-    for cell in row {
-        match cell {
-            Some(cell) => batch.push(cell),
-            None => batch.push_null(),
-        }
-    }
+    batch.push_cells(row);
 }
 
 /// Iterates over a batch, yielding (operation, old row, new row, columns of the new row that the
@@ -697,7 +811,7 @@ mod tests {
                     target.extend(row.filter(|_| key_changed).map(|row| (key, *row)));
                 }
             };
-            let mut net = NetChangeBuilder::new(TableNo(0), 3, vec![0], false);
+            let mut net = NetChangeBuilder::new(TableNo(0), 3, vec![0], false).with_updates(false);
             for (at, logged) in log.into_iter().enumerate() {
                 if at == snapshot_at {
                     flush(&mut target, &net.take());
@@ -745,9 +859,13 @@ mod tests {
             acts in prop::collection::vec(any_operation(), 1..60),
             cut in 1..20usize,
             in_order: bool,
+            keeps_updates: bool,
         ) {
             let (mut source, mut target) = (ModelTable::new(), ModelTable::new());
             let mut net = NetChangeBuilder::new(TableNo(0), 3, vec![0], true);
+            if keeps_updates {
+                net = net.with_updates(true);
+            }
             if in_order {
                 net = net.in_order();
             }

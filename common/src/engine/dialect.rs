@@ -259,6 +259,11 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether CDC delivers each changed row once per transaction, in no particular order.
+    fn logs_net_changes(&self) -> bool {
+        false
+    }
+
     /// Returns whether an index is fully described by its column list.
     fn is_plain_index(&self, index: &Index) -> bool {
         let _ = index;

@@ -99,6 +99,16 @@ impl RowBatch {
         self.data = row;
     }
 
+    /// Appends cells. `None` is NULL.
+    pub fn push_cells<C: AsRef<[u8]>>(&mut self, cells: &[Option<C>]) {
+        for cell in cells {
+            match cell {
+                Some(cell) => self.push(cell.as_ref()),
+                None => self.push_null(),
+            }
+        }
+    }
+
     /// Appends the rows of a batch with the same columns.
     pub fn append(&mut self, other: &RowBatch) {
         debug_assert_eq!(self.columns, other.columns);

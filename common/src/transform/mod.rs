@@ -201,6 +201,24 @@ impl Transform {
         self.filter.is_some() || self.outputs.iter().any(computed)
     }
 
+    /// Returns the indexes of the source columns that the filter reads.
+    pub fn filter_inputs(&self) -> impl Iterator<Item = usize> {
+        self.filter.iter().flat_map(|filter| filter.uses())
+    }
+
+    /// Returns whether a computed column reads the source column at `index`.
+    pub fn computes_from(&self, index: usize) -> bool {
+        self.outputs.iter().any(|output| match &output.from {
+            OutputOrigin::Computed(expression, _) => expression.uses().any(|at| at == index),
+            OutputOrigin::Source(..) => false,
+        })
+    }
+
+    /// Returns whether a row passes the filter. Only its [`Transform::filter_inputs`] are needed.
+    pub fn selects(&self, row: &OwnedRow) -> Result<bool, Failure> {
+        self.passes_filter(&Vec::from_iter(row.iter().map(Option::as_deref)))
+    }
+
     /// Transforms one row, or returns `None` if the filter removes it.
     pub fn one(&mut self, row: &OwnedRow) -> Result<Option<OwnedRow>, Failure> {
         let row: Vec<Option<&[u8]>> = row.iter().map(Option::as_deref).collect();

@@ -99,6 +99,10 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for SqliteDialect {
+    fn logs_net_changes(&self) -> bool {
+        true
+    }
+
     fn object_syntax(&self) -> &dyn ObjectSyntax {
         &object_syntax::SqliteObjectSyntax
     }

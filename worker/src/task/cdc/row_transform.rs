@@ -2,7 +2,8 @@
 //! copy does for its rows.
 //!
 //! An update that moves a row out of the job's filter becomes a delete, and one that moves a row
-//! into it becomes an insert.
+//! into it becomes an insert. If only the old key is logged, a change of any other row becomes a
+//! delete too, which the applier limits to the job's scope.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -10,12 +11,13 @@ use std::sync::Arc;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
-use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, iter_changes};
+use common::cdc::net_changes::{NetChangeBuilder, OwnedRow, RowPatch, iter_changes};
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp};
+use common::plan::scope::RowScope;
 use common::plan::{Plan, TablePlan};
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
-use common::transform::Transform;
+use common::transform::{Expression, Transform};
 use connector_base::{Error, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -56,6 +58,15 @@ pub struct ReplicatedTable {
     /// Number of columns in the rows that are written.
     pub columns: usize,
     transform: Option<Transform>,
+    /// The target rows that the job owns.
+    pub scope: RowScope,
+    /// Whether the filter reads only the key, which every change includes.
+    filters_by_key: bool,
+    /// Whether the applier leaves the target rows alone that fail the filter.
+    is_restricted: bool,
+    /// Whether a change has not shown if its old row passed the filter.
+    lacks_old_rows: bool,
+    is_archived: bool,
 }
 
 /// One transformed row change, with its before and after images.
@@ -90,8 +101,14 @@ impl ReplicatedTable {
             );
             Error::permanent(Code::Internal, what)
         };
-        let dialect = ctx.plan()?.source.engine.dialect();
+        let job_plan = ctx.plan()?;
+        let dialect = job_plan.source.engine.dialect();
         Ok(ReplicatedTable {
+            scope: job_plan.scope(&ctx.job.spec, &plan).target,
+            filters_by_key: filters_by_key(&plan),
+            is_restricted: plan.target_predicate(job_plan.target.engine).is_some(),
+            lacks_old_rows: false,
+            is_archived: ctx.job.spec.target.is_archive(),
             has_deferrable_key: dialect.has_deferrable_key(&plan.source),
             key: key.ok_or_else(missing)?,
             columns: names.len(),
@@ -101,10 +118,11 @@ impl ReplicatedTable {
         })
     }
 
-    /// Returns whether strict mode, if `requested`, can be used. It cannot for a filtered table: if
-    /// only keys are logged, it is unknown whether the old row passed the filter.
+    /// Returns whether strict mode, if `requested`, is used. A filtered table avoids it: if only keys
+    /// are logged, it is unknown whether the old row passed the filter. With an unknown scope, though,
+    /// only strict mode tells the job's row from another with the same key.
     pub fn is_strict(&self, requested: bool) -> bool {
-        requested && !self.transform.as_ref().is_some_and(Transform::filters)
+        requested && (!self.plan.has_filter() || (self.scope.is_unknown() && !self.lacks_old_rows))
     }
 
     pub fn new_accumulator(&self, strict: bool, in_order: bool) -> NetChangeBuilder {
@@ -118,6 +136,13 @@ impl ReplicatedTable {
         batch: &ChangeBatch,
         counts: &mut ChangeCounts,
     ) -> Result<Vec<RowChange>> {
+        if batch.old_is_key && !self.filters_by_key {
+            if self.scope.is_unknown() && !self.is_restricted {
+                let why = "omits the old row, so it is unknown whether the job owns the target row";
+                return Err(Error::refused(self.full_rows_required(why)));
+            }
+            self.lacks_old_rows = true;
+        }
         let mut images = Vec::with_capacity(batch.ops.len());
         let mut rows = 0;
         let mut unknown = batch.unknown.iter().peekable();
@@ -184,23 +209,22 @@ impl ReplicatedTable {
                 unknown,
             }));
         }
-        if !unchanged.is_empty() && transform.looks_at_rows() {
-            // Rules cannot evaluate values that are not logged, but the source can be configured to
-            // log them.
-            let table = self.plan.source.full_name();
-            let what = format!(
-                "an update of table {table} omits unchanged TOAST values, but the job's \
-                 filter or computed columns need full rows"
-            );
-            let fix = replica_identity_full_sql(&self.plan.source);
-            return Err(Failure::new(Code::LogUnusable, what).fix(fix));
-        }
-        let key_only = |transform: &Transform, row: &OwnedRow| transform.key(row, &self.key);
         let old = match &old {
             None => None,
-            Some(row) if old_is_key => Some(key_only(transform, row)?),
-            Some(row) => transform.one(row)?,
+            Some(row) if !old_is_key => transform.one(row)?,
+            // A key that the target cannot store belongs to a row outside the filter.
+            Some(row) if !self.filters_by_key => transform.key(row, &self.key).ok(),
+            Some(row) if transform.selects(row)? => Some(transform.key(row, &self.key)?),
+            Some(_) => None,
         };
+        let new = match new {
+            None => None,
+            Some(row) if unchanged.is_empty() => transform.one(&row)?,
+            Some(row) => self.transform_partial_row(transform, &row, &unchanged)?,
+        };
+        // A row that enters the filter without some values is read from the source, once its
+        // partial update has found no row.
+        let old = old.or_else(|| new.as_ref().filter(|_| !unchanged.is_empty()).cloned());
         let remap = |columns: Vec<u32>| -> Vec<u32> {
             let columns = columns.into_iter();
             columns
@@ -208,10 +232,6 @@ impl ReplicatedTable {
                 .collect()
         };
         let (unchanged, unknown) = (remap(unchanged), remap(unknown));
-        let new = match new {
-            None => None,
-            Some(row) => transform.one(&row)?,
-        };
         let op = match (&old, &new) {
             (None, None) => return Ok(None),
             (Some(_), None) => ChangeOp::Delete,
@@ -225,6 +245,53 @@ impl ReplicatedTable {
             unchanged,
             unknown,
         }))
+    }
+
+    /// Transforms a row whose source columns `omitted` are not logged. Their cells stay NULL.
+    fn transform_partial_row(
+        &self,
+        transform: &Transform,
+        row: &OwnedRow,
+        omitted: &[u32],
+    ) -> std::result::Result<Option<OwnedRow>, Failure> {
+        let why =
+            "omits unchanged TOAST values, but the job's filter or computed columns need full rows";
+        if transform
+            .filter_inputs()
+            .any(|at| omitted.contains(&(at as u32)))
+        {
+            return Err(self.full_rows_required(why));
+        }
+        if !transform.selects(row)? {
+            return Ok(None);
+        }
+        // An archive cannot tell whether it has the row, which may have entered the filter just now.
+        if (self.is_archived && transform.filters())
+            || omitted
+                .iter()
+                .any(|at| transform.computes_from(*at as usize))
+        {
+            return Err(self.full_rows_required(why));
+        }
+        let omitted = Vec::from_iter(omitted.iter().filter_map(|at| transform.place_of(*at)));
+        let logged = (0..self.columns).filter(|at| !omitted.contains(&(*at as u32)));
+        transform.key(row, &Vec::from_iter(logged)).map(Some)
+    }
+
+    fn full_rows_required(&self, why: &str) -> Failure {
+        let what = format!("a change of table {} {why}", self.plan.source.full_name());
+        Failure::new(Code::LogUnusable, what).fix(replica_identity_full_sql(&self.plan.source))
+    }
+
+    /// Returns the key that a row has after `patch`.
+    pub fn key_after(&self, patch: &RowPatch) -> Vec<Vec<u8>> {
+        let cells = self.key.iter().zip(&patch.key).map(|(index, old)| {
+            let new = patch.cells.iter().find(|(at, _)| *at as usize == *index);
+            new.and_then(|(_, cell)| cell.as_ref())
+                .unwrap_or(old)
+                .clone()
+        });
+        cells.collect()
     }
 
     /// Returns the key values of a row.
@@ -255,6 +322,21 @@ Error::refused(failure)
             None => Ok(batch),
         }
     }
+}
+
+/// Returns whether the table's filter, if any, reads only columns of the key that CDC logs.
+pub fn filters_by_key(plan: &TablePlan) -> bool {
+    let Some(filter) = plan.rule.as_ref().and_then(|rule| rule.filter.as_ref()) else {
+        return true;
+    };
+    let key = plan.source.change_key();
+    let is_key = |at: usize| {
+        plan.source
+            .copied_columns()
+            .nth(at)
+            .is_some_and(|it| key.contains(&it.name))
+    };
+    Expression::compile(filter, &plan.source).is_ok_and(|filter| filter.uses().all(is_key))
 }
 
 /// All replicated tables of a plan, by table number.

@@ -10,8 +10,10 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, Millis, PartitionNo, TableNo, TaskNo};
 use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use common::cdc::{ChangeBatch, Checkpoint, LogOrder, Position};
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::protocol::lease::Epoch;
 use common::row::batch::RowBatch;
 use common::schema::{Column, Index, TableSchema};
@@ -353,6 +355,29 @@ pub trait TargetApplier: Send {
             }
         }
         Ok(missing)
+    }
+
+    /// Like [`TargetApplier::apply_batch`], with updates. A database keeps the values of the columns
+    /// that only the target has. A batch with updates lists each table at most once.
+    async fn apply_changes(
+        &mut self,
+        batch: Vec<TableChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
+        let batch = batch.into_iter().map(TableChanges::into_net).collect();
+        self.apply_batch(batch, checkpoints).await
+    }
+
+    /// Returns whether rows of [partial](TableChanges::is_partial) changes wait for the commit, which
+    /// fails unless their unique values are free by then.
+    fn has_postponed_rows(&self) -> bool {
+        false
+    }
+
+    /// Hides the rows of a table that do not satisfy `scope` from all deletes and updates. Must
+    /// precede the table's first change.
+    fn restrict(&mut self, table: TableNo, scope: RowPredicate) {
+        let _ = (table, scope);
     }
 
     /// Returns the matching target rows, including this applier's uncommitted changes, in the value

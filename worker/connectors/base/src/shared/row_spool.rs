@@ -29,6 +29,10 @@ pub struct RowSpool {
 }
 
 impl RowSpool {
+    pub fn is_empty(&self) -> bool {
+        self.rows == 0
+    }
+
     pub fn push(&mut self, table: TableNo, row: &OwnedRow) -> Result<()> {
         let cells = encode(row);
         let hash = Sha256::digest(&cells);

@@ -10,18 +10,19 @@ use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
-use connector_base::shared::recovery::StatementResult;
 use connector_base::shared::recovery::change_pipeline::statement::{
     PipelineSession, REQUEST_BYTES_MAX, StatementCounts,
 };
 use connector_base::shared::recovery::fenced_applier::{ApplyBackend, FencedApplier};
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
+use connector_base::shared::recovery::{StatementOutput, StatementResult};
 use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
 
 pub use super::foreign_key_row_lookup::search_source;
 pub use super::reload_table_swap::{drop_staging_databases, redirect_to_staging};
 use super::table_applier::MysqlTableApplier;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
+use crate::catalog::inspection::existing_columns_of_each;
 use crate::connection::galera;
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::ddl::leased_session::MysqlDdlSession;
@@ -59,6 +60,14 @@ impl PipelineSession for MysqlSession {
             warnings: outcome.warnings.into(),
         });
         Ok(counts.collect())
+    }
+
+    async fn run_lookups(
+        &mut self,
+        queries: &[String],
+        deadline_ms: u64,
+    ) -> StatementResult<Vec<StatementOutput>> {
+        Ok(self.run_statements(queries, deadline_ms).await?)
     }
 
     fn request_bytes_max(&self) -> usize {
@@ -102,12 +111,38 @@ impl ApplyBackend for MysqlApplyEngine {
         session: &mut MysqlSession,
         tables: &[TableNo],
     ) -> Result<Vec<MysqlTableApplier>> {
-        let (database, mariadb) = (&self.host.database, session.info.mariadb);
+        let (database, server) = (&self.host.database, &session.info);
         let open = |no: &TableNo| {
             let plan = find_table_plan(&self.tables, *no)?;
-            Ok(MysqlTableApplier::new(database, plan, mariadb))
+            Ok(MysqlTableApplier::new(database, plan, server, &[]))
         };
         tables.iter().map(open).collect()
+    }
+
+    async fn open_wide_tables(
+        &self,
+        session: &mut MysqlSession,
+        tables: &[TableNo],
+    ) -> Result<Vec<(TableNo, MysqlTableApplier)>> {
+        let (database, mut targets, mut writers) = (&self.host.database, Vec::new(), Vec::new());
+        for no in tables {
+            targets.push(&find_table_plan(&self.tables, *no)?.target);
+        }
+        let existing = existing_columns_of_each(session, database, &targets).await?;
+        for (no, mut columns) in tables.iter().zip(existing) {
+            let plan = find_table_plan(&self.tables, *no)?;
+            let planned =
+                Vec::from_iter(plan.target.columns.iter().map(|it| it.name.to_lowercase()));
+            columns
+                .retain(|it| it.generated.is_none() && !planned.contains(&it.name.to_lowercase()));
+            if !columns.is_empty() {
+                writers.push((
+                    *no,
+                    MysqlTableApplier::new(database, plan, &session.info, &columns),
+                ));
+            }
+        }
+        Ok(writers)
     }
 
     async fn search(&self, session: &mut MysqlSession, search: &RowSearch) -> Result<RowBatch> {

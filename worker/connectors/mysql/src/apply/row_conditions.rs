@@ -114,6 +114,20 @@ impl RowMatcher {
         }
     }
 
+    /// Also matches target-only columns, whose values follow the others in native form.
+    pub fn push_columns(&mut self, columns: &[Column]) {
+        self.fields.extend(
+            columns
+                .iter()
+                .map(|column| match_column(column, CellForm::Native)),
+        );
+    }
+
+    /// Returns whether a planned index starts with one of the columns.
+    pub fn is_indexed(&self) -> bool {
+        self.fields.iter().any(|field| field.is_indexed)
+    }
+
     /// Returns an assignment that changes nothing, for an `UPDATE` that only counts its row.
     pub fn self_assignment(&self) -> Option<String> {
         let name = quote_ident(&self.fields.first()?.name);
@@ -133,7 +147,8 @@ impl RowMatcher {
 
     fn column_filter(&self, rows: &[&[Option<&[u8]>]], prefers_index: bool) -> String {
         let candidates = self.fields.iter().enumerate().filter_map(|(at, field)| {
-            let values: BTreeSet<Option<&[u8]>> = rows.iter().map(|row| row[at]).collect();
+            let values: BTreeSet<Option<&[u8]>> =
+                rows.iter().filter_map(|row| row.get(at).copied()).collect();
             let longest = values.iter().flatten().map(|value| value.len()).max()?;
             (field.is_filterable && longest <= FILTER_VALUE_BYTES_MAX).then_some((field, values))
         });

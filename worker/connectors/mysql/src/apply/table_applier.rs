@@ -1,19 +1,21 @@
 //! Builds the statements that apply the net changes of one table.
 
 use async_trait::async_trait;
-use common::base::error_code::Code;
 use common::cdc::net_changes::RowPatch;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
+use common::schema::{CellForm, Column};
+use connector_base::Result;
 use connector_base::shared::recovery::change_pipeline::statement::{
     Operation, OperationSql, RowCells, RowOperation, STATEMENT_ROWS_MAX, TableLayout, TableWriter,
     patch_key,
 };
-use connector_base::{Error, Result};
 
 use super::row_conditions::{RowMatcher, match_positions};
-use crate::connection::quote::table_name;
-use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX};
+use crate::catalog::type_mapping::select_expression;
+use crate::connection::quote::{quote_ident, table_name};
+use crate::connection::session::{MysqlServerInfo, MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::load::MysqlTableLoader;
 
 /// Maximum number of keys per statement if the key has an index. With too many keys, the range
@@ -31,28 +33,90 @@ pub struct MysqlTableApplier {
     loader: MysqlTableLoader,
     matcher: RowMatcher,
     mariadb: bool,
+    /// Whether the server is a Galera node, where a failed statement can abort a large transaction.
+    galera: bool,
+    has_unique_index: bool,
+    /// See [`upsert_clause`].
+    upsert: Option<String>,
+    /// The select list for the target-only columns of wide rows, with a leading comma; or empty.
+    target_only: String,
+    /// The condition that the job's rows satisfy, preceded by AND; or empty.
+    scope: String,
+}
+
+/// Returns the clause that makes an INSERT update existing rows, if the key is the primary key. It
+/// assigns the key too, so a match through another unique index fails instead of changing that row.
+fn upsert_clause(plan: &TablePlan, server: &MysqlServerInfo) -> Option<String> {
+    let names = Vec::from_iter(plan.target.copied_columns().map(|column| &column.name));
+    let key = match_positions(plan)
+        .into_iter()
+        .filter_map(|at| names.get(at).copied());
+    if !key.eq(&plan.target.primary_key) {
+        return None;
+    }
+    let (alias, before, after) = match server.has_row_aliases() {
+        true => (" AS sterna_new", "sterna_new.", ""),
+        false => ("", "VALUES(", ")"),
+    };
+    let sets = names
+        .iter()
+        .map(|name| format!("{0} = {before}{0}{after}", quote_ident(name)));
+    Some(format!(
+        "{alias} ON DUPLICATE KEY UPDATE {}",
+        Vec::from_iter(sets).join(", ")
+    ))
+}
+
+/// Returns a select list item for a column in hexadecimal. HEX returns NULL beyond
+/// `max_allowed_packet`, which must not pass for a stored NULL.
+fn hex_value_sql(column: &Column) -> String {
+    let value = select_expression(column, CellForm::Native);
+    format!(", IF({value} IS NULL, NULL, IFNULL(HEX(CONCAT({value})), '?'))")
 }
 
 impl MysqlTableApplier {
-    pub fn new(database: &str, plan: &TablePlan, mariadb: bool) -> MysqlTableApplier {
+    /// Returns a writer of rows that have the copied columns, followed by `target_only`.
+    pub fn new(
+        database: &str,
+        plan: &TablePlan,
+        server: &MysqlServerInfo,
+        target_only: &[Column],
+    ) -> MysqlTableApplier {
         let key = plan.change_key();
+        let columns = plan.target.copied_columns().count() + target_only.len();
+        let (mut matcher, mut positions) = (RowMatcher::from_plan(plan), match_positions(plan));
+        if key.is_empty() {
+            matcher.push_columns(target_only);
+            positions = (0..columns).collect();
+        }
         MysqlTableApplier {
             name: table_name(database, &plan.target),
             layout: TableLayout {
                 name: plan.target.full_name(),
-                columns: plan.target.copied_columns().count(),
-                match_positions: match_positions(plan),
+                columns,
+                match_positions: positions,
                 has_key: !key.is_empty(),
                 may_scan: key.is_empty() || key != plan.rows().primary_key,
                 needs_unique_check: false,
             },
-            loader: MysqlTableLoader::new(database, &plan.target, plan.form),
-            matcher: RowMatcher::from_plan(plan),
-            mariadb,
+            loader: MysqlTableLoader::with_target_only(
+                database,
+                &plan.target,
+                plan.form,
+                target_only,
+            ),
+            matcher,
+            mariadb: server.mariadb,
+            galera: server.galera,
+            has_unique_index: plan.target.indexes.iter().any(|index| index.unique),
+            upsert: upsert_clause(plan, server),
+            target_only: target_only.iter().map(hex_value_sql).collect(),
+            scope: String::new(),
         }
     }
 
-    fn delete_sql(&self, keys: &[RowCells<'_>]) -> String {
+    /// Returns the condition that selects the job's rows with one of `keys`.
+    fn keys_condition(&self, keys: &[RowCells<'_>]) -> String {
         let keys: Vec<_> = keys.iter().map(Vec::as_slice).collect();
         let mut condition = self.matcher.match_any_key(&keys, self.mariadb);
         if self.layout.may_scan && self.layout.match_positions.len() > 1 {
@@ -60,7 +124,7 @@ impl MysqlTableApplier {
             let filter = self.matcher.selective_filter(&keys);
             condition = format!("IF({filter}, 1, 0) AND ({condition})");
         }
-        format!("DELETE FROM {} WHERE {condition}", self.name)
+        format!("({condition}){}", self.scope)
     }
 
     /// Deletes one target row for each of `rows` in at most one scan. The server has no row
@@ -114,7 +178,7 @@ impl MysqlTableApplier {
         }
         let condition = self.matcher.match_key(&patch_key(patch));
         let (name, sets) = (&self.name, sets.join(", "));
-        let statement = format!("UPDATE {name} SET {sets} WHERE {condition}");
+        let statement = format!("UPDATE {name} SET {sets} WHERE {condition}{}", self.scope);
         let invalid_enums = self.loader.invalid_enums_in_cells(&patch.cells);
         Ok(self.with_store_settings(statement, invalid_enums))
     }
@@ -161,20 +225,90 @@ impl TableWriter for MysqlTableApplier {
     fn render(&self, operation: Operation<'_>) -> Result<OperationSql> {
         Ok(match operation {
             // TRUNCATE would cause an implicit commit.
-            Operation::Truncate => format!("DELETE FROM {}", self.name).into(),
-            Operation::Rows(RowOperation::Delete, keys) if self.layout.has_key => {
-                self.delete_sql(keys).into()
+            Operation::Truncate => {
+                format!("DELETE FROM {} WHERE TRUE{}", self.name, self.scope).into()
             }
+            Operation::Rows(RowOperation::Delete, keys) if self.layout.has_key => format!(
+                "DELETE FROM {} WHERE {}",
+                self.name,
+                self.keys_condition(keys)
+            )
+            .into(),
             Operation::Rows(RowOperation::Delete, rows) => self.delete_keyless_sql(rows),
             Operation::Rows(RowOperation::Insert, rows) => {
                 self.with_store_settings(self.loader.insert_text(rows), 0)
             }
-            Operation::Rows(RowOperation::CheckUnique, _) => {
-                let what = "MySQL has no deferrable constraints to check";
-                return Err(Error::permanent(Code::Internal, what));
+            Operation::Rows(RowOperation::CheckUnique, rows) => {
+                let keys = Vec::from_iter(rows.iter().map(|row| self.layout.key_of(row)));
+                let set = self.matcher.self_assignment().unwrap_or_default();
+                format!(
+                    "UPDATE {} SET {set} WHERE {}",
+                    self.name,
+                    self.keys_condition(&keys)
+                )
+                .into()
             }
             Operation::Patch(patch) => self.patch_sql(patch)?,
         })
+    }
+
+    fn restrict(&mut self, scope: &RowPredicate) {
+        self.scope = format!(" AND {}", scope.sql(None));
+    }
+
+    fn update_rows_max(&self, changes_key: bool) -> usize {
+        if !self.matcher.is_indexed() || (self.galera && (changes_key || self.has_unique_index)) {
+            0
+        } else if changes_key || self.upsert.is_none() {
+            1
+        } else {
+            INDEXED_KEYS_MAX
+        }
+    }
+
+    /// Every copied column is assigned, which keeps ON UPDATE CURRENT_TIMESTAMP from changing it.
+    fn render_update(&self, rows: &[RowCells<'_>]) -> Result<OperationSql> {
+        if let (Some(upsert), 2..) = (&self.upsert, rows.len()) {
+            return Ok(self.with_store_settings(self.loader.insert_text(rows) + upsert.as_str(), 0));
+        }
+        let (row, key) = rows[0].split_at(self.layout.columns);
+        self.patch_sql(&RowPatch {
+            key: key
+                .iter()
+                .map(|cell| cell.unwrap_or_default().to_vec())
+                .collect(),
+            cells: (0u32..)
+                .zip(row.iter().map(|cell| cell.map(<[u8]>::to_vec)))
+                .collect(),
+            came: false,
+        })
+    }
+
+    fn counts_updated_rows(&self, rows: usize) -> bool {
+        rows == 1
+    }
+
+    fn render_lookup(&self, keys: &[RowCells<'_>]) -> Result<String> {
+        let mut index = "CASE".to_owned();
+        for (at, key) in keys.iter().enumerate() {
+            let matches = match self.layout.has_key {
+                true => self.matcher.match_key(key),
+                false => self.matcher.match_whole_row(key, self.mariadb),
+            };
+            index.push_str(&format!(" WHEN {matches} THEN {at}"));
+        }
+        let condition = match self.layout.has_key {
+            true => self.keys_condition(keys),
+            false => self
+                .matcher
+                .indexed_filter(&Vec::from_iter(keys.iter().map(Vec::as_slice))),
+        };
+        let (name, values) = (&self.name, &self.target_only);
+        let lock = if values.is_empty() { "" } else { " FOR UPDATE" };
+        Ok(format!(
+            "SELECT {index} END AS sterna_index{values} FROM {name} WHERE {condition} HAVING \
+             sterna_index IS NOT NULL{lock}"
+        ))
     }
 
     fn requires_load(&self, rows: &RowBatch) -> Result<bool> {

@@ -103,12 +103,21 @@ pub async fn set_non_strict(session: &mut MysqlSession, lax: bool) -> Result<()>
 
 impl MysqlTableLoader {
     pub fn new(database: &str, table: &TableSchema, form: CellForm) -> MysqlTableLoader {
-        let columns: Vec<&Column> = table.copied_columns().collect();
+        MysqlTableLoader::with_target_only(database, table, form, &[])
+    }
+
+    /// Returns a loader of rows that end with values of `target_only` in native form.
+    pub(crate) fn with_target_only(
+        database: &str,
+        table: &TableSchema,
+        form: CellForm,
+        target_only: &[Column],
+    ) -> MysqlTableLoader {
+        let columns: Vec<&Column> = table.copied_columns().chain(target_only).collect();
         let target = table_name(database, table);
-        let fields: Vec<LoadColumn> = columns
-            .iter()
-            .map(|c| load_column(c, table, form))
-            .collect();
+        let copied = table.copied_columns().map(|c| load_column(c, table, form));
+        let native = |column| load_column(column, table, CellForm::Native);
+        let fields: Vec<LoadColumn> = copied.chain(target_only.iter().map(native)).collect();
         // With a SET clause, MariaDB 10.11 replaces an explicit 0 in an AUTO_INCREMENT column with
         // the next value, unless that column is also assigned in the SET clause.
         let any_set = fields
@@ -154,7 +163,8 @@ impl MysqlTableLoader {
                 text_literal(&table.name)
             ),
             fields,
-            has_generated_columns: form == CellForm::Native && table.columns.len() > columns.len(),
+            has_generated_columns: form == CellForm::Native
+                && table.columns.len() + target_only.len() > columns.len(),
         }
     }
 

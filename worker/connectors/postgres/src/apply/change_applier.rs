@@ -1,6 +1,6 @@
-//! Applies CDC changes to a PostgreSQL target in batches. Rows are deleted by key list and inserted
-//! with INSERT, or with COPY if there are very many. The shared [`FencedApplier`] handles step
-//! order, fencing and checkpoints.
+//! Applies CDC changes to a PostgreSQL target in batches. Rows are deleted and updated through a
+//! VALUES list, and inserted with INSERT, or with COPY if there are very many. The shared
+//! [`FencedApplier`] handles step order, fencing and checkpoints.
 //!
 //! The session uses `session_replication_role = replica`, which disables triggers and foreign key
 //! checks, so tables can be changed in any order. That setting also disables deferrable unique
@@ -16,12 +16,12 @@ use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
-use connector_base::shared::recovery::StatementResult;
 use connector_base::shared::recovery::change_pipeline::statement::{
     PipelineSession, StatementCounts,
 };
 use connector_base::shared::recovery::fenced_applier::{ApplyBackend, FencedApplier};
 use connector_base::shared::recovery::metadata_tables::MetadataTables;
+use connector_base::shared::recovery::{StatementOutput, StatementResult};
 use connector_base::{ApplierRequest, Error, Result, TableSwap, TargetApplier};
 
 pub use super::reload_table_swap::drop_staging_schemas;
@@ -45,6 +45,7 @@ pub fn open_applier(
         host: host.clone(),
         work: work.clone(),
         tables,
+        fires_triggers: false,
     };
     Ok(Box::new(FencedApplier::new(sets, work)))
 }
@@ -53,6 +54,17 @@ struct PostgresApplier {
     host: PgEndpoint,
     work: ApplierRequest,
     tables: ApplierTables,
+    /// Whether the role may not set `session_replication_role`.
+    fires_triggers: bool,
+}
+
+impl PostgresApplier {
+    fn plans(&self, tables: &[TableNo]) -> Result<Vec<&TablePlan>> {
+        tables
+            .iter()
+            .map(|no| find_table_plan(&self.tables, *no))
+            .collect()
+    }
 }
 
 #[async_trait]
@@ -70,6 +82,14 @@ impl PipelineSession for PgSession {
         Ok(counts.collect())
     }
 
+    async fn run_lookups(
+        &mut self,
+        queries: &[String],
+        deadline_ms: u64,
+    ) -> StatementResult<Vec<StatementOutput>> {
+        Ok(self.run_statements(queries, deadline_ms).await?)
+    }
+
     fn is_duplicate_key(error: &Error) -> bool {
         crate::error::is_duplicate_key(error)
     }
@@ -80,7 +100,7 @@ impl PipelineSession for PgSession {
 async fn ensure_no_triggers(
     session: &mut PgSession,
     host: &PgEndpoint,
-    tables: &[TablePlan],
+    tables: &[&TablePlan],
 ) -> Result<()> {
     let names = tables.iter().map(|plan| {
         let table = &plan.target;
@@ -130,7 +150,9 @@ impl ApplyBackend for PostgresApplier {
         match quiet {
             Ok(_) => Ok(()),
             Err(failed) if failed.error.failure.code == Code::Privileges => {
-                ensure_no_triggers(session, &self.host, &self.tables).await
+                self.fires_triggers = true;
+                let tables = Vec::from_iter(self.tables.iter());
+                ensure_no_triggers(session, &self.host, &tables).await
             }
             Err(failed) => Err(failed.into()),
         }
@@ -141,11 +163,24 @@ impl ApplyBackend for PostgresApplier {
         session: &mut PgSession,
         tables: &[TableNo],
     ) -> Result<Vec<TableApplier>> {
-        let mut plans = Vec::with_capacity(tables.len());
-        for no in tables {
-            plans.push(find_table_plan(&self.tables, *no)?);
+        TableApplier::open_all(session, &self.host, &self.plans(tables)?).await
+    }
+
+    async fn open_wide_tables(
+        &self,
+        session: &mut PgSession,
+        tables: &[TableNo],
+    ) -> Result<Vec<(TableNo, TableApplier)>> {
+        let plans = self.plans(tables)?;
+        if self.fires_triggers {
+            // A foreign key that was added meanwhile would cascade the delete of a reinserted row.
+            ensure_no_triggers(session, &self.host, &plans).await?;
         }
-        TableApplier::open_all(session, &self.host, &plans).await
+        let writers = TableApplier::open_all(session, &self.host, &plans).await?;
+        let numbered = tables.iter().zip(writers);
+        Ok(numbered
+            .filter_map(|(no, writer)| Some((*no, writer.into_wide()?)))
+            .collect())
     }
 
     async fn search(&self, session: &mut PgSession, search: &RowSearch) -> Result<RowBatch> {

@@ -133,6 +133,16 @@ impl RowMatcher {
         }
     }
 
+    /// Also matches a target-only column, which follows the others in a row.
+    pub fn push_column(&mut self, field: CopyField, r#type: String) {
+        self.positions.push(self.columns.len());
+        self.columns.push(MatchColumn {
+            field,
+            r#type,
+            is_indexed: false,
+        });
+    }
+
     fn cast(&self, part: &MatchColumn, cell: Option<&[u8]>) -> Result<String> {
         let literal = cell_literal(&self.table, &part.field, cell)?;
         Ok(format!("CAST({literal} AS {})", part.r#type))
@@ -193,7 +203,8 @@ impl RowMatcher {
             }
             sql.push(')');
         }
-        let names = (0..self.columns.len()).map(|at| format!(", k{at}"));
+        let width = rows.first().map_or(0, |(row, _)| row.len());
+        let names = (0..width).map(|at| format!(", k{at}"));
         sql.push_str(&format!(") AS v (no, copies{})", names.collect::<String>()));
         Ok(sql)
     }
@@ -206,7 +217,8 @@ impl RowMatcher {
     /// so that the index can be used.
     pub fn full_row_condition(&self, rows: &[Vec<Option<&[u8]>>]) -> String {
         let mut all = vec!["true".to_owned()];
-        for (at, part) in self.columns.iter().enumerate() {
+        let width = rows.first().map_or(0, Vec::len);
+        for (at, part) in self.columns.iter().enumerate().take(width) {
             let name = ident(&part.field.name);
             let text = |value: &str| format!("{value}::text COLLATE \"C\"");
             let (stored, given) = (text(&format!("t.{name}")), text(&part.typed_value(at)));

@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::cdc::net_changes::RowPatch;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
 use connector_base::shared::recovery::change_pipeline::statement::{
     Operation, OperationSql, RowCells, RowOperation, TableLayout, TableWriter, patch_key,
@@ -16,9 +17,14 @@ use serde::Deserialize;
 
 use super::row_conditions::{RowMatcher, cell_literal};
 use crate::catalog::table_queries::query_as;
+use crate::connection::copy_format::column_codec::CopyCodec;
+use crate::connection::copy_format::text_copy::CopyField;
 use crate::connection::quote::{ident, idents, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::load::copy_in::CopyInSpec;
+
+/// Maximum number of rows in one UPDATE. With longer lists, the planner scans large tables too.
+const UPDATE_ROWS_MAX: usize = 1_000;
 
 /// The catalog information needed to apply changes to one target table.
 pub struct TableApplier {
@@ -32,6 +38,12 @@ pub struct TableApplier {
     layout: TableLayout,
     /// Columns declared GENERATED ALWAYS AS IDENTITY, which UPDATE cannot set.
     identity_columns: Vec<String>,
+    /// The name and type of each writable column that the job does not copy.
+    target_only: Vec<(String, String)>,
+    /// Whether rows include the `target_only` columns.
+    is_wide: bool,
+    /// The condition on the alias `t` that the job's rows satisfy, preceded by AND; or empty.
+    scope: String,
 }
 
 #[derive(Deserialize)]
@@ -42,6 +54,8 @@ struct TargetTableRow {
     identity_columns: Vec<String>,
     /// The first column of each index that supports equality.
     indexed: Vec<String>,
+    /// The name and type of each column that is not generated.
+    writable: Vec<(String, String)>,
 }
 
 /// Returns the query for one [`TargetTableRow`] per table, in order, even if a table is missing.
@@ -56,7 +70,10 @@ fn target_tables_query(tables: &[CopyInSpec]) -> String {
          a.attname::text FROM pg_catalog.pg_index i JOIN pg_catalog.pg_attribute a ON a.attrelid = \
          i.indrelid AND a.attnum = i.indkey[0] JOIN pg_catalog.pg_opclass o ON o.oid = \
          i.indclass[0] JOIN pg_catalog.pg_am m ON m.oid = o.opcmethod WHERE i.indrelid = r AND \
-         i.indisvalid AND i.indpred IS NULL AND m.amname IN ('btree', 'hash')) AS indexed FROM \
+         i.indisvalid AND i.indpred IS NULL AND m.amname IN ('btree', 'hash')) AS indexed, \
+         ARRAY(SELECT json_build_array(a.attname, format_type(a.atttypid, a.atttypmod)) FROM \
+         pg_catalog.pg_attribute a WHERE a.attrelid = r AND a.attnum > 0 AND NOT a.attisdropped \
+         AND a.attgenerated = '' ORDER BY a.attnum) AS writable FROM \
          unnest(ARRAY[{}]::text[]) WITH ORDINALITY n(name, no), to_regclass(n.name) r ORDER BY n.no",
         names.collect::<Vec<_>>().join(", ")
     )
@@ -83,7 +100,12 @@ impl TableApplier {
     fn new(plan: &TablePlan, load: CopyInSpec, row: TargetTableRow) -> TableApplier {
         let matcher = RowMatcher::from_plan(plan, &load.fields, &row.indexed);
         let only = if row.partitioned { "" } else { "ONLY " };
+        let mut target_only = row.writable;
+        target_only.retain(|(name, _)| load.fields.iter().all(|field| field.name != *name));
         TableApplier {
+            target_only,
+            is_wide: false,
+            scope: String::new(),
             layout: TableLayout {
                 name: load.table.clone(),
                 columns: load.fields.len(),
@@ -100,6 +122,29 @@ impl TableApplier {
             identity_columns: row.identity_columns,
             load: Arc::new(load),
         }
+    }
+
+    /// Returns a writer of rows that end with the target-only columns, if the table has any.
+    pub fn into_wide(mut self) -> Option<TableApplier> {
+        let load = Arc::make_mut(&mut self.load);
+        for (name, r#type) in &self.target_only {
+            let field = CopyField {
+                name: name.clone(),
+                shape: CopyCodec::Text,
+            };
+            if !self.matcher.has_key {
+                self.matcher.push_column(field.clone(), r#type.clone());
+            }
+            load.fields.push(field);
+        }
+        let names = idents(load.fields.iter().map(|field| field.name.as_str()));
+        load.statement = format!("COPY {} ({names}) FROM STDIN", load.relation);
+        self.layout.columns = load.fields.len();
+        self.layout
+            .match_positions
+            .clone_from(&self.matcher.positions);
+        self.is_wide = !self.target_only.is_empty();
+        self.is_wide.then_some(self)
     }
 
     fn display_name(&self) -> &str {
@@ -146,6 +191,16 @@ impl TableApplier {
             "INSERT INTO {} ({names}) OVERRIDING SYSTEM VALUE VALUES ",
             self.load.relation
         );
+        self.push_values(&Vec::from_iter(fields), rows, &mut sql)?;
+        Ok(sql)
+    }
+
+    fn push_values(
+        &self,
+        fields: &[&CopyField],
+        rows: &[RowCells<'_>],
+        sql: &mut String,
+    ) -> Result<()> {
         for (no, row) in rows.iter().enumerate() {
             sql.push_str(if no > 0 { ",(" } else { "(" });
             for (at, (field, cell)) in fields.iter().zip(row).enumerate() {
@@ -154,12 +209,50 @@ impl TableApplier {
             }
             sql.push(')');
         }
+        Ok(())
+    }
+
+    /// Updates whole rows. A row whose identity column would change does not match.
+    fn update_sql(&self, rows: &[RowCells<'_>]) -> Result<String> {
+        let mut fields = Vec::from_iter(&self.load.fields);
+        let (mut aliases, mut sets) = (Vec::new(), Vec::new());
+        let mut condition = self.matcher.join_condition() + self.scope.as_str();
+        for (at, field) in fields.iter().enumerate() {
+            aliases.push(format!("c{at}"));
+            let equation = format!("{} = v.c{at}", ident(&field.name));
+            if self.identity_columns.contains(&field.name) {
+                condition.push_str(&format!(" AND t.{equation}"));
+            } else {
+                sets.push(equation);
+            }
+        }
+        for (at, position) in self.matcher.positions.iter().enumerate() {
+            aliases.push(format!("k{at}"));
+            fields.push(&self.load.fields[*position]);
+        }
+        let mut sql = match sets.is_empty() {
+            true => format!("SELECT FROM {} AS t,", self.relation),
+            false => format!("UPDATE {} AS t SET {} FROM", self.relation, sets.join(", ")),
+        };
+        // A first row of NULLs gives the list its types. A cast would truncate strings silently.
+        let nulls = fields
+            .iter()
+            .map(|field| format!("(NULL::{}).{}", self.load.relation, ident(&field.name)));
+        sql.push_str(&format!(" (VALUES ({}),", Vec::from_iter(nulls).join(",")));
+        self.push_values(&fields, rows, &mut sql)?;
+        sql.push_str(&format!(
+            ") AS v ({}) WHERE {condition}",
+            aliases.join(", ")
+        ));
         Ok(sql)
     }
 
     fn patch_sql(&self, patch: &RowPatch) -> Result<String> {
         let key = patch_key(patch);
-        let (relation, condition) = (&self.relation, self.matcher.key_condition(&key)?);
+        let (relation, condition) = (
+            &self.relation,
+            self.matcher.key_condition(&key)? + self.scope.as_str(),
+        );
         let fields = &self.load.fields;
         let mut sets = BTreeMap::new();
         for (at, cell) in &patch.cells {
@@ -175,27 +268,40 @@ impl TableApplier {
                 cell_literal(self.display_name(), field, cell.as_deref())?,
             );
         }
-        if sets.is_empty() {
-            return Ok(format!("SELECT FROM {relation} AS t WHERE {condition}"));
+        let (mut identities, mut assignments) = (Vec::new(), Vec::new());
+        for (name, value) in &sets {
+            let list = if self.identity_columns.contains(name) {
+                &mut identities
+            } else {
+                &mut assignments
+            };
+            list.push(format!("{} = {value}", ident(name)));
         }
-        if !sets.keys().any(|name| self.identity_columns.contains(name)) {
-            let sets = sets
-                .iter()
-                .map(|(name, value)| format!("{} = {value}", ident(name)));
-            let sets = sets.collect::<Vec<_>>().join(", ");
-            return Ok(format!(
-                "UPDATE {relation} AS t SET {sets} WHERE {condition}"
-            ));
+        let (update, returning) = match assignments.is_empty() {
+            true => (format!("SELECT FROM {relation} AS t"), ""),
+            false => (
+                format!("UPDATE {relation} AS t SET {}", assignments.join(", ")),
+                " RETURNING 1",
+            ),
+        };
+        if identities.is_empty() {
+            return Ok(format!("{update} WHERE {condition}"));
         }
-        let names = idents(fields.iter().map(|field| field.name.as_str()));
-        let values = fields.iter().map(|field| match sets.get(&field.name) {
+        // The row is reinserted if an identity column changes.
+        let is_same = identities.join(" AND ");
+        let copied = fields.iter().map(|field| &field.name);
+        let names = Vec::from_iter(copied.chain(self.target_only.iter().map(|(name, _)| name)));
+        let values = names.iter().map(|name| match sets.get(name) {
             Some(value) => value.clone(),
-            None => format!("old.{}", ident(&field.name)),
+            None => format!("old.{}", ident(name)),
         });
         Ok(format!(
-            "WITH old AS (DELETE FROM {relation} AS t WHERE {condition} RETURNING t.*) INSERT INTO \
-             {} ({names}) OVERRIDING SYSTEM VALUE SELECT {} FROM old",
+            "WITH updated AS ({update} WHERE {condition} AND {is_same}{returning}), old AS (DELETE \
+             FROM {relation} AS t WHERE {condition} AND NOT ({is_same}) RETURNING t.*), inserted AS \
+             (INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE SELECT {} FROM old RETURNING 1) SELECT FROM \
+             updated UNION ALL SELECT FROM inserted",
             self.load.relation,
+            idents(names.iter().map(|name| name.as_str())),
             values.collect::<Vec<_>>().join(", ")
         ))
     }
@@ -210,13 +316,13 @@ impl TableWriter for TableApplier {
     }
 
     fn render(&self, operation: Operation<'_>) -> Result<OperationSql> {
-        let relation = &self.relation;
+        let (relation, scope) = (&self.relation, &self.scope);
         let statement = match operation {
             // TRUNCATE would empty the table for older snapshots too, and foreign keys prevent it.
-            Operation::Truncate => format!("DELETE FROM {relation}"),
+            Operation::Truncate => format!("DELETE FROM {relation} AS t WHERE true{scope}"),
             Operation::Rows(RowOperation::Delete, keys) if self.layout.has_key => {
                 format!(
-                    "DELETE FROM {relation} AS t USING {}",
+                    "DELETE FROM {relation} AS t USING {}{scope}",
                     self.key_join_sql(keys)?
                 )
             }
@@ -229,6 +335,41 @@ impl TableWriter for TableApplier {
             Operation::Patch(patch) => self.patch_sql(patch)?,
         };
         Ok(statement.into())
+    }
+
+    fn restrict(&mut self, scope: &RowPredicate) {
+        self.scope = format!(" AND {}", scope.sql(Some("t")));
+    }
+
+    fn update_rows_max(&self, _changes_key: bool) -> usize {
+        UPDATE_ROWS_MAX
+    }
+
+    fn render_update(&self, rows: &[RowCells<'_>]) -> Result<OperationSql> {
+        Ok(self.update_sql(rows)?.into())
+    }
+
+    fn render_lookup(&self, keys: &[RowCells<'_>]) -> Result<String> {
+        let numbered = Vec::from_iter(keys.iter().map(|key| (key.as_slice(), 1)));
+        let list = self.matcher.counted_rows_sql(&numbered)?;
+        let condition = match self.layout.has_key {
+            true => self.matcher.join_condition(),
+            false => self.matcher.full_row_condition(keys),
+        };
+        let (mut values, mut lock) = (String::new(), "");
+        if self.is_wide {
+            for (name, _) in &self.target_only {
+                values.push_str(&format!(
+                    ", encode(textsend(t.{}::text), 'hex')",
+                    ident(name)
+                ));
+            }
+            lock = " FOR UPDATE OF t";
+        }
+        let (relation, scope) = (&self.relation, &self.scope);
+        Ok(format!(
+            "SELECT v.no::text{values} FROM {relation} AS t, {list} WHERE {condition}{scope}{lock}"
+        ))
     }
 
     fn requires_load(&self, rows: &RowBatch) -> Result<bool> {

@@ -2,25 +2,30 @@
 //! transaction, which SQLite rolls back if the process dies. The session disables foreign keys and
 //! triggers.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
+use common::base::id::TableNo;
 use common::base::limits;
-use common::cdc::net_changes::{NetChanges, RowPatch};
+use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream_and_applier::StoredCheckpoints;
+use connector_base::api::change_stream_and_applier::{BatchResult, MissingRows, StoredCheckpoints};
 use connector_base::api::foreign_key_row_search::RowSearch;
 use connector_base::shared::fault_injection;
+use connector_base::shared::recovery::row_updates::{self, PendingInserts};
 use connector_base::{ApplierRequest, Error, Result, Role, TableSwap, TargetApplier};
 
 pub use super::reload_table_swap::{drop_staging_tables, use_staging_tables};
 use super::table_applier::SqliteTableApplier;
+use super::update_target::SqliteUpdateTarget;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
-use crate::connection::session::{OpenMode, SqliteSession, args};
+use crate::connection::session::{OpenMode, SqliteSession};
 use crate::cutover::write_block_and_sequences;
 use crate::load::{metadata_tables, trigger_suppression};
 
@@ -34,6 +39,8 @@ pub async fn open_applier(path: &Path, work: ApplierRequest) -> Result<Box<dyn T
         path: path.to_owned(),
         work,
         table_appliers: shapes,
+        wide_appliers: BTreeMap::new(),
+        postponed: PendingInserts::default(),
         session,
         bypasses_block: false,
         in_transaction: false,
@@ -47,6 +54,9 @@ struct SqliteApplier {
     path: PathBuf,
     work: ApplierRequest,
     table_appliers: Vec<SqliteTableApplier>,
+    /// The writers of rows with target-only columns, for the open transaction.
+    wide_appliers: BTreeMap<TableNo, SqliteTableApplier>,
+    postponed: PendingInserts,
     session: SqliteSession,
     /// Whether the open transaction bypasses a write block.
     bypasses_block: bool,
@@ -69,6 +79,8 @@ impl SqliteApplier {
             let wait = limits::BEGIN_DEADLINE_MS;
             self.session.begin_write(wait).await?;
             self.in_transaction = true;
+            self.wide_appliers.clear();
+            self.postponed = PendingInserts::default();
             // A write block may have been installed since the last transaction.
             self.bypasses_block =
                 write_block_and_sequences::begin_bypass(&mut self.session).await?;
@@ -116,7 +128,10 @@ impl SqliteApplier {
     }
 
     /// Rolls back and releases the write lock if `done` is an error. Returns `done`.
-    async fn rollback_on_error<T>(&mut self, done: Result<T>) -> Result<T> {
+    async fn rollback_on_error<T, E>(
+        &mut self,
+        done: std::result::Result<T, E>,
+    ) -> std::result::Result<T, E> {
         if done.is_err() {
             // Ignore a failure here, because closing the connection also rolls back.
             let _ = self.session.rollback().await;
@@ -127,6 +142,7 @@ impl SqliteApplier {
     }
 
     async fn try_commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
+        self.try_apply(Vec::new(), true).await?;
         fault_injection::point(Fault::TargetBeforeBooks).await?;
         let job = &self.work.job;
         for (lane, checkpoint) in checkpoints {
@@ -137,106 +153,22 @@ impl SqliteApplier {
         self.commit_transaction().await
     }
 
-    async fn try_apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
-        let NetChanges {
-            table,
-            truncate,
-            deletes,
-            inserts,
-            patches,
-            strict,
-        } = changes;
-        let Some(shape) = self.table_appliers.get(table.0 as usize) else {
-            let what = format!(
-                "received changes for table number {}, which is not in the plan",
-                table.0
-            );
-            return Err(Error::permanent(Code::Internal, what));
-        };
-        let session = &mut self.session;
-        if truncate {
-            session.run(&shape.truncate_sql(), args([])).await?;
-        }
-        shape.delete(session, &deletes, strict).await?;
-        if !strict && shape.has_key() {
-            let keys = shape.extract_keys(&inserts)?;
-            shape.delete(session, &keys, false).await?;
-        }
-        insert_rows(shape, session, inserts, strict).await?;
-        let mut missing = Vec::new();
-        for patch in patches {
-            if !self.apply_patch(table.0 as usize, &patch, strict).await? {
-                missing.push(patch.key);
-            }
-        }
-        Ok(missing)
+    async fn try_apply(
+        &mut self,
+        batch: Vec<TableChanges>,
+        commits: bool,
+    ) -> BatchResult<MissingRows> {
+        let mut target = SqliteUpdateTarget::open(
+            &mut self.session,
+            &self.work.tables,
+            &self.table_appliers,
+            &mut self.wide_appliers,
+            &batch,
+        )
+        .await?;
+        row_updates::apply(&mut target, &mut self.postponed, batch, commits).await?;
+        Ok(target.missing)
     }
-
-    /// Applies a partial update and returns whether the row existed.
-    async fn apply_patch(&mut self, table: usize, patch: &RowPatch, strict: bool) -> Result<bool> {
-        let shape = &self.table_appliers[table];
-        let changed = if patch.cells.is_empty() {
-            u64::from(shape.row_exists(&mut self.session, &patch.key).await?)
-        } else {
-            let (sql, arguments) = shape.update_sql(patch)?;
-            self.session.run(&sql, arguments).await?
-        };
-        match changed {
-            1 => Ok(true),
-            0 if !strict => Ok(false),
-            _ => Err(shape.mismatch_error(
-                &patch.key,
-                "cannot be updated because it does not exist on the target",
-            )),
-        }
-    }
-}
-
-async fn insert_rows(
-    applier: &SqliteTableApplier,
-    session: &mut SqliteSession,
-    rows: RowBatch,
-    strict: bool,
-) -> Result<()> {
-    let expected = rows.rows() as u64;
-    if expected == 0 {
-        return Ok(());
-    }
-    let rows = Arc::new(rows);
-    let inserted = if strict && applier.has_key() {
-        session
-            .run_timed("SAVEPOINT sterna_insert", args([]))
-            .await?;
-        match applier.insert.run(session, Arc::clone(&rows)).await {
-            Ok(inserted) => {
-                session.run_timed("RELEASE sterna_insert", args([])).await?;
-                inserted
-            }
-            Err(error) => {
-                session
-                    .run_timed("ROLLBACK TO sterna_insert", args([]))
-                    .await?;
-                let keys = applier.extract_keys(&rows)?;
-                return match applier.find_key(session, &keys, true).await? {
-                    Some(key) => Err(applier.mismatch_error(
-                        &key,
-                        "cannot be inserted because it already exists on the target",
-                    )),
-                    None => Err(error),
-                };
-            }
-        }
-    } else {
-        applier.insert.run(session, rows).await?
-    };
-    if inserted != expected {
-        let what = format!(
-            "table {}: expected to insert {expected} rows, but SQLite inserted {inserted}",
-            applier.insert.table()
-        );
-        return Err(Error::permanent(Code::ReplayMismatch, what));
-    }
-    Ok(())
 }
 
 #[async_trait]
@@ -250,8 +182,27 @@ impl TargetApplier for SqliteApplier {
     }
 
     async fn apply(&mut self, changes: NetChanges) -> Result<Vec<Vec<Vec<u8>>>> {
+        let missing = self.apply_changes(vec![changes.into()], None).await?;
+        Ok(missing.into_values().flatten().collect())
+    }
+
+    fn has_postponed_rows(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    fn restrict(&mut self, table: TableNo, scope: RowPredicate) {
+        if let Some(applier) = self.table_appliers.get_mut(table.0 as usize) {
+            applier.restrict(&scope);
+        }
+    }
+
+    async fn apply_changes(
+        &mut self,
+        batch: Vec<TableChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
         self.begin_write().await?;
-        let applied = self.try_apply(changes).await;
+        let applied = self.try_apply(batch, checkpoints.is_some()).await;
         self.rollback_on_error(applied).await
     }
 
@@ -295,7 +246,11 @@ impl TargetApplier for SqliteApplier {
         match self.work.tables.iter().position(same) {
             Some(index) => {
                 self.work.tables[index] = table.clone();
-                self.table_appliers[index] = SqliteTableApplier::new(table);
+                let before = std::mem::replace(
+                    &mut self.table_appliers[index],
+                    SqliteTableApplier::new(table),
+                );
+                self.table_appliers[index].scope = before.scope;
             }
             None => {
                 self.work.tables.push(table.clone());

@@ -5,3 +5,4 @@ pub(crate) mod change_applier;
 mod foreign_key_row_lookup;
 mod reload_table_swap;
 mod table_applier;
+mod update_target;

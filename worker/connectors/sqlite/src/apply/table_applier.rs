@@ -5,15 +5,19 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::cdc::net_changes::RowPatch;
+use common::cdc::net_changes::{OwnedRow, RowPatch};
+use common::cdc::table_changes::TableChanges;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
+use connector_base::shared::recovery::change_pipeline::statement::{RowCells, split_rows};
+use connector_base::shared::recovery::row_updates::FoundRows;
 use connector_base::{Error, Result};
 
 use crate::catalog::rowid::rowid_name;
-use crate::catalog::value_conversion::excerpt_value;
-use crate::connection::session::{SqliteParams, SqliteSession, args, quote};
-use crate::connection::value_types::SqliteValue;
+use crate::catalog::value_conversion::{excerpt_value, write_tagged};
+use crate::connection::session::{SqliteParams, SqliteSession, args, quote, scan_rows};
+use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 use crate::load::batch_insert::{BatchInserter, PARAMETERS_MAX};
 
 /// SQLite's limit on the parameters of a statement. A statement that may scan its table uses all.
@@ -31,14 +35,39 @@ pub struct SqliteTableApplier {
     /// The first column of each planned index.
     indexed: Vec<String>,
     rowid: Option<String>,
+    /// The number of copied columns. Any further columns are target-only.
+    copied: usize,
+    /// The condition that the job's rows satisfy, preceded by AND; or empty.
+    pub scope: String,
 }
 
 /// The encoded cells of one key.
 type KeyCells = Vec<Vec<u8>>;
 
+fn native_cells(row: &rusqlite::Row<'_>, width: usize) -> rusqlite::Result<OwnedRow> {
+    let mut cells = OwnedRow::new();
+    for at in 0..width {
+        cells.push(match SqliteValueRef::from(row.get_ref(at)?) {
+            SqliteValueRef::Null => None,
+            value => {
+                let mut cell = Vec::new();
+                write_tagged(value, &mut cell);
+                Some(cell.into_boxed_slice())
+            }
+        });
+    }
+    Ok(cells)
+}
+
 impl SqliteTableApplier {
     pub fn new(plan: &TablePlan) -> SqliteTableApplier {
-        let insert = BatchInserter::new(plan);
+        SqliteTableApplier::with_target_only(plan, &[])
+    }
+
+    /// Returns a writer of rows that have the copied columns, followed by `target_only`.
+    pub fn with_target_only(plan: &TablePlan, target_only: &[String]) -> SqliteTableApplier {
+        let insert = BatchInserter::with_target_only(plan, target_only);
+        let copied = insert.column_names().count() - target_only.len();
         let names = insert.column_names().map(str::to_owned).collect();
         let rows: Vec<&str> = { plan.rows().copied_columns() }
             .map(|column| column.name.as_str())
@@ -64,6 +93,8 @@ impl SqliteTableApplier {
                 .filter_map(|index| Some(index.columns.first()?.name.clone()))
                 .collect(),
             rowid: rowid_name(&plan.target),
+            copied,
+            scope: String::new(),
         }
     }
 
@@ -72,7 +103,119 @@ impl SqliteTableApplier {
     }
 
     pub fn truncate_sql(&self) -> String {
-        format!("DELETE FROM {}", quote(self.insert.table()))
+        format!(
+            "DELETE FROM {}{}",
+            quote(self.insert.table()),
+            self.scope.replacen("AND", "WHERE", 1)
+        )
+    }
+
+    pub fn restrict(&mut self, scope: &RowPredicate) {
+        self.scope = format!(" AND {}", scope.sql(Some(&quote(self.insert.table()))));
+    }
+
+    /// Returns the positions of the columns that identify a row, and a condition with one numbered
+    /// parameter for each, starting after `offset`.
+    fn row_condition(&self, offset: usize) -> (Vec<usize>, String) {
+        let positions = if self.has_key() {
+            self.key.clone()
+        } else {
+            (0..self.copied).collect()
+        };
+        let table = quote(self.insert.table());
+        let terms = positions.iter().zip(offset + 1..).map(|(at, no)| {
+            let name = format!("{table}.{}", quote(&self.column_names[*at]));
+            match (self.has_key(), self.insert.is_native()) {
+                (true, _) => format!("{name} = ?{no}"),
+                (false, false) => format!("{name} COLLATE BINARY IS ?{no}"),
+                (false, true) => {
+                    format!("({name} COLLATE BINARY IS ?{no} AND typeof({name}) = typeof(?{no}))")
+                }
+            }
+        });
+        let condition = Vec::from_iter(terms).join(" AND ") + self.scope.as_str();
+        (positions, condition)
+    }
+
+    fn decode_cells(&self, positions: &[usize], cells: &[Option<&[u8]>]) -> Result<SqliteParams> {
+        let cells = positions.iter().zip(cells);
+        cells
+            .map(|(at, cell)| Ok(self.insert.decode_cell(*at, *cell)?.to_value()))
+            .collect()
+    }
+
+    /// Applies the updates of `changes`, each of which must match one row.
+    pub async fn update(&self, session: &mut SqliteSession, changes: &TableChanges) -> Result<()> {
+        let (key, condition) = self.row_condition(self.copied);
+        let positions = Vec::from_iter((0..self.copied).chain(key));
+        let mut rows = Vec::new();
+        for (mut row, key) in split_rows(&changes.updates)
+            .into_iter()
+            .zip(split_rows(&changes.updated_keys))
+        {
+            let changes_key = self.key.iter().map(|at| &row[*at]).ne(&key);
+            row.extend(key);
+            // Assigning the key makes SQLite move the row, even if the value is the same.
+            rows.push((
+                changes_key || self.key.len() == self.copied,
+                self.decode_cells(&positions, &row)?,
+            ));
+        }
+        let statements = [false, true].map(|sets_key| {
+            let assigned = (0..self.copied).filter(|at| sets_key || !self.key.contains(at));
+            let sets =
+                assigned.map(|at| format!("{} = ?{}", quote(&self.column_names[at]), at + 1));
+            let (table, sets) = (quote(self.insert.table()), Vec::from_iter(sets).join(", "));
+            format!("UPDATE OR FAIL {table} SET {sets} WHERE {condition}")
+        });
+        let context = session.error_context();
+        let updating = session.call(move |conn| {
+            for (sets_key, values) in rows {
+                let sql = &statements[usize::from(sets_key)];
+                scan_rows(conn, sql, &values, |_| Ok(true))
+                    .map_err(|error| context.error(sql, &error))?;
+                if conn.changes() != 1 {
+                    return Err(Error::permanent(
+                        Code::ReplayMismatch,
+                        "an update must match one row",
+                    ));
+                }
+            }
+            Ok(())
+        });
+        updating.await?
+    }
+
+    /// Implements `UpdateTarget::find_rows` for this table.
+    pub async fn find_rows(
+        &self,
+        session: &mut SqliteSession,
+        keys: &[RowCells<'_>],
+    ) -> Result<FoundRows> {
+        let (positions, condition) = self.row_condition(0);
+        let target_only = &self.column_names[self.copied..];
+        let list = String::from_iter(target_only.iter().map(|name| format!("{}, ", quote(name))));
+        let sql = format!(
+            "SELECT {list}1 FROM {} WHERE {condition}",
+            quote(self.insert.table())
+        );
+        let mut decoded = Vec::with_capacity(keys.len());
+        for key in keys {
+            decoded.push(self.decode_cells(&positions, key)?);
+        }
+        let (context, width) = (session.error_context(), target_only.len());
+        let finding = session.call(move |conn| -> Result<FoundRows> {
+            let mut found = FoundRows::new();
+            for (index, key) in decoded.iter().enumerate() {
+                let read = scan_rows(conn, &sql, key, |row| {
+                    found.push((index, native_cells(row, width)?));
+                    Ok(true)
+                });
+                read.map_err(|error| context.error(&sql, &error))?;
+            }
+            Ok(found)
+        });
+        finding.await?
     }
 
     /// Extracts the key cells from full rows.
@@ -362,7 +505,7 @@ impl SqliteTableApplier {
             .collect()
     }
 
-    /// Builds a parameterized condition that matches any of `keys`.
+    /// Builds a parameterized condition that matches the job's rows with any of `keys`.
     fn key_condition(&self, keys: &[SqliteValue]) -> String {
         let names: Vec<String> = { self.key.iter() }
             .map(|index| quote(&self.column_names[*index]))
@@ -371,14 +514,23 @@ impl SqliteTableApplier {
         match names.as_slice() {
             [name] => {
                 let placeholders = vec!["?"; keys.len()];
-                format!("{table}.{name} IN ({})", placeholders.join(","))
+                format!(
+                    "{table}.{name} IN ({}){}",
+                    placeholders.join(","),
+                    self.scope
+                )
             }
             names => {
                 let columns: Vec<String> =
                     names.iter().map(|name| format!("{table}.{name}")).collect();
                 let row = format!("({})", vec!["?"; names.len()].join(","));
                 let rows = vec![row; keys.len() / names.len().max(1)];
-                format!("({}) IN (VALUES {})", columns.join(", "), rows.join(","))
+                format!(
+                    "({}) IN (VALUES {}){}",
+                    columns.join(", "),
+                    rows.join(","),
+                    self.scope
+                )
             }
         }
     }

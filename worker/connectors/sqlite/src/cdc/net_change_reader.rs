@@ -20,8 +20,8 @@ use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteParams, SqliteSession, args, cell, quote};
 use crate::read::row_decoder::{SqliteRowDecoder, subquery_alias};
 
-/// Maximum number of entries for which updates are emitted as updates. Above it, all deletes
-/// precede all inserts, so that applying the changes in chunks cannot violate a unique constraint.
+/// Maximum number of entries that are emitted in one pass. Above it, deletes precede updates and
+/// updates precede inserts, so that unique values are free if the changes are applied in chunks.
 const SINGLE_PASS_ENTRIES_MAX: u64 = 20_000;
 
 /// A range of one job's change table entries, with IDs greater than `after` and at most `upto`.
@@ -150,12 +150,12 @@ impl PendingChangeBatch {
     }
 }
 
-/// The changes that one pass over a range emits: all, only deletes of old rows, or only inserts of
-/// new rows.
+/// The changes that one pass over a range emits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum EmitPass {
     All,
     Deletes,
+    Updates,
     Inserts,
 }
 
@@ -170,7 +170,7 @@ pub async fn emit_keyed(
 ) -> Result<std::result::Result<(), SinkClosed>> {
     reject_null_keys(session, span, capture, touched.table).await?;
     let passes = if touched.entries > SINGLE_PASS_ENTRIES_MAX {
-        &[EmitPass::Deletes, EmitPass::Inserts][..]
+        &[EmitPass::Deletes, EmitPass::Updates, EmitPass::Inserts][..]
     } else {
         &[EmitPass::All]
     };
@@ -246,9 +246,9 @@ async fn emit_pass(
         let first: i64 = cell(&row, columns - 2)?;
         let (before, now) = (first != OP_INSERT, cell::<bool>(&row, columns - 1)?);
         let ops: &[ChangeOp] = match (before, now, pass) {
-            (true, true, EmitPass::All) => &[ChangeOp::Update],
-            (true, _, EmitPass::Deletes) | (true, false, EmitPass::All) => &[ChangeOp::Delete],
-            (_, true, EmitPass::Inserts) | (false, true, EmitPass::All) => &[ChangeOp::Insert],
+            (true, true, EmitPass::All | EmitPass::Updates) => &[ChangeOp::Update],
+            (true, false, EmitPass::All | EmitPass::Deletes) => &[ChangeOp::Delete],
+            (false, true, EmitPass::All | EmitPass::Inserts) => &[ChangeOp::Insert],
             // The copy may have read a row that was inserted and then deleted within the range. For
             // a strict applier, which has no such copy, the two operations cancel out.
             (false, false, EmitPass::All | EmitPass::Deletes) if span.overlaps_copy => {

@@ -24,6 +24,7 @@ struct InsertColumn {
     /// Canonical type of the incoming cells.
     canonical: CanonicalType,
     affinity: Affinity,
+    form: CellForm,
 }
 
 /// Converts cells to SQLite values and inserts them into one table.
@@ -42,6 +43,11 @@ pub struct BatchInserter {
 
 impl BatchInserter {
     pub fn new(table: &TablePlan) -> BatchInserter {
+        BatchInserter::with_target_only(table, &[])
+    }
+
+    /// Returns an inserter of rows that end with values of `target_only` in native form.
+    pub fn with_target_only(table: &TablePlan, target_only: &[String]) -> BatchInserter {
         let rows = table.rows().copied_columns();
         let columns: Vec<InsertColumn> = table
             .target
@@ -51,7 +57,14 @@ impl BatchInserter {
                 name: column.name.clone(),
                 canonical: row.canonical.clone(),
                 affinity: Affinity::from_declared(&column.native_type),
+                form: table.form,
             })
+            .chain(target_only.iter().map(|name| InsertColumn {
+                name: name.clone(),
+                canonical: CanonicalType::Any,
+                affinity: Affinity::from_declared(""),
+                form: CellForm::Native,
+            }))
             .collect();
         let names: Vec<String> = columns.iter().map(|column| quote(&column.name)).collect();
         // `OR FAIL` overrides a table-level conflict clause that would drop rows. Unlike
@@ -94,7 +107,7 @@ impl BatchInserter {
         cell: Option<&'c [u8]>,
     ) -> Result<SqliteValueRef<'c>> {
         let column = &self.columns[index];
-        let value = match (cell, self.form) {
+        let value = match (cell, column.form) {
             (None, _) => Ok(SqliteValueRef::Null),
             (Some(cell), CellForm::Native) => read_tagged(cell),
             (Some(cell), CellForm::Canonical) => {

@@ -23,7 +23,7 @@ pub async fn suppress_triggers(session: &mut SqliteSession, tables: &[&str]) -> 
         if !tables.iter().any(|one| one.eq_ignore_ascii_case(&table)) {
             continue;
         }
-        // An ON UPDATE trigger may stay enabled: a changed row of MySQL is deleted and inserted.
+        // An ON UPDATE trigger may stay enabled: the applier reinserts the rows of its table.
         if name.starts_with(BLOCK_TRIGGER_PREFIX) || name.starts_with(ON_UPDATE_TRIGGER_PREFIX) {
             guarded = true;
         } else if name.starts_with(CDC_TRIGGER_PREFIX) {

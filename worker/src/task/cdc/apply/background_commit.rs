@@ -8,7 +8,7 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::cdc::Checkpoint;
-use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use connector_base::api::change_stream_and_applier::BatchResult;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TargetApplier};
@@ -27,7 +27,7 @@ impl BackgroundCommit {
     /// Starts committing `batch` with `checkpoint`, whose stored form is in `lanes`.
     pub fn start(
         mut applier: OwnedMutexGuard<Box<dyn TargetApplier>>,
-        batch: Vec<NetChanges>,
+        batch: Vec<TableChanges>,
         checkpoint: Checkpoint,
         lanes: Vec<(u32, String)>,
     ) -> BackgroundCommit {
@@ -35,7 +35,7 @@ impl BackgroundCommit {
         task.spawn(async move {
             let started = Instant::now();
             fault_injection::point(Fault::FollowBeforeApply).await?;
-            applier.apply_batch(batch, Some(&lanes)).await?;
+            applier.apply_changes(batch, Some(&lanes)).await?;
             fault_injection::point(Fault::FollowAfterApply).await?;
             commit(&mut **applier, &lanes).await?;
             Ok(started.elapsed())

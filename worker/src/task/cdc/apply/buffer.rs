@@ -12,16 +12,15 @@ use common::base::fault_injection::Fault;
 use common::base::id::{Millis, TableNo};
 use common::base::limits;
 use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges};
+use common::cdc::table_changes::TableChanges;
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
-use common::spec::job::JobSpec;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
 };
 use connector_base::shared::fault_injection;
-use connector_base::shared::row_spool::RowSpool;
 use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
 
 use super::alter_and_swap_tables::TableEditor;
@@ -31,6 +30,7 @@ use super::cascade_tracker::{self, CascadeTracker};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
 pub use super::checkpoint::open_for_spooling;
+use super::deferrable_keys::HeldRows;
 use super::keyless_snapshot_filter::KeylessSnapshots;
 use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
@@ -60,18 +60,19 @@ pub struct CommitCost {
 /// The facts about a batch that are needed once the target has responded.
 #[derive(Default)]
 struct BatchSummary {
-    inserted_rows: u64,
-    inserted_bytes: u64,
+    written_rows: u64,
+    written_bytes: u64,
     /// Tables whose changes may succeed in log order if the target rejects them.
     reordered: BTreeSet<TableNo>,
-    /// Patched rows that the copy may have missed. They are read from the source in that case.
-    required: BTreeMap<TableNo, BTreeSet<RowKey>>,
+    /// Patched rows that the target may lack, with the key by which they are then read from the source.
+    required: BTreeMap<TableNo, BTreeMap<RowKey, RowKey>>,
     /// Rows that the batch deletes so that they are read from the source instead of patched.
     replaced: Vec<(TableNo, Vec<RowKey>)>,
 }
 
 /// Buffers source changes and applies them through one target session.
 pub struct ApplyBuffer<'a> {
+    ctx: &'a TaskContext,
     session: ApplySession<'a>,
     pub(crate) checkpoints: Checkpointer,
     pub(crate) rereader: Rereader,
@@ -85,7 +86,7 @@ pub struct ApplyBuffer<'a> {
     /// The net changes of each changed table since the last flush.
     nets: BTreeMap<TableNo, NetChangeBuilder>,
     /// Rows with a deferrable key that are held back until the source transaction commits.
-    deferred: RowSpool,
+    deferred: HeldRows,
     /// Bytes buffered since the last flush.
     bytes: usize,
     /// Row changes buffered since the last flush.
@@ -99,6 +100,9 @@ pub struct ApplyBuffer<'a> {
     displaces: bool,
     /// True for an incremental backup, which stores each source transaction separately.
     keeps_transactions: bool,
+    /// True if a part of a source transaction may violate unique indexes. Each transaction is then
+    /// committed separately, so that no row changes twice; see [`TableChanges::is_partial`].
+    is_unordered: bool,
 }
 
 impl<'a> ApplyBuffer<'a> {
@@ -111,7 +115,9 @@ impl<'a> ApplyBuffer<'a> {
     ) -> Result<Self> {
         let (mut applier, stored, committed, plan) =
             target_session::connect_at_checkpoint(ctx, from).await?;
-        let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
+        let displaces = !strict
+            && !ctx.job.spec.shares_tables()
+            && committed.resynced.iter().any(|it| it.has_unique_indexes);
         if displaces {
             let tables = ApplierTables::Shared(Arc::clone(&plan));
             applier = Box::new(DisplacingApplier::new(applier, tables));
@@ -140,7 +146,10 @@ impl<'a> ApplyBuffer<'a> {
             // The stored checkpoint must be current even if no change ever arrives.
             checkpoints.commit(&mut session).await?;
         }
+        let logs_net_changes = ctx.plan()?.source.engine.dialect().logs_net_changes();
         Ok(Self {
+            ctx,
+            is_unordered: logs_net_changes && !checkpoints.is_for_archive(),
             session,
             checkpoints,
             rereader: Rereader::new(strict),
@@ -150,7 +159,7 @@ impl<'a> ApplyBuffer<'a> {
             committing: None,
             committed: None,
             nets: BTreeMap::new(),
-            deferred: RowSpool::default(),
+            deferred: HeldRows::default(),
             bytes: 0,
             rows: 0,
             ordered_tables: BTreeSet::new(),
@@ -242,6 +251,7 @@ impl<'a> ApplyBuffer<'a> {
             return self.session.uncommitted_bytes >= limits::APPLY_BUFFER_BYTES;
         }
         self.session.in_transaction
+            || (self.is_unordered && self.rows > 0)
             || self.bytes >= limits::APPLY_BUFFER_BYTES
             || self.rows >= limits::APPLY_BUFFER_ROWS
             || self.nets.len() >= BATCH_TABLES_MAX
@@ -293,12 +303,7 @@ impl<'a> ApplyBuffer<'a> {
             let message = format!("received changes for {no}, which is not in the plan");
             return Err(Error::permanent(Code::Internal, message));
         };
-        if self
-            .session
-            .reloadable_job
-            .is_some_and(JobSpec::shares_tables)
-            && batch.ops.contains(&ChangeOp::Truncate)
-        {
+        if table.scope.is_unknown() && batch.ops.contains(&ChangeOp::Truncate) {
             return Err(table_errors::shared_table_truncated(&table.plan));
         }
         let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
@@ -413,29 +418,50 @@ impl<'a> ApplyBuffer<'a> {
         let Some(table) = self.session.tables.get(&no) else {
             return Ok(());
         };
-        let strict = table.is_strict(self.is_strict(no));
         let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
-        let fits = |net: &NetChangeBuilder| {
-            net.is_strict() == strict && net.has_room(old.as_ref(), new.as_ref(), &unchanged)
-        };
-        if !self.nets.get(&no).is_some_and(fits) {
-            let net = table.new_accumulator(strict, self.ordered_tables.contains(&no));
-            if self.nets.get(&no).is_some_and(|net| !net.is_empty()) {
-                self.flush().await?;
-            }
-            self.nets.insert(no, net);
-        }
-        let Some(net) = self.nets.get_mut(&no) else {
-            return Ok(());
-        };
+        // The target lacks a row that has just entered the filter.
+        let may_be_missing = table.plan.has_filter() && !unchanged.is_empty();
+        let has_room = self
+            .nets
+            .get(&no)
+            .is_some_and(|net| net.has_room(old.as_ref(), new.as_ref(), &unchanged));
+        let net = self.accumulator(no, has_room, may_be_missing).await?;
         let before = net.bytes();
         let added = net.add(op, old, new, &unchanged);
-        self.bytes += net.bytes().saturating_sub(before);
+        let after = net.bytes();
+        self.bytes += after.saturating_sub(before);
         self.rows += 1;
         if let Some(key) = key {
             self.rereader.schedule(no, key, unknown);
         }
         added.map_err(|contradiction| self.mismatch_error(no, &contradiction))
+    }
+
+    /// Returns the net changes of a table, after a flush if they lack room or have another mode.
+    async fn accumulator(
+        &mut self,
+        no: TableNo,
+        has_room: bool,
+        may_be_missing: bool,
+    ) -> Result<&mut NetChangeBuilder> {
+        let (table, is_archive) = (&self.session.tables[&no], self.checkpoints.is_for_archive());
+        let strict = table.is_strict(self.is_strict(no)) && !may_be_missing;
+        let exact = strict || (self.is_strict(no) && !is_archive);
+        let fits = self
+            .nets
+            .get(&no)
+            .is_some_and(|net| (net.is_strict(), net.is_exact()) == (strict, exact));
+        if !(has_room && fits) {
+            let mut net = table.new_accumulator(strict, self.ordered_tables.contains(&no));
+            if !is_archive {
+                net = net.with_updates(exact);
+            }
+            if self.nets.get(&no).is_some_and(|net| !net.is_empty()) {
+                self.flush().await?;
+            }
+            self.nets.insert(no, net);
+        }
+        Ok(self.nets.get_mut(&no).expect("found or inserted above"))
     }
 
     /// Returns whether changes must match the target rows exactly. A table without a key is exact from
@@ -455,6 +481,15 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
     pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+        while let Some((no, updates)) = self.deferred.next_updates() {
+            self.rows += updates.len() as u64;
+            let net = Box::pin(self.accumulator(no, true, false)).await?;
+            let before = net.bytes();
+            let added = net.add_updates(updates);
+            let after = net.bytes();
+            self.bytes += after - before;
+            added.map_err(|contradiction| self.mismatch_error(no, &contradiction))?;
+        }
         while let Some((no, insert)) = deferrable_keys::next_insert(&mut self.deferred)? {
             Box::pin(self.add_change(no, insert)).await?;
             if self.bytes >= limits::APPLY_BUFFER_BYTES {
@@ -492,38 +527,39 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Removes and returns the net changes of all tables.
-    fn take_batch(&mut self) -> (Vec<NetChanges>, BatchSummary) {
+    fn take_batch(&mut self) -> (Vec<TableChanges>, BatchSummary) {
         let (mut batch, mut summary) = (Vec::new(), BatchSummary::default());
         for (no, mut net) in std::mem::take(&mut self.nets) {
             if net.is_empty() {
                 continue;
             }
-            let mut changes = net.take();
-            if self.patches_would_scan(&changes) {
+            let (mut all, table) = (net.take_changes(), &self.session.tables[&no]);
+            all.lacks_indexes = !self.strict;
+            let changes = &mut all.net;
+            if self.patches_would_scan(changes) {
                 let keys: Vec<RowKey> = changes.patches.drain(..).map(|patch| patch.key).collect();
                 for cell in keys.iter().flatten() {
                     changes.deletes.push(cell);
                 }
                 summary.replaced.push((no, keys));
             }
-            summary.inserted_rows += changes.inserts.rows() as u64;
-            summary.inserted_bytes += changes.inserts.bytes() as u64;
+            summary.written_rows += (changes.inserts.rows() + all.updates.rows()) as u64;
+            summary.written_bytes += (changes.inserts.bytes() + all.updates.bytes()) as u64;
             if (!changes.patches.is_empty() || self.cascades.affects(no))
                 && !self.ordered_tables.contains(&no)
             {
                 summary.reordered.insert(no);
             }
             // A copy by page ranges can miss any updated row, even if its key did not change.
-            let by_pages = self
-                .plan(no)
-                .is_some_and(|plan| plan.split.reads_live_pages());
-            let may_be_missed = !changes.strict && (by_pages || self.displaces);
+            let by_pages = table.plan.split.reads_live_pages();
+            let may_be_missed =
+                !changes.strict && (by_pages || self.displaces || table.plan.has_filter());
             let patches = changes.patches.iter();
             for patch in patches.filter(|patch| patch.came || may_be_missed) {
                 let keys = summary.required.entry(no).or_default();
-                keys.insert(patch.key.clone());
+                keys.insert(patch.key.clone(), table.key_after(patch));
             }
-            batch.push(changes);
+            batch.push(all);
         }
         self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
         self.rows = 0;
@@ -535,7 +571,7 @@ impl<'a> ApplyBuffer<'a> {
         let failed = match outcome {
             Ok(value) => {
                 let meter = self.session.meter;
-                meter.add_rows(summary.inserted_rows, summary.inserted_bytes);
+                meter.add_rows(summary.written_rows, summary.written_bytes);
                 return Ok(value);
             }
             Err(failed) => failed,
@@ -552,30 +588,52 @@ impl<'a> ApplyBuffer<'a> {
     /// Writes the buffered changes to the target transaction without committing it.
     async fn flush(&mut self) -> Result<()> {
         self.wait_for_commit().await?;
-        let (batch, summary) = self.take_batch();
+        let (mut batch, summary) = self.take_batch();
+        for changes in &mut batch {
+            let table = &self.session.tables[&changes.net.table];
+            changes.is_partial = self.is_unordered && !self.displaces && !table.key.is_empty();
+        }
         self.write_batch(batch, summary).await
     }
 
     /// Applies a batch, followed by the re-read values and foreign key actions that depend on it.
-    async fn write_batch(&mut self, batch: Vec<NetChanges>, summary: BatchSummary) -> Result<()> {
+    async fn write_batch(&mut self, batch: Vec<TableChanges>, summary: BatchSummary) -> Result<()> {
         fault_injection::point(Fault::FollowBeforeApply).await?;
         let applied = self.session.apply_batch(batch).await;
-        let mut missing = Vec::new();
-        for (no, mut keys) in self.record_outcome(&summary, applied)? {
-            let required = summary.required.get(&no);
-            keys.retain(|key| required.is_some_and(|required| required.contains(key)));
-            if !keys.is_empty() {
-                missing.push((no, keys));
+        let (mut missing, mut entered) = (Vec::new(), Vec::new());
+        for (no, keys) in self.record_outcome(&summary, applied)? {
+            let required = keys
+                .iter()
+                .filter_map(|key| summary.required.get(&no)?.get(key));
+            let keys = Vec::from_iter(required.cloned());
+            match self.plan(no).is_some_and(TablePlan::has_filter) {
+                _ if keys.is_empty() => {}
+                true => entered.push((no, keys)),
+                false => missing.push((no, keys)),
             }
         }
         missing.extend(summary.replaced);
         self.rereader.flush(&mut self.session, missing).await?;
+        if !entered.is_empty() {
+            Box::pin(self.copy_entered_rows(entered)).await?;
+        }
         if self.cascades.has_pending() {
             let actions = self.cascades.take_pending();
             Box::pin(self.cascade_writer().run(actions)).await?;
         }
         self.rereader.release_passed_snapshot();
         fault_injection::point(Fault::FollowAfterApply).await
+    }
+
+    /// Copies rows that entered their table's filter through an update that omitted some values.
+    async fn copy_entered_rows(&mut self, keys: Vec<(TableNo, Vec<RowKey>)>) -> Result<()> {
+        let connector = self.ctx.source()?;
+        let source = connector.followable()?;
+        if let Some(snapshot) = self.rereader.open_snapshot(source).await? {
+            self.rereader.switch_snapshot(snapshot);
+            source.log_end().await?;
+        }
+        self.rereader.flush(&mut self.session, keys).await
     }
 
     /// Starts committing the buffered changes together with the checkpoint. Until

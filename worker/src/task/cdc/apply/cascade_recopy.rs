@@ -10,7 +10,7 @@ use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, PendingCascades};
 use common::cdc::net_changes::OwnedRow;
 use connector_base::{CdcSource, ReadRequest, Result};
 
-use super::cascade_writer::{CascadeWriter, replace_rows, to_batch, to_rows};
+use super::cascade_writer::{CascadeWriter, to_batch, to_rows, update_rows};
 
 /// Copies the children affected by the `applied` actions. Returns the end of the log after the last
 /// read, or `None` if nothing was read.
@@ -62,9 +62,17 @@ async fn copy_matching_rows(
     let values = to_batch(values.len(), [&values]);
     let mut reader = source.having(request, &key.key.columns, &values).await?;
     while let Some(read) = reader.next().await? {
-        let read: Vec<OwnedRow> = to_rows(&table.transform_rows(read)?).collect();
-        let changes = replace_rows(table, &[], &read, false);
-        writer.session.applier.lock().await.apply(changes).await?;
+        let updates = to_rows(&table.transform_rows(read)?)
+            .map(|row| (row.clone(), row))
+            .collect();
+        let batch = vec![update_rows(table, updates, false)?];
+        writer
+            .session
+            .applier
+            .lock()
+            .await
+            .apply_changes(batch, None)
+            .await?;
         writer.session.in_transaction = true;
     }
     writer.checkpoint.touched.insert(key.child);

@@ -3,13 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use common::base::error_code::Code;
 use common::base::limits;
 use common::cdc::Checkpoint;
 use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, PendingCascades, project_row};
-use common::cdc::net_changes::{NetChanges, OwnedRow};
+use common::cdc::net_changes::OwnedRow;
+use common::cdc::table_changes::TableChanges;
 use common::row::batch::RowBatch;
-use connector_base::Result;
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
+use connector_base::{Error, Result};
 
 use super::cascade_tracker::{CascadeTracker, has_text_column};
 use super::target_session::ApplySession;
@@ -157,47 +159,54 @@ impl CascadeWriter<'_, '_> {
                 .follow(key.child, (old, new.last()), &mut triggered);
         }
         let table = &self.session.tables[&key.child];
-        let changes = replace_rows(table, &old, &new, self.strict);
+        let changes = if new.is_empty() {
+            delete_rows(table, &old)
+        } else {
+            update_rows(table, old.into_iter().zip(new).collect(), self.strict)?
+        };
         self.session.apply(changes).await?;
         self.checkpoint.touched.insert(key.child);
         Ok(triggered)
     }
 }
 
-/// Builds changes that delete `old` and insert `new`. An UPDATE could change an auto-updated column
-/// that did not change on the source. Unless the target is `exact`, the new keys may already exist
-/// and are deleted too.
-pub fn replace_rows(
-    table: &ReplicatedTable,
-    old: &[OwnedRow],
-    new: &[OwnedRow],
-    exact: bool,
-) -> NetChanges {
-    let strict = exact || new.is_empty() || table.key.is_empty();
-    let deletes = if table.key.is_empty() {
-        to_batch(table.columns, old)
+fn delete_rows(table: &ReplicatedTable, rows: &[OwnedRow]) -> TableChanges {
+    let keys = if table.key.is_empty() {
+        to_batch(table.columns, rows)
     } else {
-        let deleted = old.iter().chain(new.iter().filter(|_| !strict));
-        let keys: BTreeSet<OwnedRow> = deleted.map(|row| project_row(row, &table.key)).collect();
+        let keys = BTreeSet::from_iter(rows.iter().map(|row| project_row(row, &table.key)));
         to_batch(table.key.len(), &keys)
     };
-    NetChanges {
-        table: table.no,
-        truncate: false,
-        deletes,
-        inserts: to_batch(table.columns, new),
-        patches: Vec::new(),
-        strict,
-    }
+    let mut changes = TableChanges::new(table.no, keys.columns(), table.columns, true);
+    changes.net.deletes = keys;
+    changes
+}
+
+/// Builds the changes for (old row, new row) pairs. Unless the target is `exact`, an old row may be
+/// missing, and a row with its new key is replaced.
+pub fn update_rows(
+    table: &ReplicatedTable,
+    updates: Vec<(OwnedRow, OwnedRow)>,
+    exact: bool,
+) -> Result<TableChanges> {
+    let strict = exact || table.key.is_empty();
+    let mut net = table.new_accumulator(strict, false).with_updates(strict);
+    net.add_updates(updates).map_err(|conflict| {
+        let name = table.plan.source.full_name();
+        Error::permanent(
+            Code::ReplayMismatch,
+            format!("table {name}: a cascade causes {conflict}"),
+        )
+    })?;
+    let mut changes = net.take_changes();
+    changes.lacks_indexes = !exact;
+    Ok(changes)
 }
 
 pub fn to_batch<'a>(columns: usize, rows: impl IntoIterator<Item = &'a OwnedRow>) -> RowBatch {
     let mut batch = RowBatch::new(columns);
-    for cell in rows.into_iter().flatten() {
-        match cell {
-            Some(cell) => batch.push(cell),
-            None => batch.push_null(),
-        }
+    for row in rows {
+        batch.push_cells(row);
     }
     batch
 }

@@ -5,11 +5,11 @@ use common::plan::TablePlan;
 use common::spec::job::JobSpec;
 use connector_base::Error;
 
-/// Returns the error for a source TRUNCATE in append mode. The change log does not list the removed
-/// rows, so the job cannot delete only its own.
+/// Returns the error for a source TRUNCATE of a table whose scope is unknown. The change log does
+/// not list the removed rows, so the job cannot delete only its own.
 pub fn shared_table_truncated(plan: &TablePlan) -> Error {
     let message = format!(
-        "{} was truncated on the source; with target mode append, truncating {} could delete rows that this job did not write",
+        "{} was truncated on the source; truncating {} could delete rows that this job did not write",
         plan.source.full_name(),
         plan.target.full_name()
     );

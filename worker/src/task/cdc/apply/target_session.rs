@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
@@ -93,20 +93,20 @@ impl<'a> ApplySession<'a> {
     }
 
     /// Applies the changes of one table in the target transaction.
-    pub async fn apply(&mut self, changes: NetChanges) -> Result<()> {
-        let no = changes.table;
+    pub async fn apply(&mut self, changes: TableChanges) -> Result<()> {
+        let no = changes.net.table;
         let applied = self.apply_batch(vec![changes]).await;
         applied.map_err(|failed| self.table_error(no, failed.into()))?;
         Ok(())
     }
 
     /// Applies changes in the target transaction. Returns the partial updates that found no row.
-    pub async fn apply_batch(&mut self, batch: Vec<NetChanges>) -> BatchResult<MissingRows> {
+    pub async fn apply_batch(&mut self, batch: Vec<TableChanges>) -> BatchResult<MissingRows> {
         if batch.is_empty() {
             return Ok(MissingRows::new());
         }
         let mut applier = self.applier.lock().await;
-        let applying = applier.apply_batch(batch, None);
+        let applying = applier.apply_changes(batch, None);
         let missing = self.meter.timed(WaitOn::Target, applying).await?;
         self.in_transaction = true;
         Ok(missing)
@@ -171,7 +171,16 @@ async fn connect(
     tables: ApplierTables,
 ) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {
     let work = apply_work(ctx)?;
+    let mut scopes = Vec::new();
+    for (no, table) in (0..).map(TableNo).zip(tables.iter()) {
+        // Even where the scope is unknown, a row that fails the filter is not the job's.
+        let predicate = table.target_predicate(ctx.plan()?.target.engine);
+        scopes.extend(predicate.map(|predicate| (no, predicate)));
+    }
     let mut applier = ctx.target()?.writable()?.applier_for(work, tables).await?;
+    for (no, predicate) in scopes {
+        applier.restrict(no, predicate);
+    }
     let stored = applier.begin().await?;
     Ok((applier, stored))
 }

@@ -14,7 +14,9 @@ use async_trait::async_trait;
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{NetChanges, OwnedRow};
+use common::cdc::table_changes::TableChanges;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
 use common::schema::{Index, IndexColumn, TableSchema};
 use connector_base::api::applier_tables::ApplierTables;
@@ -22,6 +24,7 @@ use connector_base::api::change_stream_and_applier::{
     BatchError, BatchResult, MissingRows, StoredCheckpoints,
 };
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition, find_table_plan};
+use connector_base::shared::row_spool::RowSpool;
 use connector_base::{Result, TableSwap, TargetApplier};
 
 use super::cascade_writer::{SEARCH_VALUES_MAX, to_batch, to_rows};
@@ -30,6 +33,9 @@ use super::cascade_writer::{SEARCH_VALUES_MAX, to_batch, to_rows};
 pub struct DisplacingApplier {
     inner: Box<dyn TargetApplier>,
     tables: ApplierTables,
+    /// The postponed rows of partial changes. They displace others only at the commit, because a
+    /// later update may free the value and keep the holder's target-only columns.
+    postponed: RowSpool,
 }
 
 /// The positions of a table's key and of its other unique indexes among the written columns.
@@ -97,7 +103,26 @@ fn written_values(
 
 impl DisplacingApplier {
     pub fn new(inner: Box<dyn TargetApplier>, tables: ApplierTables) -> DisplacingApplier {
-        DisplacingApplier { inner, tables }
+        DisplacingApplier {
+            inner,
+            tables,
+            postponed: RowSpool::default(),
+        }
+    }
+
+    async fn displace_for_postponed_rows(&mut self) -> Result<()> {
+        let mut batches = BTreeMap::new();
+        while let Some((table, row)) = self.postponed.pop()? {
+            let empty = || TableChanges::new(table, 0, row.len(), false).net;
+            let changes = batches.entry(table).or_insert_with(empty);
+            changes.inserts.push_cells(&row);
+            if changes.inserts.is_full() || self.postponed.is_empty() {
+                for changes in std::mem::take(&mut batches).into_values() {
+                    self.displace(&changes).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn displace(&mut self, changes: &NetChanges) -> Result<()> {
@@ -172,16 +197,37 @@ impl TargetApplier for DisplacingApplier {
         self.inner.apply(changes).await
     }
 
-    async fn apply_batch(
+    async fn apply_changes(
         &mut self,
-        batch: Vec<NetChanges>,
+        batch: Vec<TableChanges>,
         checkpoints: Option<&[(u32, String)]>,
     ) -> BatchResult<MissingRows> {
+        let mut partial = Vec::new();
         for changes in &batch {
-            let displaced = self.displace(changes).await;
-            displaced.map_err(|error| BatchError::in_table(changes.table, error))?;
+            let net = changes.clone().into_net();
+            if changes.is_partial {
+                partial.push(net);
+            } else {
+                let displaced = self.displace(&net).await;
+                displaced.map_err(|error| BatchError::in_table(net.table, error))?;
+            }
         }
-        self.inner.apply_batch(batch, checkpoints).await
+        let checkpoints = checkpoints.filter(|_| partial.is_empty() && self.postponed.is_empty());
+        let missing = self.inner.apply_changes(batch, checkpoints).await?;
+        for net in partial {
+            if !net.strict && self.inner.has_postponed_rows() {
+                to_rows(&net.inserts).try_for_each(|row| self.postponed.push(net.table, &row))?;
+            }
+        }
+        Ok(missing)
+    }
+
+    fn has_postponed_rows(&self) -> bool {
+        self.inner.has_postponed_rows()
+    }
+
+    fn restrict(&mut self, table: TableNo, scope: RowPredicate) {
+        self.inner.restrict(table, scope);
     }
 
     async fn begin(&mut self) -> Result<StoredCheckpoints> {
@@ -193,10 +239,12 @@ impl TargetApplier for DisplacingApplier {
     }
 
     async fn commit(&mut self, checkpoints: &[(u32, String)]) -> Result<()> {
+        self.displace_for_postponed_rows().await?;
         self.inner.commit(checkpoints).await
     }
 
     async fn rollback(&mut self) -> Result<()> {
+        self.postponed = RowSpool::default();
         self.inner.rollback().await
     }
 

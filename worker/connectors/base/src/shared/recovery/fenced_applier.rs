@@ -14,12 +14,16 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{PartitionNo, TableNo};
 use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use common::plan::TablePlan;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
 
 use super::change_pipeline::statement::{PipelineSession, TableWriter};
-use super::change_pipeline::{self, Transaction};
+use super::change_pipeline::update_target::PipelineTarget;
+use super::change_pipeline::{self, OnRejection, Transaction};
 use super::metadata_tables::{FenceClaim, MetadataTables, RaiseOutcome, metadata_missing_error};
+use super::row_updates::{self, PendingInserts};
 use super::{
     RecoverySession, SessionId, StatementErrorKind, StatementResult, kill_session,
     recovery_deadline, wait_before_retry,
@@ -53,6 +57,17 @@ pub trait ApplyBackend: Send + Sync {
         session: &mut Self::Session,
         tables: &[TableNo],
     ) -> Result<Vec<Self::Table>>;
+
+    /// Prepares the reinsertion of rows. For each of `tables` that now has target-only columns,
+    /// returns a writer of rows in which they follow the copied columns.
+    async fn open_wide_tables(
+        &self,
+        session: &mut Self::Session,
+        tables: &[TableNo],
+    ) -> Result<Vec<(TableNo, Self::Table)>> {
+        let _ = (session, tables);
+        Ok(Vec::new())
+    }
 
     /// Returns the matching target rows. See [`TargetApplier::search`].
     async fn search(&self, session: &mut Self::Session, search: &RowSearch) -> Result<RowBatch>;
@@ -109,6 +124,10 @@ pub struct FencedApplier<E: ApplyBackend> {
     connection: Option<(E::Session, MetadataTables, FenceClaim)>,
     /// The writers of the tables that have received changes.
     tables: BTreeMap<TableNo, E::Table>,
+    /// See [`ApplyBackend::open_wide_tables`]. They last until the transaction ends.
+    wide_tables: BTreeMap<TableNo, E::Table>,
+    scopes: BTreeMap<TableNo, RowPredicate>,
+    postponed: PendingInserts,
     transaction: Transaction,
     /// Tables modified in the open transaction.
     changed_tables: BTreeSet<TableNo>,
@@ -122,6 +141,9 @@ impl<E: ApplyBackend> FencedApplier<E> {
             state: ApplierState::Fresh,
             connection: None,
             tables: BTreeMap::new(),
+            wide_tables: BTreeMap::new(),
+            scopes: BTreeMap::new(),
+            postponed: PendingInserts::default(),
             transaction: Transaction::default(),
             changed_tables: BTreeSet::new(),
         }
@@ -142,17 +164,22 @@ impl<E: ApplyBackend> FencedApplier<E> {
     }
 
     /// Records that `batch` changes its tables, and opens the writers that are still missing.
-    async fn register_tables(&mut self, batch: &[NetChanges]) -> Result<()> {
+    async fn register_tables(&mut self, batch: &[TableChanges]) -> Result<()> {
         let (session, ..) = self
             .connection
             .as_mut()
             .ok_or_else(metadata_missing_error)?;
-        let mut tables: Vec<TableNo> = batch.iter().map(|changes| changes.table).collect();
+        let mut tables: Vec<TableNo> = batch.iter().map(|changes| changes.net.table).collect();
         self.changed_tables.extend(&tables);
         tables.retain(|no| !self.tables.contains_key(no));
         if !tables.is_empty() {
             let writers = self.engine.open_tables(session, &tables).await?;
-            self.tables.extend(tables.into_iter().zip(writers));
+            for (no, mut writer) in tables.into_iter().zip(writers) {
+                if let Some(scope) = self.scopes.get(&no) {
+                    writer.restrict(scope);
+                }
+                self.tables.insert(no, writer);
+            }
         }
         Ok(())
     }
@@ -257,6 +284,8 @@ impl<E: ApplyBackend> FencedApplier<E> {
     /// Ends the open transaction, if any, with `statement`.
     async fn end_transaction(&mut self, statement: &str) -> Result<()> {
         self.changed_tables.clear();
+        self.wide_tables.clear();
+        self.postponed = PendingInserts::default();
         if std::mem::take(&mut self.transaction).is_open
             && let Some((session, ..)) = &mut self.connection
         {
@@ -394,6 +423,23 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         batch: Vec<NetChanges>,
         checkpoints: Option<&[(u32, String)]>,
     ) -> BatchResult<MissingRows> {
+        let batch = batch.into_iter().map(TableChanges::from).collect();
+        self.apply_changes(batch, checkpoints).await
+    }
+
+    fn has_postponed_rows(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    fn restrict(&mut self, table: TableNo, scope: RowPredicate) {
+        self.scopes.insert(table, scope);
+    }
+
+    async fn apply_changes(
+        &mut self,
+        batch: Vec<TableChanges>,
+        checkpoints: Option<&[(u32, String)]>,
+    ) -> BatchResult<MissingRows> {
         self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
         self.register_tables(&batch).await?;
         let mut trailing = Vec::new();
@@ -405,12 +451,25 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
             .connection
             .as_mut()
             .ok_or_else(metadata_missing_error)?;
-        let batch: Vec<_> = batch
-            .into_iter()
-            .map(|changes| (&self.tables[&changes.table], changes))
-            .collect();
-        let (missing, counts) =
-            change_pipeline::apply(session, &mut self.transaction, batch, &trailing).await?;
+        let mut target = PipelineTarget {
+            engine: &self.engine,
+            session,
+            transaction: &mut self.transaction,
+            tables: &self.tables,
+            wide_tables: &mut self.wide_tables,
+            scopes: &self.scopes,
+            trailing: &trailing,
+            trailing_counts: Vec::new(),
+            missing: MissingRows::new(),
+        };
+        row_updates::apply(
+            &mut target,
+            &mut self.postponed,
+            batch,
+            checkpoints.is_some(),
+        )
+        .await?;
+        let (missing, counts) = (target.missing, target.trailing_counts);
         self.state = match checkpoints {
             Some(checkpoints) => {
                 self.confirm_checkpoints(checkpoints, &counts).await?;
@@ -451,8 +510,14 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
             "INSERT INTO {} (job, lane, mark) VALUES ('{}', {no}, '{text}')",
             metadata.checkpoints, self.work.job
         );
-        change_pipeline::apply::<E::Table>(session, &mut self.transaction, Vec::new(), &[insert])
-            .await?;
+        change_pipeline::apply::<E::Table>(
+            session,
+            &mut self.transaction,
+            Vec::new(),
+            &[insert],
+            OnRejection::Diagnose,
+        )
+        .await?;
         self.state = ApplierState::Open;
         Ok(())
     }

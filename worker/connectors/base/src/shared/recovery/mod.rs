@@ -19,6 +19,7 @@ pub mod fenced_applier;
 pub mod job_records;
 pub mod metadata_tables;
 pub mod resolve_and_fence_job;
+pub mod row_updates;
 pub mod table_creation_lock;
 pub mod two_phase_writer;
 

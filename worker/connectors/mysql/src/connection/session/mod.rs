@@ -117,6 +117,15 @@ pub struct MysqlServerInfo {
 }
 
 impl MysqlServerInfo {
+    /// Returns whether INSERT can name its new row. MySQL 8.0.19 added that to replace `VALUES()`.
+    pub(crate) fn has_row_aliases(&self) -> bool {
+        let numbers = self
+            .version
+            .split(['.', '-'])
+            .map_while(|part| part.parse::<u32>().ok());
+        !self.mariadb && numbers.ge([8, 0, 19])
+    }
+
     /// Returns whether the server predates the data dictionary and dynamic privileges of MySQL 8.0.
     pub fn is_mysql_57(&self) -> bool {
         !self.mariadb && self.version.starts_with("5.")

@@ -52,24 +52,23 @@ async fn locate_row<W: TableWriter>(
     let (table, Operation::Rows(kind, mut rows)) = (statement.table, statement.operation) else {
         return Ok(None);
     };
+    let part = |rows| match statement.is_update {
+        true => Statement::update(table, rows),
+        false => Statement::new(table, Operation::Rows(kind, rows)),
+    };
     while rows.len() > 1 {
         let (first, second) = rows.split_at(rows.len() / 2);
-        let half = [Statement::new(table, Operation::Rows(kind, first))?];
+        let half = [part(first)?];
         let fails = reproduce(session, &half, error).await?.is_some();
         rows = if fails { first } else { second };
     }
-    let single = [Statement::new(table, Operation::Rows(kind, rows))?];
+    let single = [part(rows)?];
     let Some(mut error) = reproduce(session, &single, error).await? else {
         return Ok(None);
     };
     if kind == RowOperation::Insert {
-        let mut batch = RowBatch::new(rows[0].len());
-        for cell in &rows[0] {
-            match cell {
-                Some(cell) => batch.push(cell),
-                None => batch.push_null(),
-            }
-        }
+        let mut batch = RowBatch::new(table.writer.layout().columns);
+        batch.push_cells(&rows[0][..table.writer.layout().columns]);
         if let Err(detailed) = table.writer.load(session, batch).await {
             error = detailed;
         }
@@ -101,7 +100,7 @@ async fn reproduce<W: TableWriter>(
 }
 
 /// Runs a transaction control statement. A rollback can take as long as the work that it undoes.
-async fn run<S: PipelineSession>(session: &mut S, sql: &str) -> Result<()> {
+pub(super) async fn run<S: PipelineSession>(session: &mut S, sql: &str) -> Result<()> {
     let deadline_ms = common::base::limits::DDL_DEADLINE_MS;
     session.run_request(sql, deadline_ms).await?;
     Ok(())

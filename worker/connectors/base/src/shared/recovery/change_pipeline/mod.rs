@@ -4,16 +4,19 @@
 //! Invariant: no request contains COMMIT, so every row count and warning is checked before it.
 
 mod diagnosis;
+mod lookup;
 mod request;
 pub mod statement;
+pub(super) mod update_target;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cdc::net_changes::{NetChanges, RowPatch};
+use common::cdc::table_changes::TableChanges;
 use common::row::batch::RowBatch;
 
 use self::statement::{
     BatchTable, Operation, PipelineSession, RowCells, RowOperation, STATEMENT_ROWS_MAX, Statement,
-    TableWriter, split_rows,
+    TableLayout, TableWriter, split_rows,
 };
 use super::metadata_tables::metadata_missing_error;
 use super::{RecoverySession, StatementError, StatementErrorKind};
@@ -29,7 +32,7 @@ const LOAD_REQUEST_DIVISOR: usize = 8;
 
 /// The state of the applier's target transaction.
 #[derive(Default)]
-pub(super) struct Transaction {
+pub(crate) struct Transaction {
     pub is_open: bool,
     /// Number of savepoints set so far. Only the latest one is kept.
     savepoints: u64,
@@ -58,36 +61,54 @@ impl Transaction {
 }
 
 /// The changes of one table, split into rows.
-struct TableChanges<'a, W> {
+struct TableRows<'a, W> {
     table: BatchTable<'a, W>,
     truncate: bool,
     deletes: Vec<RowCells<'a>>,
+    /// The updates that keep their key; see [`TableWriter::render_update`].
+    updates: Vec<RowCells<'a>>,
+    key_updates: Vec<RowCells<'a>>,
     inserts: Vec<RowCells<'a>>,
     patches: &'a [RowPatch],
 }
 
+/// What happens when the target rejects a statement.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OnRejection {
+    /// The error names the table and row, and the transaction is lost.
+    Diagnose,
+    /// The whole batch is undone, and the transaction continues.
+    Undo,
+}
+
 /// Applies `batch`, followed by the statements `trailing` on the metadata tables. Returns the rows
-/// that patches did not find, and the row count of each trailing statement.
+/// that patches did not find and the row count of each trailing statement, unless it was undone.
 pub(super) async fn apply<W: TableWriter>(
     session: &mut W::Session,
     transaction: &mut Transaction,
-    mut batch: Vec<(&W, NetChanges)>,
+    batch: Vec<(&W, &mut TableChanges)>,
     trailing: &[String],
-) -> BatchResult<(MissingRows, Vec<u64>)> {
+    on_rejection: OnRejection,
+) -> BatchResult<Option<(MissingRows, Vec<u64>)>> {
     let bytes_max = session.request_bytes_max();
     let (mut tables, mut loads) = (Vec::new(), Vec::new());
-    for (writer, changes) in &mut batch {
-        let (writer, no, strict) = (*writer, changes.table, changes.strict);
+    for (writer, all) in batch {
+        let (updates, key_updates) =
+            split_updates(writer.layout(), &all.updated_keys, &all.updates);
+        let changes = &mut all.net;
+        let (no, strict) = (changes.table, changes.strict);
         let load = take_bulk_inserts(writer, changes, bytes_max);
         loads.push(load.map_err(|error| BatchError::in_table(no, error))?);
         let mut deletes = split_rows(&changes.deletes);
         if !writer.layout().has_key {
             deletes.sort_unstable();
         }
-        tables.push(TableChanges {
+        tables.push(TableRows {
             table: BatchTable { no, writer, strict },
             truncate: changes.truncate,
             deletes,
+            updates,
+            key_updates,
             inserts: split_rows(&changes.inserts),
             patches: &changes.patches,
         });
@@ -99,14 +120,44 @@ pub(super) async fn apply<W: TableWriter>(
         queued_bytes: 0,
         bytes_max,
         missing: MissingRows::new(),
+        on_rejection,
+        has_savepoint: false,
+        is_undone: false,
     };
-    for (at, load) in loads.into_iter().enumerate() {
-        pipeline.add_table(&tables[at], load).await?;
+    match pipeline.run(&tables, loads, trailing).await {
+        Ok(counts) => Ok(Some((pipeline.missing, counts))),
+        Err(_) if pipeline.is_undone => Ok(None),
+        Err(failed) => Err(failed),
     }
-    let trailing_bytes = trailing.iter().map(String::len).sum();
-    pipeline.reserve(trailing_bytes).await?;
-    let counts = pipeline.send(trailing).await?;
-    Ok((pipeline.missing, counts))
+}
+
+/// Returns the updates that keep their key and those that change it, with the old key appended.
+fn split_updates<'a>(
+    layout: &TableLayout,
+    keys: &'a RowBatch,
+    rows: &'a RowBatch,
+) -> (Vec<RowCells<'a>>, Vec<RowCells<'a>>) {
+    let (mut key_cells, mut cells) = (keys.cells(), rows.cells());
+    let updates = (0..rows.rows()).map(|_| {
+        let mut row = Vec::with_capacity(rows.columns() + keys.columns());
+        row.extend(cells.by_ref().take(rows.columns()));
+        row.extend(key_cells.by_ref().take(keys.columns()));
+        row
+    });
+    updates.partition(|row: &RowCells<'a>| {
+        let new_key = layout.match_positions.iter().map(|at| &row[*at]);
+        new_key.eq(&row[rows.columns()..])
+    })
+}
+
+fn needs_bulk_load<W: TableWriter>(
+    writer: &W,
+    rows: &RowBatch,
+    request_bytes_max: usize,
+) -> Result<bool> {
+    let is_large =
+        rows.rows() >= LOAD_ROWS_MIN || rows.bytes() > request_bytes_max / LOAD_REQUEST_DIVISOR;
+    Ok(!rows.is_empty() && (is_large || writer.requires_load(rows)?))
 }
 
 /// Checks the width of the rows, and returns the inserts if they go through the bulk load path.
@@ -127,9 +178,7 @@ fn take_bulk_inserts<W: TableWriter>(
         }
     }
     let rows = &mut changes.inserts;
-    let is_large =
-        rows.rows() >= LOAD_ROWS_MIN || rows.bytes() > request_bytes_max / LOAD_REQUEST_DIVISOR;
-    if rows.is_empty() || !(is_large || writer.requires_load(rows)?) {
+    if !needs_bulk_load(writer, rows, request_bytes_max)? {
         return Ok(None);
     }
     Ok(Some(if layout.needs_unique_check {
@@ -147,12 +196,30 @@ struct Pipeline<'a, W: TableWriter> {
     queued_bytes: usize,
     bytes_max: usize,
     missing: MissingRows,
+    on_rejection: OnRejection,
+    /// Whether the latest savepoint must stay, because it undoes the batch.
+    has_savepoint: bool,
+    is_undone: bool,
 }
 
 impl<'a, W: TableWriter> Pipeline<'a, W> {
+    async fn run(
+        &mut self,
+        tables: &'a [TableRows<'a, W>],
+        loads: Vec<Option<RowBatch>>,
+        trailing: &[String],
+    ) -> BatchResult<Vec<u64>> {
+        for (at, load) in loads.into_iter().enumerate() {
+            self.add_table(&tables[at], load).await?;
+        }
+        let trailing_bytes = trailing.iter().map(String::len).sum();
+        self.reserve(trailing_bytes).await?;
+        self.send(trailing).await
+    }
+
     async fn add_table(
         &mut self,
-        changes: &'a TableChanges<'a, W>,
+        changes: &'a TableRows<'a, W>,
         load: Option<RowBatch>,
     ) -> BatchResult<()> {
         let (table, inserts) = (&changes.table, &changes.inserts);
@@ -161,6 +228,10 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
         }
         self.add_rows(table, RowOperation::Delete, &changes.deletes)
             .await?;
+        for (rows, changes_key) in [(&changes.updates, false), (&changes.key_updates, true)] {
+            self.add_chunks(table, None, rows, table.writer.update_rows_max(changes_key))
+                .await?;
+        }
         if let Some(rows) = load {
             self.send(&[]).await?;
             let loaded = table.writer.load(self.session, rows).await;
@@ -169,6 +240,8 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
             self.add_rows(table, RowOperation::Insert, inserts).await?;
         }
         if table.writer.layout().needs_unique_check {
+            self.add_rows(table, RowOperation::CheckUnique, &changes.key_updates)
+                .await?;
             self.add_rows(table, RowOperation::CheckUnique, inserts)
                 .await?;
         }
@@ -178,25 +251,46 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
         Ok(())
     }
 
-    /// Queues as few statements for `rows` as the size limits allow.
     async fn add_rows(
         &mut self,
         table: &'a BatchTable<'a, W>,
         kind: RowOperation,
-        mut rows: &'a [RowCells<'a>],
+        rows: &'a [RowCells<'a>],
     ) -> BatchResult<()> {
         let rows_max = match kind {
             RowOperation::Delete => table.writer.delete_rows_max(table.strict),
             _ => STATEMENT_ROWS_MAX,
         };
+        self.add_chunks(table, Some(kind), rows, rows_max).await
+    }
+
+    /// Queues as few statements for `rows` as the size limits allow. Without a `kind`, they are updates.
+    async fn add_chunks(
+        &mut self,
+        table: &'a BatchTable<'a, W>,
+        kind: Option<RowOperation>,
+        mut rows: &'a [RowCells<'a>],
+        rows_max: usize,
+    ) -> BatchResult<()> {
         let mut count = rows_max;
         while !rows.is_empty() {
             let (chunk, rest) = rows.split_at(count.min(rows.len()));
-            let statement = render(table, Operation::Rows(kind, chunk))?;
+            let statement = match kind {
+                Some(kind) => render(table, Operation::Rows(kind, chunk))?,
+                None => Statement::update(table, chunk)
+                    .map_err(|error| BatchError::in_table(table.no, error))?,
+            };
             let bytes = statement.sql.bytes();
             // Aim below the limit, so that a statement is rarely rendered twice.
             count = (self.bytes_max / 8 * 7 / bytes.div_ceil(chunk.len())).clamp(1, rows_max);
             if bytes <= self.bytes_max || chunk.len() == 1 {
+                if let Some(rows) = statement.uncounted_rows() {
+                    self.add(render(
+                        table,
+                        Operation::Rows(RowOperation::CheckUnique, rows),
+                    )?)
+                    .await?;
+                }
                 self.add(statement).await?;
                 rows = rest;
             }
@@ -226,8 +320,10 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
     async fn send(&mut self, trailing: &[String]) -> BatchResult<Vec<u64>> {
         let statements = std::mem::take(&mut self.queued);
         self.queued_bytes = 0;
-        let leading = self.transaction.start_request(!statements.is_empty());
-        if leading.is_empty() && trailing.is_empty() {
+        let sets_savepoint = !statements.is_empty() && !self.has_savepoint;
+        self.has_savepoint |= sets_savepoint && self.on_rejection == OnRejection::Undo;
+        let leading = self.transaction.start_request(sets_savepoint);
+        if leading.is_empty() && statements.is_empty() && trailing.is_empty() {
             return Ok(Vec::new());
         }
         let mut counts = match request::send(self.session, &leading, &statements, trailing).await {
@@ -243,7 +339,8 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
         Ok(counts.split_off(statements.len()))
     }
 
-    /// Attributes the failure of a request to one of its statements or to the metadata tables.
+    /// Undoes the batch if requested. Otherwise attributes the failure of a request to one of its
+    /// statements or to the metadata tables.
     async fn explain(
         &mut self,
         statements: &[Statement<'a, W>],
@@ -257,6 +354,19 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
                 return BatchError::in_table(first.table.no, error);
             }
             let savepoint = self.transaction.savepoint();
+            if self.has_savepoint {
+                let rollback = format!("ROLLBACK TO SAVEPOINT {savepoint}");
+                match diagnosis::run(self.session, &rollback).await {
+                    Ok(()) => {
+                        tracing::debug!(%error, "the target rejected a batch with updates");
+                        self.is_undone = true;
+                        return error.into();
+                    }
+                    Err(other) if other.class == ErrorClass::Transient => return other.into(),
+                    // The server rejected the request's text, and never set the savepoint.
+                    Err(_) => {}
+                }
+            }
             match diagnosis::locate(self.session, &savepoint, statements, &error).await {
                 Ok(Some(located)) => return located,
                 Ok(None) => {}

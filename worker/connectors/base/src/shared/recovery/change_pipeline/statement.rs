@@ -5,9 +5,10 @@ use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::net_changes::RowPatch;
+use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
 
-use crate::shared::recovery::{RecoverySession, StatementResult};
+use crate::shared::recovery::{RecoverySession, StatementOutput, StatementResult};
 use crate::{Error, Result};
 
 /// Size limit of one request. A single statement for one large row may exceed it.
@@ -37,7 +38,7 @@ pub enum RowOperation {
     /// Deletes by key. Without a key, the list has whole rows, and duplicates are adjacent.
     Delete,
     Insert,
-    /// Selects the target rows that have the keys of the inserted rows.
+    /// Selects the target rows that have the keys of the listed rows.
     CheckUnique,
 }
 
@@ -99,6 +100,16 @@ pub trait PipelineSession: RecoverySession {
         deadline_ms: u64,
     ) -> StatementResult<Vec<StatementCounts>>;
 
+    /// Like [`RecoverySession::execute_together`], for queries that may scan a table.
+    async fn run_lookups(
+        &mut self,
+        queries: &[String],
+        deadline_ms: u64,
+    ) -> StatementResult<Vec<StatementOutput>> {
+        let _ = deadline_ms;
+        self.execute_together(queries).await
+    }
+
     fn request_bytes_max(&self) -> usize {
         REQUEST_BYTES_MAX
     }
@@ -143,6 +154,43 @@ pub trait TableWriter: Send + Sync {
 
     fn render(&self, operation: Operation<'_>) -> Result<OperationSql>;
 
+    /// Limits all statements to the rows that satisfy `scope`.
+    fn restrict(&mut self, scope: &RowPredicate) {
+        let _ = scope;
+    }
+
+    /// Returns the maximum number of rows in one update, or 0 if the rows must be reinserted.
+    fn update_rows_max(&self, changes_key: bool) -> usize {
+        let _ = changes_key;
+        0
+    }
+
+    /// Builds an update. Each of `rows` has the new values, followed by the old key.
+    fn render_update(&self, rows: &[RowCells<'_>]) -> Result<OperationSql> {
+        let _ = rows;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target cannot update rows",
+        ))
+    }
+
+    /// Returns whether the row count of an update of so many rows is the number of matches.
+    /// Otherwise, a [`RowOperation::CheckUnique`] precedes the update and must lock the rows.
+    fn counts_updated_rows(&self, rows: usize) -> bool {
+        let _ = rows;
+        true
+    }
+
+    /// Builds a query that returns, for each target row that matches one of `keys`, the index of
+    /// that key. A writer of wide rows locks the row, and adds its target-only values in hexadecimal.
+    fn render_lookup(&self, keys: &[RowCells<'_>]) -> Result<String> {
+        let _ = keys;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target cannot look up rows",
+        ))
+    }
+
     /// Returns whether `rows` need [`TableWriter::load`] even if they are few. Fails if the server
     /// would silently change one of their values.
     fn requires_load(&self, rows: &RowBatch) -> Result<bool>;
@@ -167,6 +215,8 @@ pub(super) struct Statement<'a, W> {
     pub table: &'a BatchTable<'a, W>,
     pub operation: Operation<'a>,
     pub sql: OperationSql,
+    /// Whether the statement updates the rows of its `operation` instead of inserting them.
+    pub is_update: bool,
 }
 
 impl<'a, W: TableWriter> Statement<'a, W> {
@@ -175,14 +225,34 @@ impl<'a, W: TableWriter> Statement<'a, W> {
             table,
             operation,
             sql: table.writer.render(operation)?,
+            is_update: false,
         })
+    }
+
+    pub fn update(table: &'a BatchTable<'a, W>, rows: &'a [RowCells<'a>]) -> Result<Self> {
+        Ok(Statement {
+            table,
+            operation: Operation::Rows(RowOperation::Insert, rows),
+            sql: table.writer.render_update(rows)?,
+            is_update: true,
+        })
+    }
+
+    /// Returns the rows of an update whose row count does not show that they existed.
+    pub fn uncounted_rows(&self) -> Option<&'a [RowCells<'a>]> {
+        match self.operation {
+            Operation::Rows(_, rows) if self.is_update => {
+                (!self.table.writer.counts_updated_rows(rows.len())).then_some(rows)
+            }
+            _ => None,
+        }
     }
 
     /// Returns whether the statement's duration may depend on the size of its table.
     pub fn may_scan(&self) -> bool {
         match self.operation {
             Operation::Truncate => true,
-            Operation::Rows(RowOperation::Insert, _) => false,
+            Operation::Rows(RowOperation::Insert, _) if !self.is_update => false,
             _ => self.table.writer.layout().may_scan,
         }
     }
@@ -210,8 +280,9 @@ impl<'a, W: TableWriter> Statement<'a, W> {
             Operation::Rows(kind, rows) => (rows.len() as u64, kind == RowOperation::Insert),
         };
         let actual = counts.rows;
-        if actual != expected {
-            if matches!(self.operation, Operation::Rows(RowOperation::Insert, _)) {
+        if actual != expected && self.uncounted_rows().is_none() {
+            if !self.is_update && matches!(self.operation, Operation::Rows(RowOperation::Insert, _))
+            {
                 let what = format!("the target inserted {actual} of {expected} rows");
                 return Err(Error::permanent(Code::TargetRejected, what));
             }
