@@ -4,5 +4,7 @@
 mod cascades;
 mod keyless_tables;
 mod row_matching;
+mod shared_tables;
 mod unchanged_toast;
 mod unlogged;
+mod updates;

@@ -6,6 +6,7 @@
 pub(crate) mod access_control;
 pub mod assessment_input;
 mod catalog_visibility;
+mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
 mod index_and_key_name_conflicts;
@@ -100,7 +101,9 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_database_grants(from.0, to.0, spec).await);
-        if (tests_ddl || row_ownership::is_required(spec)) && blocking_error(&checks).is_none() {
+        if (tests_ddl || row_ownership::is_required(spec) || change_ownership::is_required(spec))
+            && blocking_error(&checks).is_none()
+        {
             checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
         }
     }
@@ -113,20 +116,26 @@ async fn check_plan(source: &dyn Connector, target: &dyn Connector, spec: &JobSp
         return Vec::new();
     };
     match seen.build_catalog(source, spec, 1).await {
-        Ok(mut catalog) => check_catalog(target, spec, &mut catalog).await,
+        Ok(mut catalog) => check_catalog(source, target, spec, &mut catalog).await,
         Err(_) => Vec::new(),
     }
 }
 
 /// Runs the checks that need a plan, and records in `catalog` which target rows the job claims.
 pub(crate) async fn check_catalog(
+    source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
     catalog: &mut Catalog,
 ) -> Vec<Check> {
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
     let scope = row_ownership::check(target, spec, catalog).await;
-    definitions.into_iter().chain(scope).collect()
+    let old_rows = change_ownership::check(source, spec, catalog).await;
+    definitions
+        .into_iter()
+        .chain(scope)
+        .chain(old_rows)
+        .collect()
 }
 
 /// Runs the preflight checks of a job whose databases were already inspected. Omits the checks of

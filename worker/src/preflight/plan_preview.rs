@@ -38,7 +38,15 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let (occupied, target_notes) = (seen.target_conflict.take(), seen.target_notes.clone());
     let mut catalog = seen.build_catalog(&*source, spec, slots).await?;
     if preflight::blocking_error(&checks).is_none() {
-        checks.extend(Box::pin(preflight::check_catalog(&*target, spec, &mut catalog)).await);
+        checks.extend(
+            Box::pin(preflight::check_catalog(
+                &*source,
+                &*target,
+                spec,
+                &mut catalog,
+            ))
+            .await,
+        );
     }
     let failed = preflight::blocking_error(&checks).map(|error| error.failure);
     checks.retain(|check| check.grade == CheckOutcome::Warning);

@@ -19,6 +19,7 @@ use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
 use crate::schema::{CanonicalType, Column, Engine};
 use crate::spec::job::{JobPurpose, JobSpec, TargetContents};
+use crate::transform::Expression;
 
 /// The rows and columns of one table that a job owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,6 +127,21 @@ fn with_stated_acceptances<'a>(table: &'a TablePlan, spec: &JobSpec) -> Cow<'a, 
 }
 
 impl TablePlan {
+    /// Returns whether the row filter, if any, reads only the key, which every change log has.
+    pub fn filters_by_key(&self) -> bool {
+        let Some(filter) = self.rule.as_ref().and_then(|rule| rule.filter.as_ref()) else {
+            return true;
+        };
+        let key = self.source.change_key();
+        let is_key = |at: usize| {
+            self.source
+                .copied_columns()
+                .nth(at)
+                .is_some_and(|it| key.contains(&it.name))
+        };
+        Expression::compile(filter, &self.source).is_ok_and(|filter| filter.uses().all(is_key))
+    }
+
     /// Returns the row filter as a predicate on the source table, if it has an exact SQL form.
     pub fn source_predicate(&self, engine: Engine) -> Option<RowPredicate> {
         self.bind_filter(engine, &|test| {

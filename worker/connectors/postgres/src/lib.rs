@@ -445,6 +445,10 @@ impl CdcSource for Postgres {
         source_operations::cdc_availability(&self.host, tables, spec).await
     }
 
+    async fn full_row_logging_sql(&self, tables: &[TableSchema]) -> Result<Vec<String>> {
+        source_operations::full_row_logging_sql(&self.host, tables).await
+    }
+
     async fn secure(&self, work: CaptureSetupRequest) -> Result<StartPosition> {
         source_operations::establish_start_position(&self.host, work).await
     }

@@ -17,7 +17,7 @@ use common::plan::scope::RowScope;
 use common::plan::{Plan, TablePlan};
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
-use common::transform::{Expression, Transform};
+use common::transform::Transform;
 use connector_base::{Error, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -103,10 +103,11 @@ impl ReplicatedTable {
         };
         let job_plan = ctx.plan()?;
         let dialect = job_plan.source.engine.dialect();
+        let scope = job_plan.scope(&ctx.job.spec, &plan);
         Ok(ReplicatedTable {
-            scope: job_plan.scope(&ctx.job.spec, &plan).target,
-            filters_by_key: filters_by_key(&plan),
-            is_restricted: plan.target_predicate(job_plan.target.engine).is_some(),
+            scope: scope.target,
+            filters_by_key: plan.filters_by_key(),
+            is_restricted: scope.target_bound.is_some(),
             lacks_old_rows: false,
             is_archived: ctx.job.spec.target.is_archive(),
             has_deferrable_key: dialect.has_deferrable_key(&plan.source),
@@ -322,21 +323,6 @@ Error::refused(failure)
             None => Ok(batch),
         }
     }
-}
-
-/// Returns whether the table's filter, if any, reads only columns of the key that CDC logs.
-pub fn filters_by_key(plan: &TablePlan) -> bool {
-    let Some(filter) = plan.rule.as_ref().and_then(|rule| rule.filter.as_ref()) else {
-        return true;
-    };
-    let key = plan.source.change_key();
-    let is_key = |at: usize| {
-        plan.source
-            .copied_columns()
-            .nth(at)
-            .is_some_and(|it| key.contains(&it.name))
-    };
-    Expression::compile(filter, &plan.source).is_ok_and(|filter| filter.uses().all(is_key))
 }
 
 /// All replicated tables of a plan, by table number.

@@ -88,7 +88,13 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
-    let checks = Box::pin(preflight::check_catalog(&*target, spec, &mut catalog)).await;
+    let checks = Box::pin(preflight::check_catalog(
+        &*source,
+        &*target,
+        spec,
+        &mut catalog,
+    ))
+    .await;
     if let Some(error) = preflight::blocking_error(&checks) {
         return Err(error);
     }

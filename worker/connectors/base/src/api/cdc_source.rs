@@ -147,6 +147,12 @@ pub trait CdcSource: Send + Sync {
         Ok(())
     }
 
+    /// Returns the statements that the source needs to log the complete old rows of `tables`.
+    async fn full_row_logging_sql(&self, tables: &[TableSchema]) -> Result<Vec<String>> {
+        let _ = tables;
+        Ok(Vec::new())
+    }
+
     /// Enables full row logging (`REPLICA IDENTITY FULL`) on keyless tables, which would otherwise
     /// reject updates once they are published.
     async fn identify(&self, tables: &[TableSchema]) -> Result<()> {

@@ -77,7 +77,7 @@ pub struct LeafRelation {
     is_job_table: bool,
     pub persistence: String,
     /// The replica identity setting (`pg_class.relreplident`).
-    replica_identity: String,
+    pub replica_identity: String,
     pub owner: String,
     pub is_owner: bool,
     /// The role that Sterna is connected as.

@@ -42,6 +42,23 @@ pub async fn cdc_availability(
     )
 }
 
+pub async fn full_row_logging_sql(
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+) -> Result<Vec<String>> {
+    let mut session = host.open(Role::Source, PgPurpose::Read).await?;
+    let relations = prerequisites::leaf_relations(&mut session, host, tables).await?;
+    let lacking = relations.iter().filter(|it| it.replica_identity != "f");
+    let statements = lacking.map(|it| match it.can_set_full_identity() {
+        true => prerequisites::identity_remedy(it),
+        false => format!(
+            "-- exclude {}, whose virtual column rules out REPLICA IDENTITY FULL",
+            it.name
+        ),
+    });
+    Ok(statements.collect())
+}
+
 pub async fn establish_start_position(
     host: &PgEndpoint,
     work: CaptureSetupRequest,

@@ -2,6 +2,7 @@
 //! concurrent writers, durability and disk usage.
 
 use common::base::error_code::Code;
+use common::cdc::FollowMode;
 use common::plan::preflight_result::Check;
 use common::spec::job::{JobPurpose, TargetMode};
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
@@ -245,19 +246,21 @@ fn required_access(
     checker: &PostgresChecker<'_>,
 ) -> Option<(&'static str, &'static str, &'static str)> {
     let read = "has_table_privilege(c.oid, 'SELECT')";
+    let change = "has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'INSERT') AND \
+         has_table_privilege(c.oid, 'UPDATE') AND has_table_privilege(c.oid, 'DELETE')";
+    let change_privileges = "SELECT, INSERT, UPDATE, DELETE";
+    let follows = checker.request.spec.follow == FollowMode::Live;
     match (
         &checker.request.spec.purpose,
         checker.request.spec.target_mode,
     ) {
         (JobPurpose::Verify(_) | JobPurpose::Assess, _) => Some((read, "read", "SELECT")),
         (JobPurpose::Repair(_), _) if !checker.request.writes() => Some((read, "read", "SELECT")),
-        (JobPurpose::Repair(_), _) => Some((
-            "has_table_privilege(c.oid, 'SELECT') AND has_table_privilege(c.oid, 'INSERT') AND \
-             has_table_privilege(c.oid, 'UPDATE') AND has_table_privilege(c.oid, 'DELETE')",
-            "repair",
-            "SELECT, INSERT, UPDATE, DELETE",
-        )),
+        (JobPurpose::Repair(_), _) => Some((change, "repair", change_privileges)),
         (JobPurpose::Migrate, TargetMode::RequireEmpty) => None,
+        (JobPurpose::Migrate, TargetMode::Append) if follows => {
+            Some((change, "replicate into", change_privileges))
+        }
         (JobPurpose::Migrate, TargetMode::Append) => Some((
             "has_table_privilege(c.oid, 'INSERT') AND has_table_privilege(c.oid, 'SELECT')",
             "insert into",

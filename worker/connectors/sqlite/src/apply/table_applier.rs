@@ -13,10 +13,11 @@ use common::row::batch::RowBatch;
 use connector_base::shared::recovery::change_pipeline::statement::{RowCells, split_rows};
 use connector_base::shared::recovery::row_updates::FoundRows;
 use connector_base::{Error, Result};
+use rusqlite::params_from_iter;
 
 use crate::catalog::rowid::rowid_name;
 use crate::catalog::value_conversion::{excerpt_value, write_tagged};
-use crate::connection::session::{SqliteParams, SqliteSession, args, quote, scan_rows};
+use crate::connection::session::{SqliteParams, SqliteSession, args, quote};
 use crate::connection::value_types::{SqliteValue, SqliteValueRef};
 use crate::load::batch_insert::{BatchInserter, PARAMETERS_MAX};
 
@@ -172,9 +173,13 @@ impl SqliteTableApplier {
         let updating = session.call(move |conn| {
             for (sets_key, values) in rows {
                 let sql = &statements[usize::from(sets_key)];
-                scan_rows(conn, sql, &values, |_| Ok(true))
-                    .map_err(|error| context.error(sql, &error))?;
-                if conn.changes() != 1 {
+                let failed = |error| context.error(sql, &error);
+                let mut statement = conn.prepare_cached(sql).map_err(failed)?;
+                if statement
+                    .execute(params_from_iter(&values))
+                    .map_err(failed)?
+                    != 1
+                {
                     return Err(Error::permanent(
                         Code::ReplayMismatch,
                         "an update must match one row",
@@ -206,12 +211,13 @@ impl SqliteTableApplier {
         let (context, width) = (session.error_context(), target_only.len());
         let finding = session.call(move |conn| -> Result<FoundRows> {
             let mut found = FoundRows::new();
+            let failed = |error| context.error(&sql, &error);
+            let mut statement = conn.prepare_cached(&sql).map_err(failed)?;
             for (index, key) in decoded.iter().enumerate() {
-                let read = scan_rows(conn, &sql, key, |row| {
-                    found.push((index, native_cells(row, width)?));
-                    Ok(true)
-                });
-                read.map_err(|error| context.error(&sql, &error))?;
+                let mut rows = statement.query(params_from_iter(key)).map_err(failed)?;
+                while let Some(row) = rows.next().map_err(failed)? {
+                    found.push((index, native_cells(row, width).map_err(failed)?));
+                }
             }
             Ok(found)
         });

@@ -110,13 +110,14 @@ pub async fn run(
 }
 
 /// Updates rows in place. Returns those that the target rejects, as it does while a row of another
-/// batch or range holds one of their unique values.
+/// range holds one of their unique values.
 async fn update_rows(
     writer: &mut RepairWriter<'_>,
     rows: &mut RowFile,
     locations: &HashSpool,
 ) -> Result<HashSpool> {
     let (mut rejected, mut bisections) = (HashSpool::default(), 0);
+    let mut has_rejections = false;
     let mut locations = locations.cursor();
     while let Some(batch) = next_batch(&mut locations).await? {
         // A rejection rolls back the open transaction.
@@ -134,13 +135,31 @@ async fn update_rows(
                     pending.push(batch.split_off(batch.len() / 2));
                     pending.push(batch);
                 }
-                Err(_) => batch
-                    .into_iter()
-                    .for_each(|location| rejected.push(location)),
+                Err(_) => {
+                    has_rejections = true;
+                    for location in batch {
+                        rejected.push(location);
+                    }
+                }
             }
         }
     }
-    rejected.into_sorted(|_| true).await
+    let rejected = rejected.into_sorted(|_| true).await?;
+    if !has_rejections {
+        return Ok(rejected);
+    }
+    let exchanging = async {
+        writer
+            .write_all(RepairOperation::Exchange, rows, &rejected)
+            .await?;
+        writer.commit().await
+    };
+    let exchanged = Box::pin(exchanging).await;
+    match exchanged {
+        Ok(()) => HashSpool::default().into_sorted(|_| true).await,
+        Err(error) if is_rejection(&error) => Ok(rejected),
+        Err(error) => Err(error),
+    }
 }
 
 fn is_rejection(error: &Error) -> bool {

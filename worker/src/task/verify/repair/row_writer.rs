@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::net_changes::NetChanges;
+use common::cdc::table_changes::TableChanges;
 use common::plan::TablePlan;
 use common::plan::scope::RowScope;
 use common::protocol::lease::WorkUnit;
@@ -30,6 +30,8 @@ pub enum RepairOperation {
     Delete,
     /// Each batch of updates is committed, so that a deferred constraint rejects the right batch.
     Update,
+    /// Updates rows that may take unique values from the rows of later batches, in one transaction.
+    Exchange,
     Insert,
 }
 
@@ -109,6 +111,9 @@ impl<'a> RepairWriter<'a> {
             current: ctx.lease_check(),
         };
         let mut applier = ctx.target()?.writable()?.applier(work).await?;
+        if let Some(predicate) = self.scope.predicate() {
+            applier.restrict(TableNo(0), predicate.clone());
+        }
         applier.begin().await?;
         if self.displaces {
             let tables = ApplierTables::Owned(vec![self.table.clone()]);
@@ -134,28 +139,29 @@ impl<'a> RepairWriter<'a> {
     pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
         self.written.0 += batch.rows() as u64;
         self.written.1 += batch.bytes() as u64;
-        let (deletes, inserts) = match operation {
-            RepairOperation::Delete => (self.keys_of(&batch), RowBatch::new(self.width)),
-            // In a shared table, a row outside the job's scope may have the key.
-            RepairOperation::Insert if self.strict || !self.scope.is_all() => {
-                (RowBatch::new(self.identity.len()), batch)
+        // The applier knows only this table.
+        let mut changes =
+            TableChanges::new(TableNo(0), self.identity.len(), self.width, self.strict);
+        let (keys, is_partial) = (self.keys_of(&batch), operation == RepairOperation::Exchange);
+        changes.is_partial = is_partial;
+        match operation {
+            RepairOperation::Delete => changes.net.deletes = keys,
+            // A row that the job does not own may have the key.
+            RepairOperation::Insert if self.strict || self.scope.is_unknown() => {
+                (changes.net.strict, changes.net.inserts) = (true, batch);
             }
-            RepairOperation::Insert | RepairOperation::Update => (self.keys_of(&batch), batch),
-        };
-        let changes = NetChanges {
-            // The applier knows only this table.
-            table: TableNo(0),
-            truncate: false,
-            deletes,
-            inserts,
-            patches: Vec::new(),
-            strict: self.strict,
-        };
+            RepairOperation::Insert => (changes.net.deletes, changes.net.inserts) = (keys, batch),
+            RepairOperation::Update | RepairOperation::Exchange => {
+                (changes.updated_keys, changes.updates) = (keys, batch);
+            }
+        }
         let (mut applier, started) = (Box::pin(self.take_applier()).await?, Instant::now());
-        applier.apply(changes).await?;
+        applier.apply_changes(vec![changes], None).await?;
         self.applier = Some(applier);
         self.work_time += started.elapsed();
-        if operation == RepairOperation::Update || self.written.0 >= TRANSACTION_ROWS {
+        if operation == RepairOperation::Update
+            || (self.written.0 >= TRANSACTION_ROWS && !is_partial)
+        {
             self.commit().await?;
         }
         Ok(())
