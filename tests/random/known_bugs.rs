@@ -36,9 +36,9 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "write rejected",
     },
     KnownBug {
-        summary: "an update or a reload erases the columns that only the target has",
-        trigger: "target-column follow|apply|alter-table",
-        example: "sqlite postgres follow truncate target-column",
+        summary: "a reload erases the columns that only the target has",
+        trigger: "target-column reload|alter-table",
+        example: "sqlite postgres follow truncate target-column reload",
         symptoms: "target-column changed",
     },
     KnownBug {
@@ -118,12 +118,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         trigger: "scheduled-backup backup add-table|random-ddl from-mariadb|random-ddl",
         example: "mariadb sqlite restore scheduled-backup backup add-table",
         symptoms: "backup ST2012",
-    },
-    KnownBug {
-        summary: "a change outside the row filter deletes another tenant's row on the target",
-        trigger: "row-filter target-rows follow|apply",
-        example: "postgres postgres follow append row-filter target-rows",
-        symptoms: "target-rows changed",
     },
     KnownBug {
         summary: "a reload after a cutover removes its table from the source's publications",

@@ -281,6 +281,8 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow row-security default-privileges",
         "sqlite mariadb follow stock-target cutover",
         "sqlite mysql9 copy recreate",
+        "sqlite postgres follow truncate target-column",
+        "postgres postgres follow append row-filter target-rows",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
     for verdict in run_all(stories.into(), run_one) {

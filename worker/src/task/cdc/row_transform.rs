@@ -55,6 +55,9 @@ pub struct ReplicatedTable {
     pub key: Vec<usize>,
     /// The source enforces the key only at the end of a statement or transaction.
     pub has_deferrable_key: bool,
+    /// A source transaction lists each changed row once, in no particular order, so a part of it may
+    /// violate unique indexes.
+    pub is_unordered: bool,
     /// Number of columns in the rows that are written.
     pub columns: usize,
     transform: Option<Transform>,
@@ -110,6 +113,10 @@ impl ReplicatedTable {
             is_restricted: scope.target_bound.is_some(),
             lacks_old_rows: false,
             is_archived: ctx.job.spec.target.is_archive(),
+            is_unordered: dialect.logs_net_changes()
+                && !plan.source.change_key().is_empty()
+                && !plan.change_key().is_empty()
+                && !ctx.job.spec.target.is_archive(),
             has_deferrable_key: dialect.has_deferrable_key(&plan.source),
             key: key.ok_or_else(missing)?,
             columns: names.len(),

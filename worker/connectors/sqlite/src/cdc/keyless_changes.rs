@@ -10,7 +10,9 @@ use common::cdc::ChangeOp;
 use common::plan::TablePlan;
 use connector_base::{ReadRequest, Result};
 
-use super::capture_triggers::{CHANGES_TABLE, OP_CONFLICT, OP_DELETE, OP_INSERT, TableCapture};
+use super::capture_triggers::{
+    CHANGES_TABLE, OP_CONFLICT, OP_DELETE, OP_INSERT, OP_UPDATE, TableCapture,
+};
 use super::net_change_reader::{ChangeIdRange, PendingChangeBatch, SinkClosed, TransactionSink};
 use crate::catalog::rowid::rowid_name;
 use crate::connection::session::{SqliteSession, args, bind, cell, quote};
@@ -18,6 +20,10 @@ use crate::read::row_decoder::{SqliteRowDecoder, subquery_alias};
 
 /// Receives each change of a keyless table with its ID, and decides where transactions end.
 pub trait KeylessChangeHandler: Send {
+    /// Whether a delete and the next insert form an update if they have the same rowid and time.
+    /// They might also be two transactions, with a snapshot between them.
+    const PAIRS_UPDATES: bool = false;
+
     fn on_change(
         &mut self,
         id: u64,
@@ -29,6 +35,8 @@ pub trait KeylessChangeHandler: Send {
 pub struct SingleTransaction<'a, 'b>(pub &'a mut TransactionSink<'b>);
 
 impl KeylessChangeHandler for SingleTransaction<'_, '_> {
+    const PAIRS_UPDATES: bool = true;
+
     async fn on_change(
         &mut self,
         _id: u64,
@@ -44,13 +52,13 @@ impl KeylessChangeHandler for SingleTransaction<'_, '_> {
 
 /// Passes each change of a keyless table within `span` to `handler`. Returns the changes that remain
 /// unsent at the end.
-pub async fn emit_keyless(
+pub async fn emit_keyless<H: KeylessChangeHandler>(
     session: &mut SqliteSession,
     span: &ChangeIdRange,
     capture: &TableCapture,
     plan: &TablePlan,
     table: u32,
-    handler: &mut impl KeylessChangeHandler,
+    handler: &mut H,
 ) -> Result<std::result::Result<PendingChangeBatch, SinkClosed>> {
     let replaced = find_replaced_rows(session, span, capture, table).await?;
     let request = ReadRequest::source(plan, Vec::new(), Vec::new());
@@ -65,19 +73,32 @@ pub async fn emit_keyless(
         cells.push(format!("l.c0 AS {}", subquery_alias(&rowid)));
     }
     let (filter, arguments) = span.filter(table);
+    let pairs_upto = if H::PAIRS_UPDATES { span.upto } else { 0 };
+    let op = format!(
+        "CASE WHEN l.op = {OP_DELETE} AND l.id < {pairs_upto} AND EXISTS (SELECT 1 FROM \
+         {CHANGES_TABLE} AS n WHERE n.id = l.id + 1 AND (n.job, n.tbl, n.op, n.at, n.c0) = (l.job, \
+         l.tbl, {OP_INSERT}, l.at, l.c0)) THEN {OP_UPDATE} ELSE l.op END"
+    );
     let sql = format!(
         "SELECT {}, o.\"sterna_op\", o.\"sterna_id\" FROM (SELECT l.id AS \"sterna_id\", \
-         l.op AS \"sterna_op\", {} FROM {CHANGES_TABLE} AS l WHERE {filter} ORDER BY l.id) AS o \
+         {op} AS \"sterna_op\", {} FROM {CHANGES_TABLE} AS l WHERE {filter} ORDER BY l.id) AS o \
          ORDER BY o.\"sterna_id\"",
         list.join(", "),
         cells.join(", ")
     );
     let mut pending = PendingChangeBatch::new(table, layout.width(), false);
     let mut rows = session.stream(&sql, arguments).await?;
+    let mut has_old_row = false;
     while let Some(row) = rows.next().await? {
         let columns = row.len();
         let (op, id): (i64, i64) = (cell(&row, columns - 2)?, cell(&row, columns - 1)?);
         let op = match op {
+            OP_UPDATE => {
+                layout.append(&row, &mut pending.rows)?;
+                has_old_row = true;
+                continue;
+            }
+            OP_INSERT if std::mem::take(&mut has_old_row) => ChangeOp::Update,
             OP_INSERT => ChangeOp::Insert,
             OP_DELETE => ChangeOp::Delete,
             OP_CONFLICT if replaced.contains(&id) => ChangeOp::Delete,

@@ -100,9 +100,9 @@ pub struct ApplyBuffer<'a> {
     displaces: bool,
     /// True for an incremental backup, which stores each source transaction separately.
     keeps_transactions: bool,
-    /// True if a part of a source transaction may violate unique indexes. Each transaction is then
-    /// committed separately, so that no row changes twice; see [`TableChanges::is_partial`].
-    is_unordered: bool,
+    /// True if an unordered table has buffered changes. They are committed before the next source
+    /// transaction, so that no row changes twice; see [`TableChanges::is_partial`].
+    has_unordered_changes: bool,
 }
 
 impl<'a> ApplyBuffer<'a> {
@@ -146,10 +146,9 @@ impl<'a> ApplyBuffer<'a> {
             // The stored checkpoint must be current even if no change ever arrives.
             checkpoints.commit(&mut session).await?;
         }
-        let logs_net_changes = ctx.plan()?.source.engine.dialect().logs_net_changes();
         Ok(Self {
             ctx,
-            is_unordered: logs_net_changes && !checkpoints.is_for_archive(),
+            has_unordered_changes: false,
             session,
             checkpoints,
             rereader: Rereader::new(strict),
@@ -251,7 +250,7 @@ impl<'a> ApplyBuffer<'a> {
             return self.session.uncommitted_bytes >= limits::APPLY_BUFFER_BYTES;
         }
         self.session.in_transaction
-            || (self.is_unordered && self.rows > 0)
+            || self.has_unordered_changes
             || self.bytes >= limits::APPLY_BUFFER_BYTES
             || self.rows >= limits::APPLY_BUFFER_ROWS
             || self.nets.len() >= BATCH_TABLES_MAX
@@ -419,6 +418,7 @@ impl<'a> ApplyBuffer<'a> {
             return Ok(());
         };
         let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
+        let is_unordered = table.is_unordered;
         // The target lacks a row that has just entered the filter.
         let may_be_missing = table.plan.has_filter() && !unchanged.is_empty();
         let has_room = self
@@ -431,6 +431,7 @@ impl<'a> ApplyBuffer<'a> {
         let after = net.bytes();
         self.bytes += after.saturating_sub(before);
         self.rows += 1;
+        self.has_unordered_changes |= is_unordered;
         if let Some(key) = key {
             self.rereader.schedule(no, key, unknown);
         }
@@ -563,6 +564,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
         self.rows = 0;
+        self.has_unordered_changes = false;
         (batch, summary)
     }
 
@@ -591,7 +593,7 @@ impl<'a> ApplyBuffer<'a> {
         let (mut batch, summary) = self.take_batch();
         for changes in &mut batch {
             let table = &self.session.tables[&changes.net.table];
-            changes.is_partial = self.is_unordered && !self.displaces && !table.key.is_empty();
+            changes.is_partial = table.is_unordered && !self.displaces;
         }
         self.write_batch(batch, summary).await
     }
