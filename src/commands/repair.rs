@@ -16,6 +16,9 @@ use crate::output::error::{self, Result};
 use crate::output::verify_report::total_counts;
 use crate::signals::Signals;
 
+const SHARED_ROWS_HINT: &str = "a differing row of a shared table may belong to another writer; \
+                                to overwrite such rows, add --only different";
+
 pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
     let plan = repair_plan_file::read(&args.plan)?;
     if plan.ranges.is_empty() {
@@ -25,6 +28,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         );
         return Ok(0);
     }
+    let shared_tables = plan.shared_tables.clone();
     let spec = repair_spec(plan, &args);
     let secrets = resolve_passwords(&spec)?;
     let options = RunOptions {
@@ -41,6 +45,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         resync: false,
         overrides: args.rewrite.overrides(false),
         preview: None,
+        shared_tables: &shared_tables,
         not_migrated: None,
         dashboard_port: None,
     };
@@ -52,6 +57,9 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
             let exit = report_result(&ended.status, &args, global)?;
+            if exit != 0 && args.only.is_empty() && !shared_tables.is_empty() {
+                output::print_note(global.quiet, SHARED_ROWS_HINT);
+            }
             ended.mark_reported();
             Ok(exit)
         }
@@ -60,10 +68,21 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Res
 
 fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
     let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
+    let mut only: Vec<DifferenceKind> = DifferenceKind::ALL.iter().filter(named).copied().collect();
+    // A job that was in sync has written every source key, because a collision would have stopped it.
+    let was_in_sync =
+        matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    if only.is_empty() && was_in_sync && !plan.shared_tables.is_empty() {
+        only = vec![
+            DifferenceKind::Missing,
+            DifferenceKind::Extra,
+            DifferenceKind::Different,
+        ];
+    }
     let options = RepairOptions {
         rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
         dry_run: args.rewrite.dry_run,
-        only: DifferenceKind::ALL.iter().filter(named).copied().collect(),
+        only,
         ranges: plan.ranges.into_iter().map(|range| range.range).collect(),
     };
     JobSpec {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
+use common::plan::scope::noted_shared_tables;
 use common::spec::job::JobSpec;
 use common::status::{API_VERSION, VerifyStatus};
 use common::verify::{RowDifference, TableRange};
@@ -20,6 +21,9 @@ pub struct RepairPlan {
     pub kind: String,
     /// Options of the verification job that found the differences.
     pub spec: JobSpec,
+    /// The tables in which a row that only the target has may belong to another writer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared_tables: Vec<String>,
     pub ranges: Vec<PlannedRange>,
 }
 
@@ -36,7 +40,7 @@ pub struct PlannedRange {
 }
 
 /// Atomically writes a repair plan for the differences that a verification found.
-pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
+pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus, notes: &[String]) -> Result<()> {
     let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
         range: found.range.clone(),
         counts: serde_json::json!(found.counts),
@@ -50,6 +54,7 @@ pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus) -> Result<()> {
             notify: None,
             ..spec.clone()
         },
+        shared_tables: noted_shared_tables(notes),
         ranges: verify.differing.iter().map(range).collect(),
     };
     let text = serde_json::to_string_pretty(&plan)

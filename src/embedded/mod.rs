@@ -66,6 +66,8 @@ pub struct RunOptions<'a> {
     pub overrides: RewriteOverrides,
     /// Makes a verification job the dry run of a resync.
     pub preview: Option<RewritePreview>,
+    /// For a repair, the tables whose target rows are of unknown ownership.
+    pub shared_tables: &'a [String],
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.

@@ -297,6 +297,7 @@ async fn submit(
     dir.save(Some(submitted))?;
     let mut extension = JobSpecExtension::default();
     extension.overrides = options.overrides;
+    extension.shared_tables = options.shared_tables.to_vec();
     extension.preview.clone_from(&options.preview);
     if spec.adopt || options.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
         extension.opposite_job = state_dir::find_opposite_job(spec).map(JobUid);

@@ -52,6 +52,14 @@ async fn verify_and_repair(lab: &TestEnv, verify: Sterna) {
     let verified = verify.args(&["--plan", &plan]).run().await;
     assert!(verified.stderr.contains("ST6001"), "{verified}");
     Sterna::new(lab.dir.path(), &["repair", "--plan", &plan])
+        .args(&[
+            "--only",
+            "missing",
+            "--only",
+            "extra",
+            "--only",
+            "different",
+        ])
         .ok()
         .await;
 }

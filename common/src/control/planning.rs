@@ -26,6 +26,7 @@ pub struct PlanningInput {
     parent: Option<Arc<Plan>>,
     /// For a verification, the migration that wrote the target, if its scope matters.
     migration: Option<(JobSpec, Arc<Plan>)>,
+    shared_tables: Vec<String>,
     slots: u32,
 }
 
@@ -96,6 +97,7 @@ impl PlanningInput {
             pages: state.catalog_pages(id).cloned().collect(),
             parent: parent_plan(state, job).cloned(),
             migration: verified_migration(state, &job.spec),
+            shared_tables: job.extension.shared_tables.clone(),
             slots: state.slots(),
         })
     }
@@ -137,6 +139,7 @@ impl PlanningInput {
         }
         if !self.spec.purpose.is_migration() {
             let mut plan = plan_verification(catalog, &self.spec, seed, self.slots)?;
+            plan.strategy.shared_tables.extend(self.shared_tables);
             if let Some((spec, migration)) = &self.migration {
                 plan.inherit_scope(spec, migration);
             }

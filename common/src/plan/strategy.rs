@@ -47,7 +47,7 @@ pub struct PlanStrategy {
     /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
-    /// The source names of the tables from which a repair deletes no extra row.
+    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
 }

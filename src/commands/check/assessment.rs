@@ -133,6 +133,7 @@ async fn scan(
         resync: false,
         overrides: Default::default(),
         preview: None,
+        shared_tables: &[],
         dashboard_port: None,
         not_migrated: None,
     };

@@ -44,6 +44,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         resync: false,
         overrides: Default::default(),
         preview: None,
+        shared_tables: &[],
         not_migrated: None,
         dashboard_port: None,
     };
@@ -166,7 +167,7 @@ fn report_result(
 ) -> Result<u8> {
     let report = VerifyReport::from_status(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
-        repair_plan_file::write(path, spec, report.verify)?;
+        repair_plan_file::write(path, spec, report.verify, &status.notes)?;
     }
     if let Some(path) = &args.html {
         html::write_atomically(path, &verify_report::render_html(&report))?;

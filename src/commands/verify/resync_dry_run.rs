@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cutover::reverse_replication_plan;
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::job::{JobSpec, JobSpecExtension, TargetMode};
 use common::status::{API_VERSION, JobStatus};
 use common::verify::VerifyOptions;
 use serde_json::json;
@@ -95,7 +95,11 @@ fn comparison_spec(mut spec: JobSpec) -> JobSpec {
     if spec.reverse.is_some() {
         spec = reverse_replication_plan::verification_spec(spec);
     }
-    to_verify_spec(spec, options)
+    JobSpec {
+        // A resync deletes the extra rows that match a filter, so they must be counted.
+        target_mode: TargetMode::default(),
+        ..to_verify_spec(spec, options)
+    }
 }
 
 fn report(status: &JobStatus, global: &GlobalArgs) -> Result<u8> {

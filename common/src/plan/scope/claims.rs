@@ -13,6 +13,18 @@ use crate::spec::job::JobSpec;
 /// [`Catalog`] is a released type, so a claim travels as an object without statements.
 const CLAIM_KIND: &str = "row claim";
 
+/// Ends the note from which a repair plan learns that a table is shared. It must not be reworded.
+const SHARED_NOTE_SUFFIX: &str =
+    ": rows that exist only on the target are ignored, because they may belong to another writer";
+
+/// Returns the tables of unknown ownership, given the notes of a verification.
+pub fn noted_shared_tables(notes: &[String]) -> Vec<String> {
+    let names = notes
+        .iter()
+        .filter_map(|note| note.strip_suffix(SHARED_NOTE_SUFFIX));
+    names.map(str::to_owned).collect()
+}
+
 /// Records that no target row matches the filter of the source table with this full name.
 pub fn record_claim(catalog: &mut Catalog, table: String) {
     catalog.objects.push(SchemaObject {
@@ -67,12 +79,8 @@ impl Plan {
             .tables
             .iter()
             .filter(|table| self.scope(spec, table).target.is_unknown());
-        let notes = Vec::from_iter(unknown.map(|table| {
-            format!(
-                "{}: rows that exist only on the target are ignored, because they may belong to another writer",
-                table.source.full_name()
-            )
-        }));
+        let notes =
+            Vec::from_iter(unknown.map(|table| table.source.full_name() + SHARED_NOTE_SUFFIX));
         self.notes.extend(notes);
     }
 }

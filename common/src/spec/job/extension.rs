@@ -22,6 +22,9 @@ pub struct JobSpecExtension {
     /// Makes a verification job the dry run of a resync.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub preview: Option<RewritePreview>,
+    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_tables: Vec<String>,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.

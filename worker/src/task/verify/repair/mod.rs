@@ -35,7 +35,9 @@ pub async fn run(
     let no = find_table_number(ctx, &spec.table)?;
     let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
     let mut writer = RepairWriter::new(&range, number);
-    let owns_target_rows = !range.scope.target.is_unknown();
+    // With unknown ownership no row is extra, and a differing row is overwritten only on request.
+    let owns_target_rows =
+        !range.scope.target.is_unknown() || options.only.contains(&DifferenceKind::Different);
     let select = |mismatch: RowMismatch| {
         let is_owned = owns_target_rows || mismatch.class == DifferenceKind::Missing;
         (is_owned && should_repair(&mismatch, options, &spec.keys)).then_some(mismatch)
