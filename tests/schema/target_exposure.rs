@@ -20,6 +20,7 @@ const SOURCE: &str = "CREATE ROLE anon; CREATE ROLE staff; CREATE ROLE app IN RO
     CREATE MATERIALIZED VIEW ids AS TABLE \"Logs\".log; CREATE FUNCTION one() RETURNS int RETURN 1; \
     CREATE FUNCTION leak() RETURNS SETOF secret SECURITY DEFINER LANGUAGE sql AS 'TABLE secret'; \
     REVOKE ALL ON FUNCTION leak FROM PUBLIC; GRANT EXECUTE ON FUNCTION leak TO batch; \
+    ALTER TABLE \"Logs\".log ENABLE ROW LEVEL SECURITY; \
     GRANT SELECT ON profile TO anon; GRANT USAGE ON SCHEMA \"Logs\" TO staff; \
     GRANT SELECT ON secret, secret_id_seq, secret_no_seq, logins, \"Logs\".log TO staff";
 
@@ -80,8 +81,12 @@ async fn copied_added_and_reloaded_objects_have_the_access_of_the_source() {
     }
     job.signal("INT");
     job.finish(short_wait()).await;
+    server.sql(
+        "shop",
+        "ALTER TABLE \"Logs\".log DISABLE ROW LEVEL SECURITY",
+    );
     follow().args(&["--complete"]).ok().await;
-    assert_eq!(access(&server, "copy"), allowed);
+    assert_eq!(access(&server, "copy"), access(&server, "shop"));
     assert_eq!(server.sql("copy", "SET ROLE anon; TABLE profile"), "anon");
 }
 
@@ -102,7 +107,7 @@ async fn restores_and_other_engines_withhold_default_privileges() {
 
     let path = dir.file("shop.db");
     let file = format!("sqlite:{path}");
-    let copied = sterna(&["clone", &source, &file, "--include", "profile"])
+    let copied = sterna(&["clone", &source, &file, "--table", "profile"])
         .run()
         .await;
     copied.expect_ok();

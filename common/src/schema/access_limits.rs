@@ -138,6 +138,28 @@ impl AccessLimits {
     }
 }
 
+/// Returns, by unquoted table name, the objects that disable the row-level security that `former`
+/// enables and `current` does not.
+pub fn row_security_removals(
+    former: &[SchemaObject],
+    current: &[SchemaObject],
+) -> BTreeMap<String, SchemaObject> {
+    let mut removals = BTreeMap::new();
+    for object in former.iter().filter(|object| enables_row_security(object)) {
+        let disable = format!("ALTER TABLE {} DISABLE ROW LEVEL SECURITY", object.name);
+        let removal = SchemaObject {
+            statements: vec![disable],
+            optional: true,
+            ..object.clone()
+        };
+        removals.insert(unquoted(&object.name), removal);
+    }
+    for object in current.iter().filter(|object| enables_row_security(object)) {
+        removals.remove(&unquoted(&object.name));
+    }
+    removals
+}
+
 fn enables_row_security(object: &SchemaObject) -> bool {
     let mut statements = object.statements.iter();
     statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))

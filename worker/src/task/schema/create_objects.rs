@@ -67,6 +67,7 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
         FollowMode::Off => refresh_sequence_values(ctx, &mut objects).await?,
         _ => refresh(ctx, &mut objects).await?,
     }
+    objects.extend(Box::pin(restricted_ddl::disabled_row_security(ctx)).await?);
     let tables = plan.tables.iter().map(TablePlan::definitions).collect();
     restricted_ddl::run(ctx, TaskKind::Objects, tables, objects).await
 }

@@ -1,12 +1,14 @@
 //! Runs the DDL that creates tables and other objects, which must not be more open than they are on
 //! the source. The source's privileges are read only if the target could exceed them.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::ErrorClass;
-use common::cdc::refresh_planned_objects::altered_kind;
+use common::cdc::refresh_planned_objects::{altered_kind, former_objects};
 use common::plan::{TablePlan, naming};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::SchemaObject;
-use common::schema::access_limits::AccessLimits;
+use common::schema::access_limits::{AccessLimits, row_security_removals};
+use common::schema::{SchemaObject, TableSchema};
 use connector_base::{DdlRequest, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
@@ -32,6 +34,30 @@ pub async fn run(
         .timed(WaitOn::Target, target.define_restricted(work, limits))
         .await?;
     Ok(TaskResult::Done)
+}
+
+/// Returns the objects that disable row-level security where the job enabled it and the source has
+/// since disabled it. The copy of a table that the source has dropped stays protected.
+pub async fn disabled_row_security(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let mut removals = row_security_removals(former_objects(plan), &plan.objects);
+    if removals.is_empty() || !spec.makes_tables() {
+        return Ok(Vec::new());
+    }
+    let source = ctx.source()?.inspect(Role::Source, spec).await?;
+    let limits = AccessLimits::default().with_row_security(&source.objects, spec);
+    let open = source
+        .tables
+        .iter()
+        .filter(|table| !limits.has_row_security(table));
+    let open = BTreeSet::from_iter(open.map(TableSchema::full_name));
+    let tables = plan
+        .tables
+        .iter()
+        .filter(|table| open.contains(&table.source.full_name()));
+    Ok(tables
+        .filter_map(|table| removals.remove(&table.target.full_name()))
+        .collect())
 }
 
 async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
