@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use test_support::processes::fault_hold::FaultHold;
@@ -25,12 +25,14 @@ struct Tenant {
     /// The number of acknowledged statements.
     writes: Arc<AtomicU32>,
     is_stopped: Arc<AtomicBool>,
+    /// The index of the side to which the tenant is routed.
+    route: Arc<AtomicUsize>,
     task: JoinHandle<()>,
 }
 
 impl Tenant {
-    /// Starts writing to the first of `sides`, and tries the next one whenever a write is blocked.
-    /// Any other error, and any error of a tenant with one side, fails the test.
+    /// Starts writing to the first of `sides`, and repeats blocked writes. Any other error, and any
+    /// error of a tenant with one side, fails the test.
     async fn start(id: u32, sides: &[&Database]) -> Tenant {
         let mut sessions = Vec::new();
         for side in sides {
@@ -41,6 +43,8 @@ impl Tenant {
             Arc::new(AtomicBool::new(false)),
         );
         let (count, stop) = (Arc::clone(&writes), Arc::clone(&is_stopped));
+        let route = Arc::new(AtomicUsize::new(0));
+        let side = Arc::clone(&route);
         let task = tokio::spawn(async move {
             loop {
                 let no = count.load(SeqCst);
@@ -55,12 +59,10 @@ impl Tenant {
                     ),
                     _ => format!("DELETE FROM orders WHERE tenant = {id} AND no = {order} + 1"),
                 };
-                let outcome = sessions[0].run(&sql).await;
+                let outcome = sessions[side.load(SeqCst)].run(&sql).await;
                 match outcome {
                     Ok(()) => count.store(no + 1, SeqCst),
-                    Err(error) if sessions.len() > 1 && error.contains(BLOCKED) => {
-                        sessions.rotate_left(1)
-                    }
+                    Err(error) if sessions.len() > 1 && error.contains(BLOCKED) => {}
                     Err(error) => panic!("tenant {id}: {error}"),
                 }
                 pause(WRITE_INTERVAL).await;
@@ -73,6 +75,7 @@ impl Tenant {
             id,
             writes,
             is_stopped,
+            route,
             task,
         }
     }
@@ -201,6 +204,7 @@ async fn check_tenant_round_trip(engine: Engine) {
     let job = start_move(&pair, 1, "append").await;
     for (verb, inactive, other) in [("cutover", source, 2), ("reverse", target, 3)] {
         job.switch(verb).await;
+        moving.route.fetch_xor(1, SeqCst);
         for tenant in [&moving, &staying, &resident] {
             tenant.until_written().await;
         }

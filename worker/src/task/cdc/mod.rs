@@ -51,6 +51,9 @@ use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
+/// Interval between checkpoints during a cutover, while other tenants keep the stream from idling.
+const CUTOVER_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
+
 /// The state of one CDC task.
 struct CdcTask<'a> {
     ctx: &'a TaskContext,
@@ -478,7 +481,8 @@ impl<'a> CdcTask<'a> {
             self.finish_commit(buffer, reading).await?;
             self.progress.record_read(buffer.pending().counts);
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
-                || (idle && self.checkpoint_when_idle);
+                || (self.checkpoint_when_idle
+                    && (idle || flushed_at.elapsed() >= CUTOVER_CHECKPOINT_INTERVAL));
             let finished = beyond || self.is_done(buffer);
             let is_spool_replayed = !finished && self.has_replayed_spool(buffer);
             let pause = pause.or(is_spool_replayed.then_some(StreamExit::Reopen));
