@@ -66,13 +66,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         }
         Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
         Command::Reload(args) => reload_tables::run(&args, &client()?, &global).await,
-        Command::Resync(args) if args.rewrite.dry_run => {
-            Box::pin(verify::resync_dry_run::run_on_cluster(
-                &args, &global, signals,
-            ))
-            .await
-        }
-        Command::Resync(args) => resync::run(&args, &client()?, &global).await,
+        Command::Resync(args) => resync::run(&args, &client()?, &global, signals).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
         Command::Cutover(args) => {
             cutover_and_reverse::run(args, &client()?, &global, signals).await

@@ -147,8 +147,7 @@ pub async fn start_or_resume(
     let before = client.find_job(earlier).await?;
     let submitted = dir.submitted().cloned();
     let submitted = submitted.filter(|s| before.as_ref().is_some_and(|job| job.uid == s.uid));
-    // The previous run was killed after the job completed but before it printed the report, so only
-    // report.
+    // If the previous run was killed between completing the job and reporting it, only report.
     let is_same =
         |known: &JobSpec| known == spec || (options.resync && *known == resynced_spec(known, spec));
     let unreported = { submitted.as_ref() }.is_some_and(|s| !s.reported && is_same(&s.spec));

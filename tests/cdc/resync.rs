@@ -83,7 +83,7 @@ async fn rewrites_only_what_differs(from: Engine, to: Engine) {
         stopped["failure"].to_string().contains("sterna resync"),
         "{stopped:#}"
     );
-    // Only the rows that are written from now on get this column's default.
+    // Only the rows that are inserted from now on get this column's default.
     let marking = [
         "ALTER TABLE stock ADD COLUMN written INT DEFAULT 1",
         "UPDATE stock SET written = 0",
@@ -105,7 +105,9 @@ async fn rewrites_only_what_differs(from: Engine, to: Engine) {
     fixture.worker("w1").kill().await;
     fixture.cluster.workers.clear();
     fixture.cluster.start_worker("w2", &[]);
-    until_resynced(&fixture).await;
+    let status = until_resynced(&fixture).await;
+    let updated = resync_of(&status)["rows_updated"].as_u64();
+    assert!(updated < Some(STOCK_ROWS as u64 / 2), "{status:#}");
 
     let written = query_strings(
         &fixture.target,
@@ -113,7 +115,7 @@ async fn rewrites_only_what_differs(from: Engine, to: Engine) {
     )
     .await;
     assert!(
-        (75..=STOCK_ROWS / 20).contains(&written.len()),
+        (25..=STOCK_ROWS / 20).contains(&written.len()),
         "{}",
         written.len()
     );

@@ -24,20 +24,21 @@ const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// Runs `sterna resync --dry-run`.
 pub async fn run_on_cluster(
     args: &ResyncArgs,
+    client: &ClusterClient,
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    let (client, job) = (ClusterClient::for_cluster(global)?, &args.job.job);
+    let job = &args.job.job;
     let (spec, preview) = client.resync_preview(job).await?;
     let mut extension = JobSpecExtension::default();
     extension.overrides = args.rewrite.overrides(args.trust_source);
     extension.preview = Some(preview);
     let mut progress = ProgressDisplay::new(ProgressMode::Auto, global);
     let spec =
-        on_cluster::submit_or_attach(&client, job, comparison_spec(spec), &extension, &progress)
+        on_cluster::submit_or_attach(client, job, comparison_spec(spec), &extension, &progress)
             .await?;
     let end = tokio::select! {
-        status = on_cluster::wait_for_end(&client, &spec.name, WAIT_MAX, &mut progress) => Ok(status?),
+        status = on_cluster::wait_for_end(client, &spec.name, WAIT_MAX, &mut progress) => Ok(status?),
         stop = signals.wait_for_stop() => Err(stop),
     };
     progress.finish();

@@ -40,6 +40,10 @@ impl RemedyAction {
 pub fn parse_remedies(output: &str) -> Vec<(String, RemedyAction)> {
     let mut remedies = Vec::new();
     for line in remedy_lines(output) {
+        // These tests run `sterna clone`, which exits when its job fails.
+        if line.starts_with("or, on a cluster") {
+            continue;
+        }
         remedies.extend(parse_remedy(&line).map(|remedy| (line, remedy)));
     }
     remedies
@@ -59,6 +63,15 @@ fn remedy_lines(output: &str) -> Vec<String> {
         }
     }
     all
+}
+
+/// Returns the flags with which `line` disables a safeguard of a resync.
+fn overrides(line: &str) -> Vec<String> {
+    let flags = ["--allow-mass-delete", "--trust-source"].into_iter();
+    flags
+        .filter(|flag| line.contains(flag))
+        .map(str::to_owned)
+        .collect()
 }
 
 pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
@@ -81,15 +94,9 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     if let Some(tables) = option_value(line, "--reload ") {
         return Some(RemedyAction::Once(vec![format!("--reload={tables}")]));
     }
-    // These tests run `sterna clone`, which exits when its job fails.
-    if line.starts_with("or, on a cluster") {
-        return None;
-    }
-    let mut overrides = options(&["--allow-mass-delete", "--trust-source"]);
-    overrides.retain(|flag| line.contains(flag.as_str()));
     if line.contains("with --resync") {
         return Some(RemedyAction::Once(
-            [options(&["--resync"]), overrides].concat(),
+            [options(&["--resync"]), overrides(line)].concat(),
         ));
     }
     if line.contains("--no-reverse") {
@@ -97,7 +104,7 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     }
     for verb in ["reload", "resync", "verify", "resume"] {
         if let Some(job) = option_value(line, &format!(" {verb} -j ")) {
-            let mut command = [options(&[verb, "-j", &job]), overrides].concat();
+            let mut command = [options(&[verb, "-j", &job]), overrides(line)].concat();
             if let Some(tables) = option_value(line, " -t ") {
                 command.extend(options(&["-t", &tables]));
             }

@@ -2,6 +2,5 @@
 
 mod comparison_split;
 mod final_verification;
-pub(super) mod rewrite_plan;
 mod row_count;
 mod verify_and_repair_tasks;
