@@ -48,12 +48,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "ST6001",
     },
     KnownBug {
-        summary: "the advised repair deletes the rows that an append found on the target",
-        trigger: "target-rows verify|repair|cutover",
-        example: "sqlite sqlite follow append target-rows repair",
-        symptoms: "target-rows changed",
-    },
-    KnownBug {
         summary: "a reload drops the indexes that only the target has",
         trigger: "target-index reload|alter-table",
         example: "sqlite sqlite apply target-index reload",
@@ -61,8 +55,8 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
     },
     KnownBug {
         summary: "a rule gives a serial column a second sequence",
-        trigger: "from-postgres same-engine serial-key rules",
-        example: "postgres postgres copy row-filter serial-key",
+        trigger: "from-postgres same-engine serial-key rename-rule|mask-rule",
+        example: "postgres postgres copy rename-rule serial-key",
         symptoms: "definitions",
     },
     KnownBug {
@@ -103,8 +97,8 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
     },
     KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
-        trigger: "same-engine rules add-index",
-        example: "postgres postgres follow row-filter add-index",
+        trigger: "same-engine rename-rule|mask-rule add-index",
+        example: "postgres postgres follow rename-rule add-index",
         symptoms: "definitions",
     },
     KnownBug {
@@ -127,7 +121,7 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
     },
     KnownBug {
         summary: "a rule changes the types and constraint names of a SQLite table",
-        trigger: "from-sqlite same-engine rules",
+        trigger: "from-sqlite same-engine rename-rule|mask-rule",
         example: "sqlite sqlite copy rename-rule mask-rule",
         symptoms: "definitions",
     },

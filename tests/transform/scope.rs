@@ -20,6 +20,9 @@ async fn tenants(kind: Kind) -> (TestEnv, Database, Database) {
     let lab = TestEnv::new(&[kind]).await.expect("available");
     let source = lab.database(kind, "tenants").await;
     let target = lab.database(kind, "tenants_copy").await;
+    if kind == Kind::Sqlite {
+        source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    }
     source
         .exec(&[
             TABLE,

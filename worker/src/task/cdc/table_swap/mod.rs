@@ -46,7 +46,6 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
         Some(known) => known,
         None => {
             let tables = assign_table_numbers(buffer.plans(), reload_plan(&job)?);
-            ensure_no_foreign_rows(ctx, buffer.plans(), &tables).await?;
             let watched = tables_after_swap(&buffer, &tables);
             let copied: Vec<TableNo> = tables.keys().copied().collect();
             ctx.source()?
@@ -62,6 +61,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
             drop(buffer);
             catch_up_live_tables(ctx, &join, at.clone()).await;
             buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+            ensure_no_foreign_rows(ctx, buffer.plans(), &tables).await?;
             let joining = PendingSwap {
                 job: join.uid.clone(),
                 at: at.order,
