@@ -19,7 +19,7 @@ use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
 use crate::schema::{CanonicalType, Column, Engine};
 use crate::spec::job::{JobPurpose, JobSpec, TargetContents};
-use crate::transform::Expression;
+use crate::transform::expression::Expression;
 
 /// The rows and columns of one table that a job owns.
 #[derive(Clone, Debug, PartialEq, Eq)]

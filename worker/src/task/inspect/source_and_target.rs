@@ -88,16 +88,9 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
-    let checks = Box::pin(preflight::check_catalog(
-        &*source,
-        &*target,
-        spec,
-        &mut catalog,
-    ))
-    .await;
-    if let Some(error) = preflight::blocking_error(&checks) {
-        return Err(error);
-    }
+    let checking = preflight::check_catalog(&*source, &*target, spec, &mut catalog);
+    let checks = Box::pin(checking).await;
+    preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
     catalog.notes.extend(preflight::warning_notes(&checks));
     if let Some(backup) = catalog
         .target
