@@ -74,6 +74,7 @@ pub async fn run_cutover_checks(
                      are removed",
                 ));
             }
+            checks.extend(check_definer(work, scope, &tables));
             let answer = checker.check_replicated_writes().await;
             checks.push(checker.finish_check("write-stop-gaps", answer));
             let answer = checker.check_reverse_triggers().await;
@@ -95,6 +96,20 @@ pub async fn run_cutover_checks(
         }
     }
     checks
+}
+
+/// Warns if writers that stay on the old side will fire triggers that run as Sterna's account.
+fn check_definer(
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+    tables: &BlockedTables,
+) -> Option<Check> {
+    let has_other_writers = scope.is_shared() || !tables.ancestors().is_empty();
+    (work.stop.is_triggers() && has_other_writers).then(|| {
+        let found = "tables that stay in use get triggers that run as Sterna's account";
+        Check::warning("write-stop-account", work.end, Code::CheckFound, found)
+            .means("keep the account until `sterna complete --lift`, or all writes to them fail")
+    })
 }
 
 /// The session and parameters for the cutover readiness checks.

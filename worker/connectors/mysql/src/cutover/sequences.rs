@@ -7,7 +7,7 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::cutover::SequenceValue;
 use common::cutover::key_generators::KeyGenerator;
-use common::schema::TableSchema;
+use common::schema::{ColumnDefault, TableSchema};
 use connector_base::{Result, WriteBlockRequest};
 
 use super::flush_engine_logs;
@@ -148,7 +148,7 @@ pub async fn read_next_values(
     Ok(numbers)
 }
 
-/// Describes the `AUTO_INCREMENT` columns under the server's default settings.
+/// Describes the `AUTO_INCREMENT` and sequence-backed columns under the server's default settings.
 pub async fn read_key_generators(
     host: &MysqlHost,
     work: &WriteBlockRequest,
@@ -160,11 +160,31 @@ pub async fn read_key_generators(
     let (offset, increment) = (cell(0).unwrap_or(1), cell(1).unwrap_or(1));
     // The server ignores an offset above the increment.
     let increment = if offset > increment { 1 } else { increment };
-    Ok(KeyGenerator::for_auto_increment(
-        &work.tables,
-        offset,
-        increment,
-    ))
+    let mut generators = KeyGenerator::for_auto_increment(&work.tables, offset, increment);
+    // `SETVAL` keeps the offset only of a sequence with `INCREMENT 0`, which follows these settings.
+    let mut sequence_increment = increment;
+    for name in list_sequences(&mut session, host).await? {
+        let (database, name) = (quote_ident(&host.database), quote_ident(&name));
+        let sql = format!("SELECT `increment` FROM {database}.{name}");
+        if session.query_value(&sql).await?.as_deref() != Some("0") {
+            sequence_increment = 1;
+        }
+    }
+    for (no, table) in (0u32..).map(TableNo).zip(&work.tables) {
+        for column in &table.columns {
+            if matches!(&column.default, Some(ColumnDefault::Expression(sql)) if sql.contains("nextval("))
+            {
+                generators.push(KeyGenerator::new(
+                    no,
+                    &column.name,
+                    offset,
+                    sequence_increment,
+                    i64::MAX,
+                ));
+            }
+        }
+    }
+    Ok(generators)
 }
 
 /// Advances `AUTO_INCREMENT` counters and sequences to `values`, never backwards. InnoDB itself
