@@ -50,8 +50,8 @@ fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
     state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
 }
 
-/// Returns the filtered job that a verification follows, or else the latest one with its endpoints
-/// and rules.
+/// Returns the filtered or appending job that a verification follows, or else the latest one with
+/// its endpoints and rules.
 fn verified_migration(state: &State, spec: &JobSpec) -> Option<(JobSpec, Arc<Plan>)> {
     let JobPurpose::Verify(options) = &spec.purpose else {
         return None;
@@ -66,10 +66,11 @@ fn verified_migration(state: &State, spec: &JobSpec) -> Option<(JobSpec, Arc<Pla
                     == (&spec.source, &spec.target, &spec.rules)
         }
     };
-    let candidates = state
-        .jobs()
-        .filter(|(_, job)| job.spec.has_filters() && is_verified(job));
+    let candidates = state.jobs().filter(|(_, job)| is_verified(job));
     let (_, job) = candidates.max_by_key(|(id, _)| *id)?;
+    if !job.spec.has_filters() && !job.spec.shares_tables() {
+        return None;
+    }
     Some((job.spec.clone(), job.plan.clone()?))
 }
 

@@ -47,7 +47,7 @@ pub struct PlanStrategy {
     /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
-    /// For a repair, the source names of the tables whose target rows are of unknown ownership.
+    /// For a verification or repair, the source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
 }

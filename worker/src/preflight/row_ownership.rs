@@ -5,7 +5,7 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::scope::record_claim;
+use common::plan::scope::{RowScope, record_claim};
 use common::plan::{Plan, build_plan};
 use common::schema::Catalog;
 use common::spec::job::JobSpec;
@@ -62,7 +62,9 @@ async fn claim_rows(
                 "no filter"
             }
             None => "the filter has no SQL form on the target",
-            Some(own) if !own.selects_values() => "the filter selects no particular values",
+            Some(own) if !own.selects_values(&table.target.primary_key) => {
+                "the filter selects no particular values"
+            }
             Some(own) => {
                 if !assume_rows_if_unreadable(
                     has_target_rows(target, table, Some(own.sql(None))).await,
@@ -70,7 +72,8 @@ async fn claim_rows(
                     record_claim(catalog, name);
                     continue;
                 }
-                "existing rows match the filter, or cannot be read"
+                "existing rows match the filter or cannot be read; a job that has claimed them \
+                 may delete this job's rows"
             }
         };
         unclaimed.push(format!("{name} ({reason})"));
@@ -106,18 +109,20 @@ pub async fn check_overwrite(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Result<Option<Check>> {
-    if spec.overwrite_active_target {
+    if spec.overwrite_active_target || spec.target.is_archive() {
         return Ok(None);
     }
     let mut shared = Vec::new();
     for table in plan.tables.iter().filter(|table| table.has_filter()) {
-        let scope = plan.scope(spec, table).target;
+        // Without a predicate, any existing row may be one that the filter excludes.
+        let bound = plan.scope(spec, table).target_bound;
+        let scope = bound.map_or(RowScope::Unknown, RowScope::Matching);
         if assume_rows_if_unreadable(may_hold_foreign_rows(target, table, &scope).await)? {
             shared.push(table.target.full_name());
         }
     }
     Ok((!shared.is_empty()).then(|| {
-        let found = format!("these tables hold rows that the job's filters do not select: {}", format_name_list(&shared));
+        let found = format!("these tables may hold rows that the job's filters do not select: {}", format_name_list(&shared));
         Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
             .means("the target mode would delete these rows, which may belong to other tenants")
             .fix("-- to keep them, delete only the rows that match the filters and use --target-mode append")

@@ -67,7 +67,9 @@ impl Plan {
                 self.schema_differences
                     .retain(|it| it.object != name || it.leaves_values_uncompared());
             }
-            if !migration.scope(spec, migrated).target.is_unknown() {
+            if migration.scope(spec, migrated).target.is_unknown() {
+                self.strategy.shared_tables.insert(name);
+            } else {
                 self.strategy.claimed_tables.insert(name);
             }
         }
@@ -82,5 +84,18 @@ impl Plan {
         let notes =
             Vec::from_iter(unknown.map(|table| table.source.full_name() + SHARED_NOTE_SUFFIX));
         self.notes.extend(notes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_notes_name_the_shared_tables() {
+        let stored = "a.b: rows that exist only on the target are ignored, because they may \
+                      belong to another writer";
+        let notes = [stored, "c: another note"].map(str::to_owned);
+        assert_eq!(noted_shared_tables(&notes), ["a.b"]);
     }
 }

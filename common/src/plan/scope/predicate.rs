@@ -131,9 +131,10 @@ impl RowPredicate {
     }
 
     /// Returns whether the predicate selects particular values, as for a tenant or shard. One that
-    /// only excludes values, or tests flags, is likely to match the rows of other writers too.
-    pub fn selects_values(&self) -> bool {
-        self.root.selects_values()
+    /// only excludes values, tests flags, or bounds a column outside `key` is likely to match the rows
+    /// of other writers too.
+    pub fn selects_values(&self, key: &[String]) -> bool {
+        self.root.selects_values(key)
     }
 }
 
@@ -157,13 +158,13 @@ impl Node {
         }
     }
 
-    fn selects_values(&self) -> bool {
+    fn selects_values(&self, key: &[String]) -> bool {
         match self {
-            Node::And(left, right) => left.selects_values() || right.selects_values(),
-            Node::Or(left, right) => left.selects_values() && right.selects_values(),
+            Node::And(left, right) => left.selects_values(key) || right.selects_values(key),
+            Node::Or(left, right) => left.selects_values(key) && right.selects_values(key),
             Node::Leaf(leaf) => match leaf.test {
                 ValueTest::Never => false,
-                ValueTest::Order(..) => true,
+                ValueTest::Order(..) => leaf.modulus.is_some() || key.contains(&leaf.column.name),
                 _ => {
                     leaf.modulus.is_some()
                         || (!leaf.is_negated && leaf.kind() != Some(ValueKind::Boolean))
