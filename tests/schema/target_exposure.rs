@@ -105,6 +105,18 @@ async fn restores_and_other_engines_withhold_default_privileges() {
         .await;
     assert_eq!(access(&server, "restored"), access(&server, "shop"));
 
+    server.sql(
+        "shop",
+        "GRANT CONNECT ON DATABASE shop TO admin; GRANT USAGE ON SCHEMA public TO admin; \
+         REVOKE CONNECT ON DATABASE shop FROM PUBLIC; REVOKE USAGE ON SCHEMA public FROM PUBLIC",
+    );
+    let checked = sterna(&["check", &source, &open_database(&server, "checked")])
+        .run()
+        .await;
+    for word in ["database-grants", "CONNECT", "USAGE"] {
+        assert!(checked.stdout.contains(word), "{checked}");
+    }
+
     let path = dir.file("shop.db");
     let file = format!("sqlite:{path}");
     let copied = sterna(&["clone", &source, &file, "--table", "profile"])

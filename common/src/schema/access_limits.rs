@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job, unquoted};
 use super::{Engine, SchemaObject, TableSchema};
+use crate::cdc::refresh_planned_objects::altered_kind;
 use crate::spec::job::JobSpec;
 
 /// Stands for the privileges of an owner.
@@ -44,6 +45,8 @@ pub struct AccessLimits {
     members: BTreeMap<String, Vec<String>>,
     /// The unquoted source names of the tables with row-level security.
     secured_tables: BTreeSet<String>,
+    /// Whether the job gives the objects their owners later.
+    awaits_owners: bool,
 }
 
 impl AccessLimits {
@@ -80,6 +83,7 @@ impl AccessLimits {
             known.extend(source_grant(&rule));
         }
         limits.grants = Some(grants);
+        limits.awaits_owners = spec.grants && spec.reload.is_none() && !spec.has_rows();
         limits
     }
 
@@ -100,6 +104,12 @@ impl AccessLimits {
     /// Returns whether the source's privileges are known. Those of another engine are not.
     pub fn are_known(&self) -> bool {
         self.grants.is_some()
+    }
+
+    /// Returns whether no role may use the object yet, because it would run as Sterna's role
+    /// instead of its future owner.
+    pub fn withholds_all(&self, object: &SchemaObject) -> bool {
+        self.awaits_owners && (object.kind.ends_with("view") || is_security_definer(object))
     }
 
     /// Returns the quoted roles that were granted `privilege` on the whole object, and its owner.
@@ -165,10 +175,21 @@ fn enables_row_security(object: &SchemaObject) -> bool {
     statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))
 }
 
-/// Returns whether the object is a routine that runs with the privileges of its owner.
+/// Returns whether the object creates or alters a PostgreSQL routine.
+pub fn is_routine(object: &SchemaObject) -> bool {
+    ["function", "procedure", "aggregate"].contains(&altered_kind(object))
+}
+
+/// Returns whether the object is a PostgreSQL routine that runs with the privileges of its owner.
 pub fn is_security_definer(object: &SchemaObject) -> bool {
-    let create = object.statements.first();
-    create.is_some_and(|sql| sql.contains(" SECURITY DEFINER"))
+    // The server prints the attributes on the line after the language.
+    let mut attributes = object
+        .statements
+        .iter()
+        .flat_map(|sql| sql.split("\n LANGUAGE ").skip(1))
+        .filter_map(|rest| rest.lines().nth(1));
+    is_routine(object)
+        && attributes.any(|line| line.starts_with(' ') && line.contains(" SECURITY DEFINER"))
 }
 
 /// Returns the role of a membership without options.

@@ -100,7 +100,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         checks
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
-        checks.extend(target_exposure::check_database_grants(from.0, to.0, spec).await);
+        checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
         if (tests_ddl || row_ownership::is_required(spec) || change_ownership::is_required(spec))
             && blocking_error(&checks).is_none()
         {

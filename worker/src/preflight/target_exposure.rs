@@ -3,13 +3,15 @@
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::access_limits::{AccessLimits, is_security_definer};
-use common::schema::{SchemaObject, TableSchema};
+use common::schema::access_control::PUBLIC;
+use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Role};
 
 const DEFAULT_PRIVILEGES: &str = "default-privileges";
+const DATABASE_GRANTS: &str = "database-grants";
 const ROW_SECURITY_LOST: &str = "row-security-lost";
 
 fn warning(name: &str, found: String) -> Check {
@@ -101,7 +103,7 @@ pub(crate) async fn check_default_privileges(
     let check = warning(DEFAULT_PRIVILEGES, found)
         .means(
             "on the objects that Sterna creates, these roles get only the privileges that they have on \
-             a source of the same engine",
+             a source of the same engine at that time; on the objects of extensions, they get all of them",
         )
         .fix("-- if an application relies on them, add ?trusted_roles=ROLE to the target URL before the copy, or use GRANT after it");
     (!roles.is_empty()).then_some(check)
@@ -109,13 +111,17 @@ pub(crate) async fn check_default_privileges(
 
 /// Names the accounts that can use every table of the target but not of the source, if the target
 /// cannot exempt a table. Returns `None` also if Sterna's account may not list them.
-pub(super) async fn check_database_grants(
+pub(super) async fn check_grants(
     source: &dyn Connector,
     target: &dyn Connector,
+    source_engine: Engine,
     spec: &JobSpec,
 ) -> Option<Check> {
-    if !fills_database(spec) || enforces_limits(target) {
+    if !fills_database(spec) {
         return None;
+    }
+    if enforces_limits(target) {
+        return check_containers(source, target, source_engine, spec).await;
     }
     let mut accounts = target.automatic_grantees(Role::Target).await.ok()?;
     let entitled = source
@@ -127,10 +133,53 @@ pub(super) async fn check_database_grants(
         "privileges on the whole database are granted to {}",
         format_name_list(&accounts)
     );
-    let check = warning("database-grants", found)
+    let check = warning(DATABASE_GRANTS, found)
         .means("these accounts can use every copied table, which they may be unable to do on the source")
         .fix("-- revoke the privileges that are not intended, or use another target database");
     (!accounts.is_empty()).then_some(check)
+}
+
+/// Names the database and the existing schemas that are open on the target but closed on the source.
+/// Sterna does not close them, because other applications may use them.
+async fn check_containers(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    engine: Engine,
+    spec: &JobSpec,
+) -> Option<Check> {
+    if spec.target.engine() != Some(engine) {
+        return None;
+    }
+    let mut rules = source.access_rules(spec).await.ok()?;
+    // The owners show which objects the source has, also for a job that covers only some tables.
+    rules.iter_mut().for_each(|rule| rule.database_wide = false);
+    let limits = AccessLimits::from_rules(rules, engine, spec);
+    // No other role gets privileges on the copied objects by default.
+    let mut roles = target.automatic_grantees(Role::Target).await.ok()?;
+    roles.push(PUBLIC.to_owned());
+    let mut surplus = Vec::new();
+    for rule in target.access_rules(spec).await.ok()? {
+        let (privilege, name) = match rule.object.split_once(' ') {
+            Some(("DATABASE", _)) => ("CONNECT", "the database"),
+            Some(("SCHEMA", _)) => ("USAGE", rule.object.as_str()),
+            _ => continue,
+        };
+        let granted = rule.grant.split(" ON ").next().unwrap_or_default();
+        let object = Securable::named(&rule.object);
+        if roles.contains(&rule.account)
+            && granted.starts_with("GRANT ")
+            && granted.contains(privilege)
+            && !limits.grantees(&object, privilege, false).is_empty()
+            && !limits.allows(&rule.account, &object, privilege, false)
+        {
+            surplus.push(format!("{privilege} on {name} to {}", rule.account));
+        }
+    }
+    let found = format!("only the target grants {}", format_name_list(&surplus));
+    let check = warning(DATABASE_GRANTS, found)
+        .means("roles that the source keeps out can use the copied objects on which they have privileges")
+        .fix("-- revoke these privileges on the target before the copy");
+    (!surplus.is_empty()).then_some(check)
 }
 
 /// Returns the job note for a warning that users must see even if they never run `sterna check`.

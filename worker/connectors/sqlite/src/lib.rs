@@ -16,7 +16,7 @@ mod load;
 mod preflight;
 mod read;
 
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
@@ -93,16 +93,22 @@ impl SqliteConnector {
 
     /// Creates the database file unless it exists. The file is as readable as a `source` that is a
     /// file too, and otherwise private. SQLite gives its journals the same mode.
-    fn create_file(&self, source: &Endpoint) {
+    fn create_file(&self, source: &Endpoint) -> std::io::Result<()> {
         let source = SqliteConnector::new(source).ok();
-        let metadata = source.and_then(|source| source.path.metadata().ok());
-        let mode = 0o600 | metadata.map_or(0, |metadata| metadata.mode() & 0o044);
-        // Opening the database reports any error that matters.
-        let _ = std::fs::File::options()
+        let file = std::fs::File::options()
             .write(true)
             .create_new(true)
-            .mode(mode)
-            .open(&self.path);
+            .mode(0o600)
+            .open(&self.path)?;
+        let Some(source) = source.and_then(|source| source.path.metadata().ok()) else {
+            return Ok(());
+        };
+        // The permissions of the source's group say nothing about another group.
+        if source.mode() & 0o004 != 0 || source.gid() == file.metadata()?.gid() {
+            let mode = 0o600 | (source.mode() & 0o044);
+            file.set_permissions(std::fs::Permissions::from_mode(mode))?;
+        }
+        Ok(())
     }
 
     fn path_error(&self, code: Code, why: &str) -> Error {
@@ -471,7 +477,8 @@ impl TargetConnector for SqliteConnector {
         }
         // Check the lease first, because opening the database creates the file.
         work.current.still_ours().await?;
-        self.create_file(&work.spec.source);
+        // Opening the database reports any error that matters.
+        let _ = self.create_file(&work.spec.source);
         let mut session = self.open(Role::Target, OpenMode::Create).await?;
         let defined = schema_tasks::run_ddl_task(&mut session, &work).await;
         session.close().await;

@@ -3,10 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::base::error_code::Code;
+use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
-use common::plan::preflight_result::Check;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::access_limits::AccessLimits;
 use common::schema::{ObjectStage, TableRef, TableSchema};
-use connector_base::Result;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
@@ -51,10 +55,47 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
         });
         checks.push(migration.rehearse(migrates_grants, objects.collect()).await);
     }
+    if plan.surveyed && target.writable()?.enforces_access_limits() {
+        // The `definitions` check reports an unreadable catalog.
+        checks.extend(Box::pin(check_row_security(ctx)).await.unwrap_or_default());
+    }
     if !migrates_grants {
         checks.extend(migration.compare().await?);
     }
     Ok(checks)
+}
+
+/// Names the added or altered tables that will have row-level security only on the new side. Nothing
+/// records whether Sterna or an administrator enabled it, so Sterna does not disable it.
+async fn check_row_security(ctx: &TaskContext) -> Result<Option<Check>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let altered = schema_check::load_checkpoint(ctx).await?.altered;
+    if altered.is_empty() {
+        return Ok(None);
+    }
+    let source = ctx.source()?.inspect(Role::Source, spec).await?.objects;
+    let target = ctx.target()?.inspect(Role::Source, spec).await?.objects;
+    let [planned, source, target] = [former_objects(plan), &source[..], &target[..]]
+        .map(|objects| AccessLimits::default().with_row_security(objects, spec));
+    let kept = altered.values().filter(|table| {
+        target.has_row_security(&table.target)
+            && !planned.has_row_security(&table.target)
+            && !source.has_row_security(&table.source)
+    });
+    let names = Vec::from_iter(kept.map(|table| table.target.full_name()));
+    let found = format!(
+        "only the new side has row-level security on {}",
+        format_name_list(&names)
+    );
+    let check = Check::warning(
+        "row-security-kept",
+        CheckScope::Both,
+        Code::Privileges,
+        found,
+    )
+    .means("the application may see no rows in these tables")
+    .fix("-- unless this is intended, run ALTER TABLE ... DISABLE ROW LEVEL SECURITY there");
+    Ok((!names.is_empty()).then_some(check))
 }
 
 async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {

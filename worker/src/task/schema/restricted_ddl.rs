@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
-use common::cdc::refresh_planned_objects::{altered_kind, former_objects};
+use common::cdc::refresh_planned_objects::former_objects;
 use common::plan::{TablePlan, naming};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::access_limits::{AccessLimits, row_security_removals};
+use common::schema::access_limits::{AccessLimits, is_routine, row_security_removals};
 use common::schema::{SchemaObject, TableSchema};
 use connector_base::{DdlRequest, Result, Role};
 
@@ -77,15 +77,8 @@ async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimit
 async fn read_privileges(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
     let (source, spec) = (&ctx.plan()?.source, &ctx.job.spec);
     let limits = |rules| AccessLimits::from_rules(rules, source.engine, &spec.reading(source));
-    if spec.grants && spec.reload.is_none() && !spec.has_rows() {
-        // The privileges follow the owners, on which the rows of a view or routine depend.
-        return Ok(limits(Vec::new()));
-    }
     // Routines are public even without default privileges.
-    let has_routines = work
-        .objects
-        .iter()
-        .any(|object| ["function", "procedure", "aggregate"].contains(&altered_kind(object)));
+    let has_routines = work.objects.iter().any(is_routine);
     if !has_routines
         && ctx
             .target()?

@@ -4,8 +4,10 @@ use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::SchemaObject;
+use common::schema::access_limits::is_routine;
 use connector_base::Result;
 
+use super::restricted_ddl;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Returns the plan of each member's table.
@@ -26,5 +28,14 @@ pub async fn run(
         TaskKind::Index { .. } if tables.len() > 1 => TaskKind::Index { table: TableNo(0) },
         kind => kind.clone(),
     };
+    // An index task creates the optional functions that its indexes turn out to need.
+    if objects
+        .iter()
+        .any(|object| object.optional && is_routine(object))
+    {
+        return Box::pin(restricted_ddl::run(ctx, kind, tables, objects))
+            .await
+            .map(drop);
+    }
     ctx.run_ddl_with(kind, tables, objects).await.map(drop)
 }

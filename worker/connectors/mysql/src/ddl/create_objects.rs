@@ -323,10 +323,16 @@ async fn replace_routine(
     // Repeating the grants proves that they can be restored, before anything is dropped.
     ddl.run_ddl_together(&grants).await?;
     tracing::info!(routine = %object.name, ?grants, "replacing a routine");
-    run_definition(ddl, database, &object.statements).await?;
-    let restored = restore_session_settings(&mut ddl.session).await;
-    restored.map_err(|error| MysqlError { number: 0, error })?;
-    ddl.run_ddl_together(&grants).await
+    let replacement = async {
+        run_definition(ddl, database, &object.statements).await?;
+        let restored = restore_session_settings(&mut ddl.session).await;
+        restored.map_err(|error| MysqlError { number: 0, error })?;
+        ddl.run_ddl_together(&grants).await
+    };
+    replacement.await.map_err(|mut failed: MysqlError| {
+        failed.error.failure.fixes.extend_from_slice(&grants);
+        failed
+    })
 }
 
 /// Runs the statements of an object in `database`, with a definer that the target accepts.

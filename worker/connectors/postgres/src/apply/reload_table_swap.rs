@@ -600,7 +600,8 @@ fn privileges_query(old: &str, name: &str) -> String {
         "SELECT format('ALTER TABLE %s OWNER TO %I', {table}, pg_get_userbyid(relowner)) FROM pg_class \
          WHERE oid = {old} AND pg_get_userbyid(relowner) <> current_user UNION ALL SELECT format('ALTER TABLE \
          %s %s ROW LEVEL SECURITY', {table}, s.verb) FROM pg_class c, LATERAL (VALUES ('ENABLE', \
-         c.relrowsecurity), ('FORCE', c.relforcerowsecurity)) s(verb, is_set) WHERE c.oid = {old} AND s.is_set \
+         c.relrowsecurity), ('DISABLE', NOT c.relrowsecurity), ('FORCE', c.relforcerowsecurity)) \
+         s(verb, is_set) WHERE c.oid = {old} AND s.is_set \
          UNION ALL SELECT format('GRANT %s ON %s TO %s%s', a.privilege_type, {table}, {GRANTEE}) FROM pg_class c, \
          aclexplode(nullif(c.relacl, '{{}}')) a WHERE c.oid = {old} AND a.grantee <> c.relowner",
         table = quote_literal(name)

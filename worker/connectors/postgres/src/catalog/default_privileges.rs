@@ -1,6 +1,6 @@
 //! Finds the roles that `ALTER DEFAULT PRIVILEGES` gives access to the objects that Sterna creates.
 
-use crate::connection::session::PgSession;
+use crate::connection::session::{PgEndpoint, PgSession};
 use crate::error::PgError;
 
 /// Lists the quoted roles to which the session's role grants privileges on new objects. Types and
@@ -34,13 +34,16 @@ pub fn is_trusted(role: &str, trusted: &[String]) -> bool {
     trusted.iter().any(|name| name == role.trim_matches('"'))
 }
 
-/// Runs `create`, which creates Sterna's own `table`, and withholds all default privileges on it.
+/// Runs `create`, which creates Sterna's own `table`, and withholds the default privileges of
+/// untrusted roles on it.
 pub async fn create_private_table(
     session: &mut PgSession,
+    host: &PgEndpoint,
     table: &str,
     create: &str,
 ) -> Result<(), PgError> {
-    let script = match default_grantees(session, &[]).await?.join(", ").as_str() {
+    let untrusted = default_grantees(session, &host.trusted_roles).await?;
+    let script = match untrusted.join(", ").as_str() {
         "" => create.to_owned(),
         roles => format!("{create}; REVOKE ALL ON {table} FROM {roles}"),
     };

@@ -12,7 +12,7 @@ use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::plan::TablePlan;
 use common::schema::SchemaObject;
 use common::schema::access_control::PUBLIC;
-use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::access_limits::{AccessLimits, Securable, is_routine, is_security_definer};
 
 use super::reload_staging_tables::inheritance_parents;
 use super::{DdlSession, sql_builder};
@@ -50,8 +50,7 @@ pub enum Created<'a> {
 
 impl Created<'_> {
     fn is_routine(self) -> bool {
-        let kinds = ["function", "procedure", "aggregate"];
-        matches!(self, Created::Object(object) if kinds.contains(&altered_kind(object)))
+        matches!(self, Created::Object(object) if is_routine(object))
     }
 
     /// Returns expressions for the catalog and OID of each object that can have privileges.
@@ -269,6 +268,11 @@ impl DdlSession {
             trusted_roles,
             ..
         } = &self.privileges;
+        let closed = AccessLimits::default();
+        let limits = match item {
+            Created::Object(created) if limits.withholds_all(created) => &closed,
+            _ => limits,
+        };
         let securable = match item {
             Created::Table(table) if object.starts_with("SEQUENCE ") => {
                 Securable::SequencesOf(table.source.full_name())

@@ -85,18 +85,18 @@ pub async fn ensure(
 ) -> Result<MetadataTables, PgError> {
     session.metadata = None;
     if let Some(metadata) = find(session, host).await? {
-        upgrade_tables(&metadata, session, current).await?;
+        upgrade_tables(&metadata, session, host, current).await?;
         return Ok(metadata);
     }
     let sql = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(METADATA_SCHEMA));
     confirm_lease(current).await?;
     let dedicated = match session.run(&sql).await {
-        Ok(_) => create_tables(in_own_schema(), session, current).await,
+        Ok(_) => create_tables(in_own_schema(), session, host, current).await,
         Err(failed) => Err(failed),
     };
     let result = match dedicated {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
-            create_tables(in_default_schema(&host.schema), session, current).await
+            create_tables(in_default_schema(&host.schema), session, host, current).await
         }
         result => result,
     };
@@ -112,6 +112,7 @@ pub async fn ensure(
 async fn create_tables(
     metadata: MetadataTables,
     session: &mut PgSession,
+    host: &PgEndpoint,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
     confirm_lease(current).await?;
@@ -121,7 +122,7 @@ async fn create_tables(
              session_start bigint NOT NULL, PRIMARY KEY (job, unit))",
         metadata.fence
     );
-    create_private_table(session, &metadata.fence, &create).await?;
+    create_private_table(session, host, &metadata.fence, &create).await?;
     confirm_lease(current).await?;
     let create = format!(
         "CREATE TABLE IF NOT EXISTS {} (job text NOT NULL, part bigint NOT NULL, \
@@ -129,8 +130,8 @@ async fn create_tables(
              digest text NOT NULL, snapshot text, PRIMARY KEY (job, part))",
         metadata.ledger
     );
-    create_private_table(session, &metadata.ledger, &create).await?;
-    upgrade_tables(&metadata, session, current).await?;
+    create_private_table(session, host, &metadata.ledger, &create).await?;
+    upgrade_tables(&metadata, session, host, current).await?;
     Ok(metadata)
 }
 
@@ -139,6 +140,7 @@ async fn create_tables(
 async fn upgrade_tables(
     metadata: &MetadataTables,
     session: &mut PgSession,
+    host: &PgEndpoint,
     current: &LeaseCheck,
 ) -> Result<(), PgError> {
     let lacks = format!(
@@ -156,7 +158,7 @@ async fn upgrade_tables(
              mark text NOT NULL, PRIMARY KEY (job, lane))",
             metadata.checkpoints
         );
-        create_private_table(session, &metadata.checkpoints, &create).await?;
+        create_private_table(session, host, &metadata.checkpoints, &create).await?;
     }
     if is_true(1) {
         confirm_lease(current).await?;
