@@ -6,7 +6,6 @@ pub mod foreign_key_cascade;
 pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
-pub mod table_changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -65,8 +65,9 @@ pub struct ReplicatedTable {
     pub scope: RowScope,
     /// Whether the filter reads only the key, which every change includes.
     filters_by_key: bool,
-    /// Whether the applier leaves the target rows alone that fail the filter.
-    is_restricted: bool,
+    /// Whether the job was planned before old rows were required, and relies on the applier to skip
+    /// the target rows that fail the filter.
+    relies_on_filter: bool,
     /// Whether a change has not shown if its old row passed the filter.
     lacks_old_rows: bool,
     is_archived: bool,
@@ -110,7 +111,8 @@ impl ReplicatedTable {
         Ok(ReplicatedTable {
             scope: scope.target,
             filters_by_key: plan.filters_by_key(),
-            is_restricted: scope.target_bound.is_some(),
+            relies_on_filter: scope.target_bound.is_some()
+                && !job_plan.strategy.scopes_write_blocks,
             lacks_old_rows: false,
             is_archived: ctx.job.spec.target.is_archive(),
             is_unordered: dialect.logs_net_changes()
@@ -145,7 +147,7 @@ impl ReplicatedTable {
         counts: &mut ChangeCounts,
     ) -> Result<Vec<RowChange>> {
         if batch.old_is_key && !self.filters_by_key {
-            if self.scope.is_unknown() && !self.is_restricted {
+            if self.scope.is_unknown() && !self.relies_on_filter {
                 let why = "omits the old row, so it is unknown whether the job owns the target row";
                 return Err(Error::refused(self.full_rows_required(why)));
             }
@@ -230,6 +232,11 @@ impl ReplicatedTable {
             Some(row) if unchanged.is_empty() => transform.one(&row)?,
             Some(row) => self.transform_partial_row(transform, &row, &unchanged)?,
         };
+        if old.is_none() && new.is_some() && !unchanged.is_empty() && self.scope.is_unknown() {
+            return Err(
+                self.full_rows_required("moves a row into the filter without its TOAST values")
+            );
+        }
         // A row that enters the filter without some values is read from the source, once its
         // partial update has found no row.
         let old = old.or_else(|| new.as_ref().filter(|_| !unchanged.is_empty()).cloned());

@@ -6,6 +6,7 @@
 
 use async_trait::async_trait;
 use common::base::id::TableNo;
+use common::base::limits;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use connector_base::api::applier_tables::ApplierTables;
@@ -111,12 +112,23 @@ impl ApplyBackend for MysqlApplyEngine {
         session: &mut MysqlSession,
         tables: &[TableNo],
     ) -> Result<Vec<MysqlTableApplier>> {
-        let (database, server) = (&self.host.database, &session.info);
-        let open = |no: &TableNo| {
+        let (database, mut queries, mut writers) = (&self.host.database, Vec::new(), Vec::new());
+        for no in tables {
+            queries.push(MysqlTableApplier::index_query(
+                database,
+                find_table_plan(&self.tables, *no)?,
+            ));
+        }
+        let indexes = session
+            .run_statements(&queries, limits::TRANSFER_DEADLINE_MS)
+            .await?;
+        for (no, indexes) in tables.iter().zip(indexes) {
             let plan = find_table_plan(&self.tables, *no)?;
-            Ok(MysqlTableApplier::new(database, plan, server, &[]))
-        };
-        tables.iter().map(open).collect()
+            let mut writer = MysqlTableApplier::new(database, plan, &session.info, &[]);
+            writer.use_indexes(plan, &session.info, &indexes.rows);
+            writers.push(writer);
+        }
+        Ok(writers)
     }
 
     async fn open_wide_tables(

@@ -123,9 +123,11 @@ impl RowMatcher {
         );
     }
 
-    /// Returns whether a planned index starts with one of the columns.
-    pub fn is_indexed(&self) -> bool {
-        self.fields.iter().any(|field| field.is_indexed)
+    /// Returns whether `name` is one of the matched columns.
+    pub fn has_column(&self, name: &str) -> bool {
+        self.fields
+            .iter()
+            .any(|field| field.name.eq_ignore_ascii_case(name))
     }
 
     /// Returns an assignment that changes nothing, for an `UPDATE` that only counts its row.

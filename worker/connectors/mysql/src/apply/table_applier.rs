@@ -14,7 +14,7 @@ use connector_base::shared::recovery::change_pipeline::statement::{
 
 use super::row_conditions::{RowMatcher, match_positions};
 use crate::catalog::type_mapping::select_expression;
-use crate::connection::quote::{quote_ident, table_name};
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlServerInfo, MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::load::MysqlTableLoader;
 
@@ -36,6 +36,7 @@ pub struct MysqlTableApplier {
     /// Whether the server is a Galera node, where a failed statement can abort a large transaction.
     galera: bool,
     has_unique_index: bool,
+    is_key_indexed: bool,
     /// See [`upsert_clause`].
     upsert: Option<String>,
     /// The select list for the target-only columns of wide rows, with a leading comma; or empty.
@@ -46,14 +47,8 @@ pub struct MysqlTableApplier {
 
 /// Returns the clause that makes an INSERT update existing rows, if the key is the primary key. It
 /// assigns the key too, so a match through another unique index fails instead of changing that row.
-fn upsert_clause(plan: &TablePlan, server: &MysqlServerInfo) -> Option<String> {
+fn upsert_clause(plan: &TablePlan, server: &MysqlServerInfo) -> String {
     let names = Vec::from_iter(plan.target.copied_columns().map(|column| &column.name));
-    let key = match_positions(plan)
-        .into_iter()
-        .filter_map(|at| names.get(at).copied());
-    if !key.eq(&plan.target.primary_key) {
-        return None;
-    }
     let (alias, before, after) = match server.has_row_aliases() {
         true => (" AS sterna_new", "sterna_new.", ""),
         false => ("", "VALUES(", ")"),
@@ -61,10 +56,10 @@ fn upsert_clause(plan: &TablePlan, server: &MysqlServerInfo) -> Option<String> {
     let sets = names
         .iter()
         .map(|name| format!("{0} = {before}{0}{after}", quote_ident(name)));
-    Some(format!(
+    format!(
         "{alias} ON DUPLICATE KEY UPDATE {}",
         Vec::from_iter(sets).join(", ")
-    ))
+    )
 }
 
 /// Returns a select list item for a column in hexadecimal. HEX returns NULL beyond
@@ -108,10 +103,44 @@ impl MysqlTableApplier {
             matcher,
             mariadb: server.mariadb,
             galera: server.galera,
-            has_unique_index: plan.target.indexes.iter().any(|index| index.unique),
-            upsert: upsert_clause(plan, server),
+            has_unique_index: false,
+            is_key_indexed: false,
+            upsert: None,
             target_only: target_only.iter().map(hex_value_sql).collect(),
             scope: String::new(),
+        }
+    }
+
+    /// Returns the query for the table's index columns. An existing table may differ from the plan.
+    pub fn index_query(database: &str, plan: &TablePlan) -> String {
+        format!(
+            "SELECT index_name, column_name, seq_in_index, non_unique FROM \
+             information_schema.statistics WHERE table_schema = {} AND table_name = {}",
+            text_literal(database_of(database, &plan.target)),
+            text_literal(&plan.target.name)
+        )
+    }
+
+    /// Enables the forms of UPDATE that the result of [`Self::index_query`] allows.
+    pub fn use_indexes(
+        &mut self,
+        plan: &TablePlan,
+        server: &MysqlServerInfo,
+        rows: &[Vec<Option<String>>],
+    ) {
+        let (mut primary_columns, mut primary_key_columns) = (0, 0);
+        for row in rows {
+            let [index, column, position, non_unique] =
+                [0usize, 1, 2, 3].map(|at| row[at].as_deref().unwrap_or_default());
+            let (is_primary, is_key) = (index == "PRIMARY", self.matcher.has_column(column));
+            self.is_key_indexed |= is_key && position == "1";
+            self.has_unique_index |= !is_primary && non_unique == "0";
+            primary_columns += usize::from(is_primary);
+            primary_key_columns += usize::from(is_primary && is_key);
+        }
+        let key_columns = self.layout.match_positions.len();
+        if primary_columns == key_columns && primary_key_columns == key_columns {
+            self.upsert = Some(upsert_clause(plan, server));
         }
     }
 
@@ -257,7 +286,7 @@ impl TableWriter for MysqlTableApplier {
     }
 
     fn update_rows_max(&self, changes_key: bool) -> usize {
-        if !self.matcher.is_indexed() || (self.galera && (changes_key || self.has_unique_index)) {
+        if !self.is_key_indexed || (self.galera && (changes_key || self.has_unique_index)) {
             0
         } else if changes_key || self.upsert.is_none() {
             1

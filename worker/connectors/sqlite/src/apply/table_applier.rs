@@ -5,8 +5,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::cdc::net_changes::{OwnedRow, RowPatch};
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::{OwnedRow, RowPatch, TableChanges};
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;

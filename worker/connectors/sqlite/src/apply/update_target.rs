@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::TableChanges;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::cdc::Checkpoint;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::TableChanges;
 use connector_base::api::change_stream_and_applier::BatchResult;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TargetApplier};

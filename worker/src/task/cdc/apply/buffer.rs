@@ -11,8 +11,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::id::{Millis, TableNo};
 use common::base::limits;
-use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges};
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges, TableChanges};
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -115,9 +114,7 @@ impl<'a> ApplyBuffer<'a> {
     ) -> Result<Self> {
         let (mut applier, stored, committed, plan) =
             target_session::connect_at_checkpoint(ctx, from).await?;
-        let displaces = !strict
-            && !ctx.job.spec.shares_tables()
-            && committed.resynced.iter().any(|it| it.has_unique_indexes);
+        let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
         if displaces {
             let tables = ApplierTables::Shared(Arc::clone(&plan));
             applier = Box::new(DisplacingApplier::new(applier, tables));
@@ -419,13 +416,11 @@ impl<'a> ApplyBuffer<'a> {
         };
         let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
         let is_unordered = table.is_unordered;
-        // The target lacks a row that has just entered the filter.
-        let may_be_missing = table.plan.has_filter() && !unchanged.is_empty();
         let has_room = self
             .nets
             .get(&no)
             .is_some_and(|net| net.has_room(old.as_ref(), new.as_ref(), &unchanged));
-        let net = self.accumulator(no, has_room, may_be_missing).await?;
+        let net = self.accumulator(no, has_room).await?;
         let before = net.bytes();
         let added = net.add(op, old, new, &unchanged);
         let after = net.bytes();
@@ -439,14 +434,11 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the net changes of a table, after a flush if they lack room or have another mode.
-    async fn accumulator(
-        &mut self,
-        no: TableNo,
-        has_room: bool,
-        may_be_missing: bool,
-    ) -> Result<&mut NetChangeBuilder> {
+    async fn accumulator(&mut self, no: TableNo, has_room: bool) -> Result<&mut NetChangeBuilder> {
         let (table, is_archive) = (&self.session.tables[&no], self.checkpoints.is_for_archive());
-        let strict = table.is_strict(self.is_strict(no)) && !may_be_missing;
+        // After catch-up, no row of a table with an unknown scope is copied ahead of the log.
+        let stays_strict = self.strict && table.scope.is_unknown();
+        let strict = table.is_strict(stays_strict || self.is_strict(no));
         let exact = strict || (self.is_strict(no) && !is_archive);
         let fits = self
             .nets
@@ -484,7 +476,7 @@ impl<'a> ApplyBuffer<'a> {
     pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
         while let Some((no, updates)) = self.deferred.next_updates() {
             self.rows += updates.len() as u64;
-            let net = Box::pin(self.accumulator(no, true, false)).await?;
+            let net = Box::pin(self.accumulator(no, true)).await?;
             let before = net.bytes();
             let added = net.add_updates(updates);
             let after = net.bytes();

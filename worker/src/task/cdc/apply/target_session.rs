@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::TableChanges;
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
@@ -174,7 +174,7 @@ async fn connect(
     let mut scopes = Vec::new();
     for (no, table) in (0..).map(TableNo).zip(tables.iter()) {
         // Even where the scope is unknown, a row that fails the filter is not the job's.
-        let predicate = table.target_predicate(ctx.plan()?.target.engine);
+        let predicate = ctx.plan()?.scope(&ctx.job.spec, table).target_bound;
         scopes.extend(predicate.map(|predicate| (no, predicate)));
     }
     let mut applier = ctx.target()?.writable()?.applier_for(work, tables).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::TableChanges;
 use common::plan::TablePlan;
 use common::plan::scope::RowScope;
 use common::protocol::lease::WorkUnit;

@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use common::base::id::TableNo;
-use common::cdc::net_changes::OwnedRow;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::{OwnedRow, TableChanges};
 use common::row::batch::RowBatch;
 
 use super::change_pipeline::statement::{RowCells, split_rows};

@@ -12,7 +12,7 @@ use crate::api::change_stream_and_applier::{BatchError, BatchResult};
 use crate::shared::recovery::row_updates::{FoundRows, LOOKUP_ROWS_MAX};
 
 /// A table's number and writer, and the keys to look up.
-pub(super) type TableKeys<'a, W> = (TableNo, &'a W, &'a [RowCells<'a>]);
+pub(crate) type TableKeys<'a, W> = (TableNo, &'a W, &'a [RowCells<'a>]);
 
 /// The query for the keys of `tables[table]` from `first_key` on.
 struct Lookup {
@@ -22,7 +22,7 @@ struct Lookup {
 }
 
 /// Implements `UpdateTarget::find_rows`.
-pub(super) async fn find_rows<W: TableWriter>(
+pub(crate) async fn find_rows<W: TableWriter>(
     session: &mut W::Session,
     transaction: &mut Transaction,
     tables: &[TableKeys<'_, W>],

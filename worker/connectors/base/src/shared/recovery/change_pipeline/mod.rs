@@ -4,14 +4,12 @@
 //! Invariant: no request contains COMMIT, so every row count and warning is checked before it.
 
 mod diagnosis;
-mod lookup;
+pub(super) mod lookup;
 mod request;
 pub mod statement;
-pub(super) mod update_target;
 
 use common::base::error_code::{Code, ErrorClass};
-use common::cdc::net_changes::{NetChanges, RowPatch};
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::{NetChanges, RowPatch, TableChanges};
 use common::row::batch::RowBatch;
 
 use self::statement::{
@@ -132,7 +130,7 @@ pub(super) async fn apply<W: TableWriter>(
 }
 
 /// Returns the updates that keep their key and those that change it, with the old key appended.
-fn split_updates<'a>(
+pub(super) fn split_updates<'a>(
     layout: &TableLayout,
     keys: &'a RowBatch,
     rows: &'a RowBatch,
@@ -150,7 +148,7 @@ fn split_updates<'a>(
     })
 }
 
-fn needs_bulk_load<W: TableWriter>(
+pub(super) fn needs_bulk_load<W: TableWriter>(
     writer: &W,
     rows: &RowBatch,
     request_bytes_max: usize,

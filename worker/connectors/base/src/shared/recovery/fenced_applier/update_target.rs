@@ -4,18 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use common::base::id::TableNo;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::TableChanges;
 use common::plan::scope::RowPredicate;
 
-use super::statement::{PipelineSession, RowCells, TableWriter};
-use super::{OnRejection, Transaction, lookup, needs_bulk_load, split_updates};
+use super::ApplyBackend;
 use crate::Result;
 use crate::api::change_stream_and_applier::{BatchResult, MissingRows};
-use crate::shared::recovery::fenced_applier::ApplyBackend;
+use crate::shared::recovery::change_pipeline::statement::{PipelineSession, RowCells, TableWriter};
+use crate::shared::recovery::change_pipeline::{
+    self, OnRejection, Transaction, lookup, needs_bulk_load, split_updates,
+};
 use crate::shared::recovery::row_updates::{FoundRows, UpdateTarget};
 
 /// The parts of an applier that one batch needs, and the results of that batch.
-pub(crate) struct PipelineTarget<'a, E: ApplyBackend> {
+pub(super) struct PipelineTarget<'a, E: ApplyBackend> {
     pub engine: &'a E,
     pub session: &'a mut E::Session,
     pub transaction: &'a mut Transaction,
@@ -45,7 +47,7 @@ impl<E: ApplyBackend> PipelineTarget<'_, E> {
             paired.push((wide.unwrap_or(&self.tables[&no]), changes));
         }
         let trailing = if is_last { self.trailing } else { &[] };
-        let applying = super::apply::<E::Table>(
+        let applying = change_pipeline::apply::<E::Table>(
             self.session,
             self.transaction,
             paired,

@@ -7,20 +7,21 @@
 //! the previous session to end before reading the checkpoints, so they reflect every transaction
 //! that can ever commit.
 
+mod update_target;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{PartitionNo, TableNo};
-use common::cdc::net_changes::NetChanges;
-use common::cdc::table_changes::TableChanges;
+use common::cdc::net_changes::{NetChanges, TableChanges};
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
 
+use self::update_target::PipelineTarget;
 use super::change_pipeline::statement::{PipelineSession, TableWriter};
-use super::change_pipeline::update_target::PipelineTarget;
 use super::change_pipeline::{self, OnRejection, Transaction};
 use super::metadata_tables::{FenceClaim, MetadataTables, RaiseOutcome, metadata_missing_error};
 use super::row_updates::{self, PendingInserts};
