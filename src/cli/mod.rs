@@ -301,7 +301,11 @@ pub struct CoordinatorArgs {
   sterna worker --join 10.0.0.11:7400,10.0.0.12:7400,10.0.0.13:7400 --slots 8
 
 On SIGTERM, the worker accepts no new work and waits up to --drain-timeout
-for running work to finish.")]
+for running work to finish.
+
+The worker saves the rows that a resync deletes or overwrites in
+STERNA_SAVED_ROWS_DIR (default: $XDG_STATE_HOME/sterna/saved-rows), up to
+STERNA_SAVED_ROWS_MIB (default: 1024).")]
 pub struct WorkerArgs {
     /// Set the name of this worker, which must be unique in the cluster [default: host name and
     /// process ID]
