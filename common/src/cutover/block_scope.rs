@@ -52,6 +52,11 @@ impl BlockScope {
         !self.shared.is_empty()
     }
 
+    /// Returns whether others keep writing to one of the job's tables.
+    pub fn shares(&self, table: &TableSchema) -> bool {
+        self.shared.contains_key(&table.place())
+    }
+
     /// Returns whether any row of one of the job's tables is blocked.
     pub fn blocks(&self, table: &TableSchema) -> bool {
         self.shared.get(&table.place()).is_none_or(Option::is_some)

@@ -18,6 +18,9 @@ use connector_base::{Connector, CutoverRole, ExternalWrites, Result, WriteBlockR
 use super::hooks;
 use crate::runtime::work_unit_context::TaskContext;
 
+/// A name that no table has.
+const UNWATCHED_TABLE: &str = "sterna_unwatched";
+
 pub(super) async fn call_hook(
     ctx: &TaskContext,
     step: &CutoverTask,
@@ -175,24 +178,40 @@ impl CutoverEndpoint {
         ctx: &TaskContext,
         coverage: VerificationCoverage,
     ) -> Result<Check> {
-        // Include dropped tables, so that table numbers are the same as when CDC started.
-        let all = WriteBlockRequest {
-            tables: schemas_on_side(self.side, ctx.plan()?.tables.clone()),
-            ..self.work.clone()
-        };
-        let found = self.connector.guardable()?.others(&all).await;
+        let found = self
+            .find_external_writes(ctx, |table| !self.scope.shares(table))
+            .await?;
         let found = match found {
-            Ok(ExternalWrites::Wrote { .. }) if self.scope.is_shared() => {
-                let why = "writes to the job's rows cannot be told from those to other rows";
+            ExternalWrites::Nobody(_) | ExternalWrites::Lately(..) if self.scope.is_shared() => {
+                let why = "in a shared table, writes to the job's rows cannot be told from others";
                 ExternalWrites::Unknown(why.to_owned())
             }
-            Ok(found) => found,
-            Err(error) => ExternalWrites::Unknown(error.failure.what),
+            found => found,
         };
         let (end, job) = (self.work.end, &self.work.name);
         Ok(external_write_check::check_external_writes(
             end, job, found, coverage,
         ))
+    }
+
+    /// Looks for other clients' writes to the tables that `is_watched` selects.
+    pub(super) async fn find_external_writes(
+        &self,
+        ctx: &TaskContext,
+        is_watched: impl Fn(&TableSchema) -> bool,
+    ) -> Result<ExternalWrites> {
+        // Dropped and unwatched tables keep their places, so that table numbers are the same as when
+        // CDC started.
+        let mut tables = schemas_on_side(self.side, ctx.plan()?.tables.clone());
+        for table in tables.iter_mut().filter(|table| !is_watched(table)) {
+            UNWATCHED_TABLE.clone_into(&mut table.name);
+        }
+        let all = WriteBlockRequest {
+            tables,
+            ..self.work.clone()
+        };
+        let found = self.connector.guardable()?.others(&all).await;
+        Ok(found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what)))
     }
 
     pub(super) async fn run_checks(&self, role: CutoverRole) -> Result<Vec<Check>> {

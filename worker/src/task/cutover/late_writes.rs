@@ -5,19 +5,17 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::base::limits::WRITE_BLOCK_WAIT_MS;
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp, Checkpoint, StartPosition};
 use common::plan::{Plan, TablePlan};
-use common::throttle::MonitoredSide;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SKIP_ALL_CHANGES};
-use connector_base::{Error, Result, StreamRequest};
+use connector_base::{Error, ReadRequest, Result, StreamRequest};
 use tokio::time::timeout;
 
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
-use crate::task::verify::range_hashing::RangeReader;
 
 /// Fails, naming the table, if the source's change log has a row change or DDL for the job after
 /// the checkpoint.
@@ -115,14 +113,26 @@ impl LateChanges {
     async fn ensure_no_row_left(self, ctx: &TaskContext, plan: &Plan) -> Result<()> {
         for no in self.undecided {
             let table = plan.table(no);
-            let range = RangeReader::new(ctx, table.clone(), Vec::new(), Vec::new(), None)?;
-            let (mut at_source, mut at_target) = (0u64, 0u64);
-            range
-                .for_each_row(MonitoredSide::Target, |_, _| at_target += 1)
-                .await?;
-            range
-                .for_each_row(MonitoredSide::Source, |_, _| at_source += 1)
-                .await?;
+            let scope = plan.scope(&ctx.job.spec, table);
+            let (Some(from), Some(to)) = (scope.source.predicate(), scope.target.predicate())
+            else {
+                let name = table.source.full_name();
+                let what = format!(
+                    "table {name} was modified on the old side after writes were blocked, and the \
+                     change log does not show whether the row was the job's"
+                );
+                let fix =
+                    format!("if other tenants write to {name}, set its REPLICA IDENTITY to FULL");
+                return Err(Error::refused(
+                    Failure::new(Code::CutoverAborted, what).fix(fix),
+                ));
+            };
+            let (source, target) = (ctx.source()?, ctx.target()?);
+            let from =
+                ReadRequest::source(table, Vec::new(), Vec::new()).matching(Some(from.sql(None)));
+            let to = ReadRequest::target(table).matching(Some(to.sql(None)));
+            let (at_source, at_target) =
+                tokio::try_join!(source.count_rows(from), target.count_rows(to))?;
             if at_source != at_target {
                 return Err(late_write_error(&table.source.full_name()));
             }

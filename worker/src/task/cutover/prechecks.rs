@@ -12,7 +12,7 @@ use common::plan::{self, Plan, naming};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::with_fixes;
-use connector_base::{CheckRequest, CutoverRole, Error, Result, Role};
+use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
 use super::{hooks, probe};
@@ -89,9 +89,22 @@ async fn check_other_tenants(
         let found = "the job appends to tables in which no row filter identifies its rows";
         let impact = "reverse replication and failback would include the rows of other sources; \
              cut over a merge without reverse replication";
-        checks.push(
-            Check::warning("way-back-scope", new.work.end, Code::CheckFound, found).means(impact),
-        );
+        let (name, end) = ("way-back-scope", new.work.end);
+        let writes = new
+            .find_external_writes(ctx, |table| !new.scope.blocks(table))
+            .await?;
+        let check = match writes {
+            ExternalWrites::Wrote {
+                what, sure: true, ..
+            } => Check::failed(
+                name,
+                end,
+                Code::CutoverRefused,
+                format!("{found}, and {what}"),
+            ),
+            _ => Check::warning(name, end, Code::CheckFound, found),
+        };
+        checks.push(check.means(impact));
     }
     Ok(checks)
 }

@@ -4,6 +4,7 @@
 //! disabled when the side becomes active again.
 
 use common::base::error_code::{Code, ErrorClass};
+use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Result, WriteBlockRequest};
@@ -68,15 +69,17 @@ pub(super) async fn set_running(
     Ok(())
 }
 
-/// Warns about the enabled events that the account cannot stop without changing their definer.
+/// Warns about the enabled events that other tenants still need, or that the account cannot stop
+/// without changing their definer.
 pub(super) async fn check(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
 ) -> Result<Check> {
     let name = "write-stop-events";
     let mut events = list(session, host, ENABLED).await?;
-    if !events.is_empty() {
+    if !events.is_empty() && !scope.is_shared() {
         let (grants, own) = (Grants::current(session).await?, own_account(session).await?);
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
@@ -91,6 +94,15 @@ pub(super) async fn check(
         ));
     }
     let names = Vec::from_iter(events.into_iter().map(|(name, _)| name));
+    if scope.is_shared() {
+        let found = format!(
+            "events keep running for the rows outside the row filters: {}",
+            format_name_list(&names)
+        );
+        return Ok(Check::warning(name, work.end, Code::CheckFound, found)
+            .means("they may run on both sides, and fail here if they write to the job's rows")
+            .fix("-- disable them after the cutover if no tenant stays on this side"));
+    }
     let found = format!(
         "the user cannot stop the events of other definers: {}",
         format_name_list(&names)

@@ -81,14 +81,13 @@ pub async fn run_cutover_checks(
             checks.push(checker.finish_check("way-back-triggers", answer));
             let answer = checker.check_reverse_privileges().await;
             checks.push(checker.finish_check("way-back-privileges", answer));
-            if !scope.is_shared() {
-                let answer = events::check(&mut checker.session, host, work).await;
-                checks.push(checker.finish_check("write-stop-events", answer));
-            }
+            let answer = events::check(&mut checker.session, host, work, scope).await;
+            checks.push(checker.finish_check("write-stop-events", answer));
             checks.push(work.check_boundary_keys(Ok(tables.boundary_keys())));
             let answer = checker.check_other_consumers().await;
             checks.push(checker.finish_check("other-consumers", answer));
         }
+        // The server does not show to which tables an open transaction has written.
         CutoverRole::New if scope.is_shared() => {}
         CutoverRole::New => {
             let answer = checker.check_other_writers().await;

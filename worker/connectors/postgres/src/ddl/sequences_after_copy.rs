@@ -2,7 +2,7 @@
 //! use would generate duplicate keys, so only sequences exclusive to the job are set to the exact
 //! source value; shared sequences only move forward.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::plan::TablePlan;
@@ -53,11 +53,16 @@ pub async fn with_safe_sequence_values(
         sequence_of(object)
             .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
     });
-    let mode = sequence_move(work);
+    let in_use = shared_sequences(ddl, work).await?;
     let appends = work.spec.target_mode == TargetMode::Append;
     for object in &mut objects {
         let Some(sequence) = sequence_of(object) else {
             continue;
+        };
+        let mode = if in_use.contains(&sequence.name) {
+            SequenceMove::Shared
+        } else {
+            SequenceMove::Forward
         };
         let is_shared =
             appends || mode == SequenceMove::Shared || !sequence.is_own.unwrap_or(is_alone);
@@ -74,15 +79,31 @@ pub async fn with_safe_sequence_values(
     Ok(objects)
 }
 
-/// A live job that merges or filters rows leaves the sequences of both sides in use.
-fn sequence_move(work: &DdlRequest) -> SequenceMove {
+/// A live job that merges or filters a table leaves its sequences in use on both sides.
+fn sequence_move(work: &DdlRequest, plan: &TablePlan) -> SequenceMove {
     let spec = &work.spec;
-    let is_partial = spec.shares_tables() || spec.rules.iter().any(|rule| rule.filter.is_some());
+    let is_partial = spec.shares_tables() || plan.has_filter();
     if is_partial && spec.follow == FollowMode::Live && spec.reload.is_none() {
         SequenceMove::Shared
     } else {
         SequenceMove::Forward
     }
+}
+
+/// Returns the sequences that other tenants may use: those of shared tables, and those of no table.
+async fn shared_sequences(ddl: &mut DdlSession, work: &DdlRequest) -> Result<BTreeSet<String>> {
+    let shared = Vec::from_iter(
+        work.tables
+            .iter()
+            .filter(|plan| sequence_move(work, plan) == SequenceMove::Shared),
+    );
+    if shared.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let tables = sql_builder::oid_array(shared.into_iter().map(|plan| &plan.target), &ddl.schema);
+    let mut sequences = read_target_sequences(ddl, &tables).await?;
+    sequences.retain(|_, sequence| sequence.is_own != Some(false) || sequence.is_asked);
+    Ok(sequences.into_keys().collect())
 }
 
 /// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
@@ -204,9 +225,9 @@ fn advance_sql(
         Some(next) if has_exact_counter(ddl, work, plan) => Some(continue_at(
             &column.sequence,
             next.into(),
-            sequence_move(work),
+            sequence_move(work, plan),
         )),
         _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
-        counter => column.advance(counter, true, sequence_move(work)),
+        counter => column.advance(counter, true, sequence_move(work, plan)),
     }
 }
