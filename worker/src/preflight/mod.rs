@@ -6,6 +6,7 @@
 pub(crate) mod access_control;
 pub mod assessment_input;
 mod catalog_visibility;
+mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
@@ -101,13 +102,17 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
-        if (tests_ddl || row_ownership::is_required(spec) || change_ownership::is_required(spec))
-            && blocking_error(&checks).is_none()
-        {
+        if (tests_ddl || checks_planned_rows(spec)) && blocking_error(&checks).is_none() {
             checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
         }
     }
     checks
+}
+
+fn checks_planned_rows(spec: &JobSpec) -> bool {
+    row_ownership::is_required(spec)
+        || change_ownership::is_required(spec)
+        || cdc_hazards::is_required(spec)
 }
 
 /// Runs [`check_catalog`], unless the databases cannot be inspected.
@@ -131,10 +136,12 @@ pub(crate) async fn check_catalog(
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
     let scope = row_ownership::check(target, spec, catalog).await;
     let old_rows = change_ownership::check(source, spec, catalog).await;
+    let hazards = Box::pin(cdc_hazards::check(source, target, spec, catalog)).await;
     definitions
         .into_iter()
         .chain(scope)
         .chain(old_rows)
+        .chain(hazards)
         .collect()
 }
 

@@ -1,0 +1,175 @@
+//! Warns about changes that CDC cannot apply faithfully, because the change log says too little.
+
+use std::collections::BTreeMap;
+
+use common::base::error_code::Code;
+use common::cdc::FollowMode;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, TablePlan, build_plan, naming};
+use common::schema::{CanonicalType, Catalog, Column, TableSchema};
+use common::spec::job::{JobSpec, TargetMode};
+use common::transform::Expression;
+use connector_base::Connector;
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
+
+pub fn is_required(spec: &JobSpec) -> bool {
+    let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
+    spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && spec.reverse.is_none()
+        && !spec.target.is_archive()
+        && (spec.shares_tables() || is_exposed)
+}
+
+fn keeps_tables(spec: &JobSpec) -> bool {
+    spec.has_rows() || matches!(spec.target_mode, TargetMode::Append | TargetMode::Truncate)
+}
+
+/// Returns the warnings that apply. `catalog` must have the job's claims.
+pub async fn check(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    catalog: &Catalog,
+) -> Vec<Check> {
+    if !is_required(spec) {
+        return Vec::new();
+    }
+    let plan = match build_plan(catalog.clone(), spec, 0, 1) {
+        Ok(plan) if plan.follow != FollowMode::Off => plan,
+        _ => return Vec::new(),
+    };
+    let mut checks = Vec::from_iter(check_shared_keys(spec, &plan));
+    if plan.follow == FollowMode::Live {
+        checks.extend(check_filtered_values(source, &plan).await);
+        checks.extend(check_target_only_columns(target, spec, &plan).await);
+    }
+    checks
+}
+
+/// Returns the names of the tables that satisfy `applies`, if there are any.
+fn list_tables(plan: &Plan, applies: impl Fn(&TablePlan) -> bool) -> Option<String> {
+    let tables = plan.tables.iter().filter(|table| applies(table));
+    let names = Vec::from_iter(tables.map(|table| table.source.full_name()));
+    (!names.is_empty()).then(|| format_name_list(&names))
+}
+
+fn check_shared_keys(spec: &JobSpec, plan: &Plan) -> Option<Check> {
+    let names = list_tables(plan, |table| {
+        spec.shares_tables()
+            && !table.change_key().is_empty()
+            && !plan
+                .strategy
+                .claimed_tables
+                .contains(&table.source.full_name())
+    })?;
+    let found =
+        format!("only their keys tell the job's rows from those of other writers in {names}");
+    let check = Check::warning(
+        "shared-keys",
+        CheckScope::Target,
+        Code::TargetNotEmpty,
+        found,
+    );
+    let impact = "a row that the source inserts or deletes during the initial copy replaces or \
+         deletes a target row with the same key";
+    Some(
+        check
+            .means(impact)
+            .fix("-- make sure that the source never uses the keys of other writers"),
+    )
+}
+
+fn filter_reads_long_values(table: &TablePlan) -> bool {
+    let Some(filter) = table.rule.as_ref().and_then(|rule| rule.filter.as_ref()) else {
+        return false;
+    };
+    let may_be_long = |at: usize| {
+        table.source.copied_columns().nth(at).is_some_and(|column| {
+            matches!(
+                column.canonical,
+                CanonicalType::Text {
+                    max_chars: None | Some(256..)
+                } | CanonicalType::Bytes { .. }
+                    | CanonicalType::Json
+            )
+        })
+    };
+    !table.filters_by_key()
+        && Expression::compile(filter, &table.source)
+            .is_ok_and(|filter| filter.uses().any(may_be_long))
+}
+
+async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Check> {
+    let (names, mut tables) = (list_tables(plan, filter_reads_long_values)?, Vec::new());
+    for table in &plan.tables {
+        if filter_reads_long_values(table) {
+            tables.push(table.source.clone());
+        }
+    }
+    let fixes = source
+        .followable()
+        .ok()?
+        .full_row_logging_sql(&tables)
+        .await
+        .ok()?;
+    let found = format!("the filter reads a column that can hold TOAST values in {names}");
+    let check = Check::warning(
+        "filtered-values",
+        CheckScope::Source,
+        Code::LogUnusable,
+        found,
+    );
+    let impact = "an update that leaves such a value unchanged does not log it, and stops the job";
+    (!fixes.is_empty()).then(|| with_fixes(check.means(impact), fixes))
+}
+
+async fn check_target_only_columns(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Option<Check> {
+    let splits_key_changes = |table: &TablePlan| {
+        let dialect = plan.source.engine.dialect();
+        dialect.logs_net_changes()
+            || table.source.member.is_some()
+            || dialect.is_partitioned(&table.source)
+            || dialect.has_deferrable_key(&table.source)
+    };
+    if !keeps_tables(spec) || !plan.tables.iter().any(splits_key_changes) {
+        return None;
+    }
+    let existing = target.writable().ok()?.definitions().await.ok()?;
+    let default = naming::default_schema(&spec.target);
+    let name = |table: &TableSchema| {
+        (
+            table.schema.as_ref().or(default.as_ref()).cloned(),
+            table.name.clone(),
+        )
+    };
+    let existing = BTreeMap::from_iter(existing.iter().map(|table| (name(table), table)));
+    let names = list_tables(plan, |table| {
+        let is_unwritten = |column: &Column| {
+            !table
+                .written()
+                .any(|it| it.name.eq_ignore_ascii_case(&column.name))
+        };
+        let found = existing.get(&name(&table.target));
+        splits_key_changes(table)
+            && found.is_some_and(|found| found.copied_columns().any(is_unwritten))
+    })?;
+    let found = format!("the target has additional columns in {names}");
+    let check = Check::warning(
+        "target-only-columns",
+        CheckScope::Target,
+        Code::TargetDiffers,
+        found,
+    );
+    let impact = "a row whose key or partition changes may arrive as a new row, with the defaults \
+         of these columns";
+    Some(
+        check
+            .means(impact)
+            .fix("-- fill these columns after the cutover, unless keys never change"),
+    )
+}
