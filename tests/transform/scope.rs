@@ -125,7 +125,7 @@ async fn tenants_that_arrive_later_are_left_alone() {
         command(&lab, "verify", &source, &target).args(&FILTER),
     )
     .await;
-    for mode in ["truncate", "recreate"] {
+    for mode in ["truncate", "recreate", "append"] {
         let refused = lab
             .clone(&source, &target, &FILTER)
             .args(&["--target-mode", mode])
@@ -162,7 +162,8 @@ async fn a_tenant_in_a_shared_table_is_resynced_and_verified() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_repair_deletes_only_rows_that_the_job_claimed() {
     let cluster = Box::pin(Cluster::start(1, 1)).await;
-    let job = "mode = 'append'\n[[table]]\nname = 't'\nfilter = 'tenant == 1'";
+    let job =
+        "mode = 'append'\noverwrite_active = true\n[[table]]\nname = 't'\nfilter = 'tenant == 1'";
     // A row that matches the filter before the job starts leaves the ownership unknown.
     for (name, tenant, exit, ids) in [
         ("claimed", 9, 0, "1, 2, 8"),

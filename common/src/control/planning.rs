@@ -12,7 +12,7 @@ use crate::base::limits::LARGE_PLAN_TABLES;
 use crate::plan::pagination::CatalogPage;
 use crate::plan::{self, Plan};
 use crate::schema::Catalog;
-use crate::spec::job::{JobPurpose, JobSpec};
+use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::state::{Command, Job, PlanAttempt, State};
 use crate::verify::planner::plan_verification;
 
@@ -149,6 +149,9 @@ impl PlanningInput {
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
         let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?;
+        if plan.follow == FollowMode::Live && self.spec.reload.is_none() {
+            plan.note_exclusive_tables(&self.spec);
+        }
         if self.spec.has_rows() {
             plan.note_unknown_ownership(&self.spec);
         }

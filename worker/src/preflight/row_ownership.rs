@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::scope::{RowScope, record_claim};
 use common::plan::{Plan, build_plan};
-use common::schema::Catalog;
+use common::schema::{Catalog, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Result, TargetTableState};
@@ -49,7 +49,7 @@ async fn claim_rows(
     plan: &Plan,
     catalog: &mut Catalog,
 ) -> Result<Check> {
-    let mut unclaimed = Vec::new();
+    let (mut unclaimed, mut contested) = (Vec::new(), Vec::new());
     let names = Vec::from_iter(plan.tables.iter().map(|table| table.target.place()));
     let states = target.writable()?.occupied(&names).await?;
     for (table, state) in plan.tables.iter().zip(states) {
@@ -62,7 +62,7 @@ async fn claim_rows(
                 "no filter"
             }
             None => "the filter has no SQL form on the target",
-            Some(own) if !own.selects_values(&table.target.primary_key) => {
+            Some(own) if !own.selects_values(&key_columns(&table.target)) => {
                 "the filter selects no particular values"
             }
             Some(own) => {
@@ -72,11 +72,14 @@ async fn claim_rows(
                     record_claim(catalog, name);
                     continue;
                 }
-                "existing rows match the filter or cannot be read; a job that has claimed them \
-                 may delete this job's rows"
+                contested.push(name.clone());
+                "existing rows match the filter, or cannot be read"
             }
         };
         unclaimed.push(format!("{name} ({reason})"));
+    }
+    if !contested.is_empty() && !spec.overwrite_active_target {
+        return Ok(contested_rows_check(&contested));
     }
     if unclaimed.is_empty() {
         let found = "the job will own the target rows that match its filters";
@@ -100,6 +103,29 @@ async fn claim_rows(
         .fix(
             "-- give each table a filter that selects only this job's rows, such as tenant_id == 7",
         ))
+}
+
+/// Returns the columns of a table's primary, unique and foreign keys.
+fn key_columns(table: &TableSchema) -> Vec<String> {
+    let mut names = table.primary_key.clone();
+    for index in table.indexes.iter().filter(|index| index.unique) {
+        names.extend(index.columns.iter().map(|column| column.name.clone()));
+    }
+    for key in &table.foreign_keys {
+        names.extend_from_slice(&key.columns);
+    }
+    names
+}
+
+fn contested_rows_check(tables: &[String]) -> Check {
+    let found = format!(
+        "existing rows match the job's filter, or cannot be read, in {}",
+        format_name_list(tables)
+    );
+    Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
+        .means("another job may own all rows that match, and would delete this job's rows")
+        .fix("-- use a filter that selects only this job's rows")
+        .fix("-- or, if no job that wrote these rows will run again, add --overwrite-active-target")
 }
 
 /// Returns a failed check if truncating or recreating the tables would remove rows outside the

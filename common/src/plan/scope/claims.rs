@@ -75,6 +75,16 @@ impl Plan {
         }
     }
 
+    /// Adds a note for each filtered table in which CDC treats every target row as the job's.
+    pub(crate) fn note_exclusive_tables(&mut self, spec: &JobSpec) {
+        let filtered = self.tables.iter().filter(|table| table.has_filter());
+        let exclusive = filtered.filter(|table| self.scope(spec, table).target.is_all());
+        let statement = ": the filter has no SQL form on the target, so CDC may delete rows that \
+                         other writers add to this table; use --target-mode append to share it";
+        let notes = Vec::from_iter(exclusive.map(|table| table.source.full_name() + statement));
+        self.notes.extend(notes);
+    }
+
     /// Adds a note for each table in which a comparison cannot recognize extra rows.
     pub(crate) fn note_unknown_ownership(&mut self, spec: &JobSpec) {
         let unknown = self

@@ -3,7 +3,7 @@
 //! Negations occur only in the leaves. A test that is an error in CEL, such as `NULL > 5`, can
 //! therefore count as false: the predicate holds exactly if the filter returns true.
 
-use crate::engine::predicate_syntax::in_list_sql;
+use crate::engine::predicate_syntax::{in_list_sql, is_canonical_uuid};
 use crate::schema::{CanonicalType, Column, Engine};
 use crate::transform::expression::check_bounds;
 
@@ -131,8 +131,8 @@ impl RowPredicate {
     }
 
     /// Returns whether the predicate selects particular values, as for a tenant or shard. One that
-    /// only excludes values, tests flags, or bounds a column outside `key` is likely to match the rows
-    /// of other writers too.
+    /// only excludes values, tests flags, or tests a range or text outside `key` is likely to match
+    /// the rows of other writers too.
     pub fn selects_values(&self, key: &[String]) -> bool {
         self.root.selects_values(key)
     }
@@ -162,9 +162,13 @@ impl Node {
         match self {
             Node::And(left, right) => left.selects_values(key) || right.selects_values(key),
             Node::Or(left, right) => left.selects_values(key) && right.selects_values(key),
-            Node::Leaf(leaf) => match leaf.test {
+            Node::Leaf(leaf) => match &leaf.test {
                 ValueTest::Never => false,
                 ValueTest::Order(..) => leaf.modulus.is_some() || key.contains(&leaf.column.name),
+                ValueTest::Strings(values) => {
+                    let are_uuids = values.iter().all(|value| is_canonical_uuid(value));
+                    !leaf.is_negated && (are_uuids || key.contains(&leaf.column.name))
+                }
                 _ => {
                     leaf.modulus.is_some()
                         || (!leaf.is_negated && leaf.kind() != Some(ValueKind::Boolean))
