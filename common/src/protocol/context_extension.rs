@@ -14,7 +14,8 @@ use crate::spec::job::JobSpecExtension;
 pub struct JobContextExtension {
     pub options: JobSpecExtension,
     pub rewrite_stage: RewriteStage,
-    /// Set while a resync is starting, which does not change the job's revision.
+    /// Set while a resync is starting, unless the user trusts the source. Workers must not cache it,
+    /// because starting a resync does not change the job's revision.
     pub source_origin: Option<SourceOrigin>,
     /// The unfinished jobs that have this job's source and target swapped.
     pub opposite_jobs: Vec<JobUid>,

@@ -58,7 +58,8 @@ impl State {
         JobContextExtension {
             options: job.extension.clone(),
             rewrite_stage: job.rewrite_stage(),
-            source_origin: origin.filter(|_| job.is_starting_resync()),
+            source_origin: origin
+                .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
         }
     }

@@ -140,6 +140,7 @@ impl State {
         if let Some(failure) = job.failure.take() {
             job.queue_reload_for_failure(&failure, phase);
         }
+        job.withdraw_rewrite_approval();
         job.queue_remaining_reloads();
         job.not_reloaded.clear();
         job.reloads_failed = 0;

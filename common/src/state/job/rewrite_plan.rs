@@ -135,13 +135,19 @@ impl Job {
             self.rewrite.differing.clear();
         }
         verdict?;
-        self.rewrite.equal.clear();
         self.rewrite.is_approved = true;
         self.revision += 1;
         if self.phase == Phase::Repairing {
             self.add_range_tasks();
         }
         Ok(true)
+    }
+
+    /// Makes a failed job compare its remaining parts again, because either side may have changed.
+    pub(crate) fn withdraw_rewrite_approval(&mut self) {
+        if std::mem::take(&mut self.rewrite.is_approved) {
+            self.revision += 1;
+        }
     }
 
     fn check_deletions(

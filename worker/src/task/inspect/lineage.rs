@@ -15,9 +15,6 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// Fails unless the server at the source's address may be the source of a resync.
 pub async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()> {
-    if ctx.job.extension.options.overrides.trust_source {
-        return Ok(());
-    }
     let (spec, source) = (&ctx.job.spec, ctx.source()?);
     let Some(reason) = origin.refusal(source.followable()?.lineage(origin).await?) else {
         return Ok(());
@@ -38,6 +35,9 @@ pub async fn check_source(ctx: &TaskContext, origin: &SourceOrigin) -> Result<()
 pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let (spec, preview) = (&ctx.job.spec, &ctx.job.extension.options.preview);
     if let Some(RewritePreview::Resync(origin)) = preview {
+        if ctx.job.extension.options.overrides.trust_source {
+            return Ok(());
+        }
         return check_source(ctx, origin).await;
     }
     let rewrites = spec.adopt || preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_));
@@ -52,7 +52,7 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
     let (source, target) = (ctx.source()?, ctx.target()?);
     if same_database::is_configured_replica(&*source, &*target, spec, tables).await? {
         return Err(swapped(
-            "the source is or was a replica of the target".to_owned(),
+            "the source is a stopped replica of the target".to_owned(),
         ));
     }
     if rewrites && let Some(job) = find_opposite_job(ctx).await? {

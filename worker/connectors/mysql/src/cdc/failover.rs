@@ -45,6 +45,7 @@ pub async fn lineage(host: &MysqlHost, origin: &SourceOrigin) -> Result<Lineage>
         return Ok(match current.zip(origin.server.as_ref()) {
             // Unrelated servers with the same server ID assign the same GTIDs.
             Some((current, previous)) if !current.is_same_server(previous) => Lineage::Unknown,
+            None if session.info.mariadb && origin.server.is_none() => Lineage::Unknown,
             _ => Lineage::Descendant,
         });
     }

@@ -71,8 +71,10 @@ pub async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>
         }
         (Probed::Unknown(_), false) => false,
         (Probed::Known(channels), true) => !channels.is_empty(),
-        // The account cannot tell a stopped replica from a promoted one.
-        (Probed::Unknown(_), true) => true,
+        // Every account can see whether the default connection is configured.
+        (Probed::Unknown(_), true) => {
+            status_is_nonzero(&mut session, "Slave_heartbeat_period").await?
+        }
     };
     if !is_configured {
         return Ok(Vec::new());

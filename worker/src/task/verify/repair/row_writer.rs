@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
+use common::base::limits::REPAIR_ROWS;
 use common::cdc::net_changes::TableChanges;
 use common::plan::TablePlan;
 use common::plan::scope::RowScope;
@@ -20,9 +21,6 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::DisplacingApplier;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
-
-/// The number of rows after which a transaction is committed, and throttling can take effect.
-const TRANSACTION_ROWS: u64 = 128 << 10;
 
 /// The operation that a repair applies to rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -159,9 +157,7 @@ impl<'a> RepairWriter<'a> {
         applier.apply_changes(vec![changes], None).await?;
         self.applier = Some(applier);
         self.work_time += started.elapsed();
-        if operation == RepairOperation::Update
-            || (self.written.0 >= TRANSACTION_ROWS && !is_partial)
-        {
+        if operation == RepairOperation::Update || (self.written.0 >= REPAIR_ROWS && !is_partial) {
             self.commit().await?;
         }
         Ok(())
