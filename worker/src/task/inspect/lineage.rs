@@ -52,7 +52,7 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
     let (source, target) = (ctx.source()?, ctx.target()?);
     if same_database::is_configured_replica(&*source, &*target, spec, tables).await? {
         return Err(swapped(
-            "the source is a stopped replica of the target".to_owned(),
+            "the source is or was a replica of the target".to_owned(),
         ));
     }
     if rewrites && let Some(job) = find_opposite_job(ctx).await? {

@@ -71,7 +71,8 @@ pub async fn configured_upstream(host: &MysqlHost) -> Result<Vec<IdentityMarker>
         }
         (Probed::Unknown(_), false) => false,
         (Probed::Known(channels), true) => !channels.is_empty(),
-        // Every account can see whether the default connection is configured.
+        // Every account can see whether the default connection has been configured. The value
+        // survives RESET SLAVE ALL, so a recently promoted replica counts too.
         (Probed::Unknown(_), true) => {
             status_is_nonzero(&mut session, "Slave_heartbeat_period").await?
         }
