@@ -99,9 +99,9 @@ pub struct ApplyBuffer<'a> {
     displaces: bool,
     /// True for an incremental backup, which stores each source transaction separately.
     keeps_transactions: bool,
-    /// True if an unordered table has buffered changes. They are committed before the next source
-    /// transaction, so that no row changes twice; see [`TableChanges::is_partial`].
-    has_unordered_changes: bool,
+    /// The unordered table whose changes in the current source transaction span several batches.
+    /// See [`TableChanges::is_partial`].
+    partial_table: Option<TableNo>,
 }
 
 impl<'a> ApplyBuffer<'a> {
@@ -145,7 +145,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         Ok(Self {
             ctx,
-            has_unordered_changes: false,
+            partial_table: None,
             session,
             checkpoints,
             rereader: Rereader::new(strict),
@@ -247,7 +247,6 @@ impl<'a> ApplyBuffer<'a> {
             return self.session.uncommitted_bytes >= limits::APPLY_BUFFER_BYTES;
         }
         self.session.in_transaction
-            || self.has_unordered_changes
             || self.bytes >= limits::APPLY_BUFFER_BYTES
             || self.rows >= limits::APPLY_BUFFER_ROWS
             || self.nets.len() >= BATCH_TABLES_MAX
@@ -294,6 +293,16 @@ impl<'a> ApplyBuffer<'a> {
         }
         if !batch.unknown.is_empty() {
             self.ensure_snapshot(source.followable()?).await?;
+        }
+        let is_unordered = self
+            .session
+            .tables
+            .get(&no)
+            .is_some_and(|it| it.is_unordered);
+        if is_unordered && batch.rows.is_full() && self.partial_table != Some(no) {
+            // Rows of earlier transactions may change again, so they must not be postponed.
+            Box::pin(self.flush()).await?;
+            self.partial_table = Some(no);
         }
         let Some(table) = self.session.tables.get_mut(&no) else {
             let message = format!("received changes for {no}, which is not in the plan");
@@ -415,7 +424,6 @@ impl<'a> ApplyBuffer<'a> {
             return Ok(());
         };
         let key = { new.as_ref().filter(|_| !unknown.is_empty()) }.map(|new| table.key_of(new));
-        let is_unordered = table.is_unordered;
         let has_room = self
             .nets
             .get(&no)
@@ -426,7 +434,6 @@ impl<'a> ApplyBuffer<'a> {
         let after = net.bytes();
         self.bytes += after.saturating_sub(before);
         self.rows += 1;
-        self.has_unordered_changes |= is_unordered;
         if let Some(key) = key {
             self.rereader.schedule(no, key, unknown);
         }
@@ -474,6 +481,7 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
     pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+        self.partial_table = None;
         while let Some((no, updates)) = self.deferred.next_updates() {
             self.rows += updates.len() as u64;
             let net = Box::pin(self.accumulator(no, true)).await?;
@@ -556,7 +564,6 @@ impl<'a> ApplyBuffer<'a> {
         }
         self.session.uncommitted_bytes += std::mem::take(&mut self.bytes);
         self.rows = 0;
-        self.has_unordered_changes = false;
         (batch, summary)
     }
 
@@ -584,8 +591,7 @@ impl<'a> ApplyBuffer<'a> {
         self.wait_for_commit().await?;
         let (mut batch, summary) = self.take_batch();
         for changes in &mut batch {
-            let table = &self.session.tables[&changes.net.table];
-            changes.is_partial = table.is_unordered && !self.displaces;
+            changes.is_partial = self.partial_table == Some(changes.net.table) && !self.displaces;
         }
         self.write_batch(batch, summary).await
     }
