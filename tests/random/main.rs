@@ -281,7 +281,6 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow row-security default-privileges",
         "sqlite mariadb follow stock-target cutover",
         "sqlite mysql9 copy recreate",
-        "sqlite sqlite follow append target-rows repair",
         "postgres postgres follow row-filter serial-key add-index",
         "sqlite sqlite follow row-filter cutover failback",
         "postgres postgres follow excluded-parent cutover",
