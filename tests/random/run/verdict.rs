@@ -207,6 +207,15 @@ impl Run<'_> {
                 .await?;
         }
         let source = self.sites.database(Side::Source);
+        if self.story.has(Setup::DefaultPrivileges)
+            && self.story.has(Setup::Grants)
+            && self.story.has_event(Event::Failback)
+        {
+            // A failback with --grants migrates the target's default privileges, unless it is refused.
+            let remove = "DO $$ BEGIN IF to_regrole('dba_anon') IS NOT NULL THEN \
+                          DROP OWNED BY dba_anon; END IF; END $$";
+            source.exec(&[remove]).await;
+        }
         if self.story.has(Setup::RenameRule) {
             source
                 .exec(&["ALTER TABLE orders RENAME COLUMN note TO remark"])
