@@ -161,7 +161,7 @@ pub fn unverified_append(status: &JobStatus) -> Failure {
         .join(", ");
     let what = format!(
         "appended rows cannot be verified because they cannot be distinguished from the \
-             target's existing rows: {names}"
+             target's existing rows, and the source has changed or is a backup: {names}"
     );
     Failure::new(Code::NotVerified, what)
         .fix(

@@ -133,12 +133,11 @@ async fn shared_sequences_are_never_moved_back() {
         );
         assert_eq!(target.query_bool(&all).await, Ok(true), "{mine}");
     };
-    // Rows appended to an existing table cannot be verified.
     let appended = lab
         .clone(&source, &target, &["--target-mode", "append"])
         .run()
         .await;
-    assert_eq!(appended.code, 11, "{appended}");
+    assert_eq!(appended.code, 0, "{appended}");
     assert_values(50).await;
     lab.copy(
         &source,

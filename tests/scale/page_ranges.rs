@@ -144,7 +144,12 @@ async fn the_plan_keeps_key_ranges_where_pages_are_unsafe_or_no_better() {
             "by_key",
             "by_pages",
         ),
-        (&postgres, &["--target-mode", "append"], "by_key", "no_key"),
+        (
+            &postgres,
+            &["--target-mode", "append", "--snapshot"],
+            "by_key",
+            "no_key",
+        ),
         (&sqlite, &[], "by_key", "by_pages"),
     ] {
         let command = Sterna::new(shop.dir.path(), &["plan", &source, target]);

@@ -2,7 +2,8 @@
 //! rows in SQL as in CEL.
 
 use test_support::processes::cluster::Cluster;
-use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 const KINDS: [Kind; 3] = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
@@ -165,10 +166,7 @@ async fn a_repair_deletes_only_rows_that_the_job_claimed() {
     let job =
         "mode = 'append'\noverwrite_active = true\n[[table]]\nname = 't'\nfilter = 'tenant == 1'";
     // A row that matches the filter before the job starts leaves the ownership unknown.
-    for (name, tenant, exit, ids) in [
-        ("claimed", 9, 0, "1, 2, 8"),
-        ("unknown", 1, 11, "1, 2, 5, 8"),
-    ] {
+    for (name, tenant, ids) in [("claimed", 9, "1, 2, 8"), ("unknown", 1, "1, 2, 5, 8")] {
         let (lab, source, target) = tenants(Kind::Sqlite).await;
         target
             .exec(&[TABLE, &format!("INSERT INTO t VALUES (8, {tenant}, 0)")])
@@ -178,7 +176,7 @@ async fn a_repair_deletes_only_rows_that_the_job_claimed() {
             .sterna(&["apply", "-f", &file, "--wait-for", "Completed"])
             .run()
             .await;
-        assert_eq!(applied.code, exit, "{applied}");
+        assert_eq!(applied.code, 0, "{applied}");
         target.exec(&DAMAGE).await;
         verify_and_repair(&lab, cluster.sterna(&["verify", "-j", name])).await;
         assert_rows(&target, "t", ids).await;
@@ -205,4 +203,74 @@ async fn a_copy_stops_at_the_key_of_another_tenant() {
         );
         assert_rows(&target, "t", "3, 4711").await;
     }
+}
+
+/// Runs a job, and each list of statements while the job stalls at that fault point.
+async fn run_with_writes(
+    job: Sterna,
+    database: &Database,
+    steps: &[(&str, &[&str])],
+) -> CommandOutput {
+    let holds = Vec::from_iter(steps.iter().map(|_| FaultHold::new()));
+    let faults = Vec::from_iter(
+        holds
+            .iter()
+            .zip(steps)
+            .map(|(hold, (point, _))| hold.at(point)),
+    );
+    let mut job = job
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &faults.join(","))
+        .spawn();
+    for (hold, (point, statements)) in holds.into_iter().zip(steps.iter().copied()) {
+        job.wait_output(point, short_wait()).await;
+        database.exec(statements).await;
+        hold.release();
+    }
+    job.finish(short_wait()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_during_an_append_spare_other_writers() {
+    for kind in KINDS {
+        let (lab, source, target) = tenants(kind).await;
+        target.exec(&[TABLE, OTHER_TENANTS]).await;
+        let steps: [(&str, &[&str]); 2] = [
+            (
+                "worker-before-begin",
+                &[
+                    "DELETE FROM t WHERE id = 3",
+                    "INSERT INTO t VALUES (6, 1, 0)",
+                ],
+            ),
+            (
+                "worker-before-prepare",
+                &[
+                    "DELETE FROM t WHERE id = 6",
+                    "INSERT INTO t VALUES (4711, 1, 1)",
+                ],
+            ),
+        ];
+        let job = || lab.follow(&source, &target, &APPEND);
+        let stopped = run_with_writes(job(), &source, &steps).await;
+        assert!(
+            stopped.code != 0 && stopped.stderr.contains("4711"),
+            "{stopped}"
+        );
+        target.exec(&["UPDATE t SET id = 9 WHERE id = 4711"]).await;
+        source.exec(&["UPDATE t SET v = 0"]).await;
+        job().args(&["--complete"]).ok().await;
+        assert_rows(&target, "t", "1, 2, 3, 9, 4711").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_does_not_report_damaged_rows_as_verified() {
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    target
+        .exec(&[TABLE, "INSERT INTO t VALUES (8, 9, 0)"])
+        .await;
+    let job = lab.clone(&source, &target, &APPEND).args(&["--no-replay"]);
+    let ended = run_with_writes(job, &target, &[("worker-after-commit", &DAMAGE[..])]).await;
+    assert!(ended.stderr.contains("ST6001"), "{ended}");
 }

@@ -46,7 +46,7 @@ async fn summaries_name_the_columns_that_were_not_compared() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_unverified_append_exits_11_on_a_cluster() {
+async fn an_append_is_verified_on_a_cluster() {
     let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
     let source = lab.database(Kind::Sqlite, "appended").await;
     let target = lab.database(Kind::Sqlite, "appended_copy").await;
@@ -59,8 +59,8 @@ async fn an_unverified_append_exits_11_on_a_cluster() {
         .sterna(&["apply", "-f", &file, "--wait-for", "Completed"])
         .run()
         .await;
-    assert_eq!(applied.code, 11, "{applied}");
-    assert_eq!(cluster.status("add").await["exit_code"], 11);
+    assert_eq!(applied.code, 0, "{applied}");
+    assert_eq!(cluster.status("add").await["tables"][0]["verified"], true);
     assert_eq!(
         target.query_bool("SELECT count(*) = 2 FROM t").await,
         Ok(true)

@@ -455,7 +455,10 @@ fn finish_partitioning(
     spec: &JobSpec,
     writers: u32,
 ) -> Result<Plan, Failure> {
-    let plan = hash_split::restrict_splits(plan, spec, writers);
+    let mut plan = hash_split::restrict_splits(plan, spec, writers);
+    if spec.shares_tables() {
+        plan.record_shared_tables(spec);
+    }
     let mut plan = check_partition_limit(heaps.split_by_pages(plan, spec, writers))?;
     if spec.copies() {
         plan.strategy.table_groups =

@@ -90,10 +90,11 @@ fn total_counts(job: &Job) -> DifferenceCounts {
 /// Returns the exit status of a completed job, determined by its most severe verification result.
 pub(super) fn completed_exit_code(job: &Job) -> u8 {
     if job.spec.purpose.is_migration() {
-        // Appended rows cannot be distinguished from the target's existing rows. A cutover has its
-        // own verification.
+        // Without CDC, appended rows stay unverified if the source has changed. A cutover has its own
+        // verification.
         let skipped = job.spec.verify == VerifyMode::Full
-            && !job.is_verifiable()
+            && !job.identifies_copied_rows()
+            && !(job.is_verifiable() && job.is_followed())
             && job.stream.is_none()
             && job.authority.is_source();
         let unverified = skipped && job.totals.iter().any(|totals| !totals.verified);

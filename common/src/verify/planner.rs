@@ -45,6 +45,8 @@ pub fn plan_verification(
         catalog.there = Some(existing.clone());
     }
     let mut plan = plan::build_plan(catalog, &migration, seed, slots)?;
+    // A verification takes the ownership of rows from its migration.
+    plan.strategy.shared_tables.clear();
     // An archive is planned like a database, so that it is compared as stored rather than as it
     // would be written.
     plan.target.archive = archive;

@@ -100,7 +100,11 @@ impl<'a> Job<'a> {
             (story.has(Setup::Recreate), "--target-mode=recreate"),
             (story.has(Setup::Truncate), "--target-mode=truncate"),
             (story.has(Setup::Append), "--target-mode=append"),
-            (story.has(Setup::Append), "--verify=none"),
+            // Without CDC, an append from a changing source stays unverified.
+            (
+                story.has(Setup::Append) && !story.mode.uses_cdc(),
+                "--verify=none",
+            ),
             (story.has(Setup::SmallPartitions), "--partition-size=16KiB"),
             (story.has(Setup::ExcludedParent), "--exclude=dba_region"),
         ];

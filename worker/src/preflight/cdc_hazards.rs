@@ -56,12 +56,10 @@ fn list_tables(plan: &Plan, applies: impl Fn(&TablePlan) -> bool) -> Option<Stri
 
 fn check_shared_keys(spec: &JobSpec, plan: &Plan) -> Option<Check> {
     let names = list_tables(plan, |table| {
-        spec.shares_tables()
+        // With a publication, the source may be a standby, whose reads have no exact position.
+        plan.is_shared(table)
             && !table.change_key().is_empty()
-            && !plan
-                .strategy
-                .claimed_tables
-                .contains(&table.source.full_name())
+            && (!plan.pins_copy(table) || spec.publication.is_some())
     })?;
     let found =
         format!("only their keys tell the job's rows from those of other writers in {names}");
@@ -71,8 +69,8 @@ fn check_shared_keys(spec: &JobSpec, plan: &Plan) -> Option<Check> {
         Code::TargetNotEmpty,
         found,
     );
-    let impact = "a row that the source inserts or deletes during the initial copy replaces or \
-         deletes a target row with the same key";
+    let impact = "if the source is a standby or a backup, a row that the source \
+         inserts or deletes meanwhile replaces or deletes another writer's row with the same key";
     Some(
         check
             .means(impact)

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::plan::Plan;
+use crate::plan::partitioner::TableSplit;
 use crate::schema::{Catalog, ObjectStage, SchemaObject};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{FollowMode, JobSpec};
 
 /// [`Catalog`] is a released type, so a claim travels as an object without statements.
 const CLAIM_KIND: &str = "row claim";
@@ -46,6 +47,28 @@ pub(in crate::plan) fn take_claims(catalog: &mut Catalog) -> BTreeSet<String> {
 }
 
 impl Plan {
+    /// Lists an append's tables of unknown ownership. With CDC, each becomes one partition,
+    /// because a change does not show which key range its row is in.
+    pub(in crate::plan) fn record_shared_tables(&mut self, spec: &JobSpec) {
+        let replays = self.follow != FollowMode::Off && self.source.archive.is_none();
+        let mut tables = std::mem::take(&mut self.tables);
+        for table in &mut tables {
+            if !self.scope(spec, table).target.is_unknown() {
+                continue;
+            }
+            let name = table.source.full_name();
+            if replays && !table.change_key().is_empty() && table.split != TableSplit::Whole {
+                self.notes.push(format!(
+                    "{name}: copied as one partition, to detect key collisions with other writers; \
+                     --snapshot or a claiming filter copies it in parallel"
+                ));
+                table.split = TableSplit::Whole;
+            }
+            self.strategy.shared_tables.insert(name);
+        }
+        self.tables = tables;
+    }
+
     /// Gives a verification the scope of the migration that wrote its target.
     pub(crate) fn inherit_scope(&mut self, spec: &JobSpec, migration: &Plan) {
         let migrated = migration

@@ -15,10 +15,11 @@ pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
 use super::data_loss::{ColumnVerdict, Loss};
 use super::mapping::refresh_accepted_losses;
+use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
 use crate::schema::{CanonicalType, Column, Engine};
-use crate::spec::job::{JobPurpose, JobSpec, TargetContents};
+use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::transform::expression::Expression;
 
 /// The rows and columns of one table that a job owns.
@@ -78,14 +79,13 @@ impl Plan {
             .target_predicate(self.target.engine)
             .filter(|_| !is_archived);
         let name = table.source.full_name();
-        let is_known = match spec.target_contents() {
+        let is_known = match spec.purpose {
             _ if is_archived => true,
             _ if self.strategy.shared_tables.contains(&name) => false,
             // Every repair has the target mode append.
-            _ if matches!(spec.purpose, JobPurpose::Repair(_)) => true,
-            TargetContents::Shared => self.strategy.claimed_tables.contains(&name),
-            TargetContents::Loaded => filter.is_none() || target_bound.is_some(),
-            TargetContents::Empty => true,
+            JobPurpose::Repair(_) => true,
+            _ if spec.shares_tables() => self.strategy.claimed_tables.contains(&name),
+            _ => !spec.has_rows() || filter.is_none() || target_bound.is_some(),
         };
         // Without a predicate, rows that other writers add later would count as the job's.
         let needs_predicate = spec.purpose.is_migration() && spec.shares_tables() && !is_archived;
@@ -101,6 +101,22 @@ impl Plan {
             target_bound,
             columns,
         }
+    }
+
+    /// Returns whether a table is copied at a known log position, so that CDC applies each change
+    /// exactly once. An idempotent replay needs a key, and would overwrite another writer's row.
+    pub fn pins_copy(&self, table: &TablePlan) -> bool {
+        self.follow != FollowMode::Off
+            && (table.change_key().is_empty()
+                || (table.split == TableSplit::Whole
+                    && self.source.archive.is_none()
+                    && self.is_shared(table)))
+    }
+
+    /// Returns whether the plan lists the table as one of unknown ownership.
+    pub fn is_shared(&self, table: &TablePlan) -> bool {
+        let shared = &self.strategy.shared_tables;
+        !shared.is_empty() && shared.contains(&table.source.full_name())
     }
 
     /// Returns whether the job can tell the rows that it copied from all others, in every table.

@@ -245,19 +245,6 @@ impl ReloadSpec {
     }
 }
 
-/// What the target tables hold when a job starts to write. [`TargetMode::Append`] stands for both
-/// `Shared` and `Loaded`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum TargetContents {
-    /// No rows, because the job creates or empties the tables.
-    Empty,
-    /// Rows of other writers, to which the job adds its own.
-    Shared,
-    /// The job's own rows, so that nothing is copied.
-    Loaded,
-}
-
 /// The specification of a job, as submitted by the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobSpec {
@@ -503,17 +490,7 @@ impl JobSpec {
 
     /// Returns whether the target tables may also contain rows that this job did not write.
     pub fn shares_tables(&self) -> bool {
-        self.target_contents() == TargetContents::Shared
-    }
-
-    /// Returns what the target tables hold at the start. `Plan::scope` derives from it which rows
-    /// the job owns.
-    pub fn target_contents(&self) -> TargetContents {
-        match self.target_mode {
-            _ if self.has_rows() => TargetContents::Loaded,
-            TargetMode::Append => TargetContents::Shared,
-            _ => TargetContents::Empty,
-        }
+        self.target_mode == TargetMode::Append && !self.has_rows()
     }
 
     /// Returns whether any table has a row filter.

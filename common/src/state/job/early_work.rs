@@ -222,6 +222,7 @@ impl Job {
         let dialect = plan.target.engine.dialect();
         let mut kinds = plan.objects.iter().map(|object| object.kind.as_str());
         if !self.is_verifiable()
+            || self.shares_table(table)
             || plan.follow == FollowMode::Live
             || !dialect.allows_early_read_back(&plan.table(table).target)
             || kinds.any(|kind| INTRUSIVE_OBJECT_KINDS.contains(&kind))

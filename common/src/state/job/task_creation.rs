@@ -40,9 +40,9 @@ impl Job {
         }
     }
 
-    pub(crate) fn add_verify(&mut self, at_source: bool) {
+    pub(crate) fn add_source_rereads(&mut self) {
         for table in 0..self.totals.len() as u32 {
-            self.add_table_verification(TableNo(table), at_source);
+            self.add_table_verification(TableNo(table), true);
         }
     }
 
@@ -153,9 +153,20 @@ impl Job {
     }
 
     /// Returns whether the job verifies its result. The rows of other writers are in no digest, so it
-    /// must be able to leave them out.
+    /// must either leave them out or compare the shared tables with a source database.
     pub(crate) fn is_verifiable(&self) -> bool {
-        self.spec.verify == VerifyMode::Full && self.identifies_copied_rows()
+        let compares = self
+            .plan
+            .iter()
+            .any(|plan| plan.source.archive.is_none() && !plan.strategy.shared_tables.is_empty());
+        self.spec.verify == VerifyMode::Full && (compares || self.identifies_copied_rows())
+    }
+
+    /// Returns whether the ownership of the table's target rows is unknown.
+    pub(crate) fn shares_table(&self, table: TableNo) -> bool {
+        self.plan
+            .iter()
+            .any(|plan| plan.is_shared(plan.table(table)))
     }
 
     /// Returns whether the job can tell its target rows from those that an append found there.

@@ -134,7 +134,7 @@ impl Job {
             WriteDetectionResult::Unknown if self.spec.allow_changing_source => {
                 self.source_proof = CopyConsistency::Waived;
             }
-            WriteDetectionResult::Unknown => self.add_verify(true),
+            WriteDetectionResult::Unknown => self.add_source_rereads(),
         }
     }
 

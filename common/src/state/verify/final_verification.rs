@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
-use crate::cdc::{Checkpoint, StartPosition};
+use crate::cdc::{Checkpoint, Position, StartPosition};
 use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
-use crate::state::{Job, Phase};
+use crate::state::{CopyConsistency, Job, Phase};
 use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 
 impl Job {
@@ -46,19 +46,19 @@ impl Job {
             totals.written_since = false;
             totals.rows_compared = 0;
         }
-        let (Some(checkpoint), Some(start)) = (&self.followed, &self.secured) else {
-            return self.add_verify(false);
+        let replayed = self.followed.as_ref().zip(self.secured.as_ref());
+        let has_log = replayed.is_some();
+        let (position, identity) = match replayed {
+            Some((checkpoint, start)) => (checkpoint.position.clone(), start.identity.clone()),
+            None => (Position::default(), String::new()),
         };
-        let at = StartPosition {
-            position: checkpoint.position.clone(),
-            identity: start.identity.clone(),
-        };
+        let at = StartPosition { position, identity };
         for table in (0..self.totals.len() as u32).map(TableNo) {
-            if self.apart.aside.contains_key(&table) {
+            if has_log && self.apart.aside.contains_key(&table) {
                 // The table no longer exists on the source.
                 continue;
             }
-            if self.is_as_copied(table) {
+            if self.is_as_copied(table) || !(has_log || self.shares_table(table)) {
                 self.add_table_verification(table, false);
                 continue;
             }
@@ -85,14 +85,17 @@ impl Job {
     }
 
     /// Returns whether the source table is unchanged since it was copied, according to the server's
-    /// write counters.
+    /// write counters, and the target table should have the digest of the copy.
     pub fn is_as_copied(&self, table: TableNo) -> bool {
         // The digest of the first copy does not apply to a table that was reloaded.
         let changed = |checkpoint: &Checkpoint| {
             checkpoint.touched.contains(&table) || checkpoint.altered.contains_key(&table)
         };
         let changed = self.followed.as_ref().is_some_and(changed);
-        self.unmoved.contains(&table) && !changed && !self.spec.has_rows()
+        self.unmoved.contains(&table)
+            && !changed
+            && !self.spec.has_rows()
+            && !self.shares_table(table)
     }
 
     /// Records the result of the schema check. A table or column missing on one side is an error;
@@ -187,6 +190,14 @@ impl Job {
             totals.unread = totals.unread.saturating_sub(1);
             totals.written_since |= !equal;
             totals.verified = totals.unread == 0 && !totals.written_since;
+            return Ok(());
+        }
+        if matches!(
+            self.source_proof,
+            CopyConsistency::Snapshot | CopyConsistency::Waived
+        ) && !self.is_followed()
+        {
+            // No change log shows whether the rows were written after the copy.
             return Ok(());
         }
         let plan = self.plan.as_ref().expect("verifying follows planning");

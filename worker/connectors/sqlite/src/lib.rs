@@ -24,7 +24,7 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{JobUid, TableNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
-use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
+use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
@@ -594,6 +594,10 @@ impl CdcSource for SqliteConnector {
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
         cdc::open_change_stream(&self.path, request).await
+    }
+
+    fn snapshot_end(&self, snapshot: &str) -> Option<LogOrder> {
+        Some(LogOrder(0, snapshot.parse().ok()?))
     }
 
     fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool> {

@@ -296,6 +296,9 @@ impl<'a> CdcTask<'a> {
         request
             .strangers
             .extend(self.ignored_tables.iter().cloned());
+        buffer
+            .keyless
+            .omit_copied_changes(self.source.followable()?, &mut request);
         match spool::replay(self.ctx, buffer.spool_head.as_ref(), &request).await? {
             Some((stream, end)) => Ok((stream, Some(end))),
             None => Ok((self.source.followable()?.changes(request).await?, None)),

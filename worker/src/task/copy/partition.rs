@@ -263,7 +263,7 @@ pub(super) fn read_request(
     request.binary = table.binary;
     request.portion = read_ahead::batch_size(ctx);
     request.room = MemoryReservation::for_rows_of(&table.source);
-    request.pinned = ctx.plan()?.follow != FollowMode::Off && table.change_key().is_empty();
+    request.pinned = ctx.plan()?.pins_copy(table);
     request.counted = needs_count(ctx.plan()?, table);
     Ok(request)
 }

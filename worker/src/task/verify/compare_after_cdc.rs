@@ -3,14 +3,14 @@
 //!
 //! The source may still receive writes while the target stays at a fixed position. A differing row
 //! counts as in flight if the change log modifies it after that position. Any other difference is
-//! real.
+//! real. An append without CDC compares its shared tables in the same way, but has no log to ask.
 
 use std::borrow::Cow;
 
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::TableNo;
-use common::cdc::{Checkpoint, StartPosition};
+use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
 use common::verify::DifferenceKind;
@@ -66,6 +66,7 @@ async fn read_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
 async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<FirstPass> {
     // One write makes the checksums of a slice differ, and each costs a scan of the whole table.
     if range.is_hash_slice()
+        && !range.scope.target.is_unknown()
         && range.ctx.source()?.followable()?.log_end().await?.order > at.position.order
     {
         return FirstPass::read_rows(range).await;
@@ -96,11 +97,15 @@ async fn compare(
     let mut chunks = pass.mismatches.chunks();
     let mut next = chunks.next().await?;
     if next.is_none() {
-        compared.at_source = compared.at_target;
+        compared.at_target = compared.at_source;
         return Ok(compared);
     }
+    let has_log = ctx.plan()?.follow != FollowMode::Off;
     // Explaining a difference takes the change log, and therefore the plans of all tables.
-    let checkpoint = read_checkpoint(ctx).await?;
+    let checkpoint = match has_log {
+        true => read_checkpoint(ctx).await?,
+        false => Checkpoint::default(),
+    };
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
     let suspended = checkpoint.apart.aside.keys();
     let applied_state = &AppliedState {
@@ -110,7 +115,7 @@ async fn compare(
     };
     while let Some(mut mismatches) = next {
         // During a cutover, the CDC task is still running and is using the change log.
-        if !writes_blocked {
+        if has_log && !writes_blocked {
             in_flight_changes::mark_in_flight(ctx, applied_state, no, &mut mismatches).await?;
         }
         compared.counts.merge(&count_mismatches(&mismatches));
@@ -126,8 +131,9 @@ async fn compare(
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
         // At most the representation of values differs.
-        (0, 0) => compared.at_source = compared.at_target,
+        (0, 0) => compared.at_target = compared.at_source,
         (0, _) => compared.written_since = true,
+        _ if !has_log => {}
         _ => {
             let cascades = unlogged_cascades(ctx, &applied_state.tables).await?;
             compared.missed = cascades.missed(&applied_state.tables, no);

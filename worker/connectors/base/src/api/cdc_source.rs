@@ -127,6 +127,12 @@ pub trait CdcSource: Send + Sync {
     /// [`SourceReader::snapshot`].
     fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool>;
 
+    /// Returns the end of `snapshot` if this engine's streams merge transactions. They must then
+    /// omit the table's changes up to there, because [`CdcSource::is_in`] cannot separate them.
+    fn snapshot_end(&self, _snapshot: &str) -> Option<LogOrder> {
+        None
+    }
+
     /// Returns `position` moved back to the transaction boundary `order`, keeping what it records
     /// about the catalog. Returns `None` if this engine's streams lose nothing by starting from an
     /// older position instead.

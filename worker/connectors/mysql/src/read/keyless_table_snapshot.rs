@@ -254,7 +254,7 @@ async fn lock_table(session: &mut MysqlSession, database: &str, table: &str) -> 
             Err(failed) if failed.number == 1205 => {
                 let what = format!(
                     "cannot lock table {name} because a write transaction on it is still \
-                     open; a table without a key needs the lock to determine the binlog \
+                     open; the copy needs the lock to determine the binlog \
                      position of its snapshot"
                 );
                 return Err(Error::transient(Code::OpenTransaction, what));

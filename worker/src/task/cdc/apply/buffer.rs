@@ -78,7 +78,7 @@ pub struct ApplyBuffer<'a> {
     pub(crate) cascades: CascadeTracker,
     /// The stored state of the job's spool, if it ever had one.
     pub(crate) spool_head: Option<String>,
-    keyless: KeylessSnapshots,
+    pub(crate) keyless: KeylessSnapshots,
     committing: Option<Box<(BackgroundCommit, BatchSummary, CommitCost)>>,
     /// The cost of the last commit, until [`ApplyBuffer::finish_commit`] returns it.
     committed: Option<CommitCost>,

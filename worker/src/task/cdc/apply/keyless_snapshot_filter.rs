@@ -4,6 +4,8 @@
 //! row image is applied only if its transaction is not visible in the snapshot of its partition.
 //! Only hash classes have different snapshots. An update that moves a row between two classes can
 //! thus become a delete or an insert.
+//!
+//! Tables of unknown ownership are copied in the same way; see `Plan::pins_copy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +18,7 @@ use common::plan::partitioner::TableSplit;
 use common::row::batch::RowBatch;
 use common::row::row_hash::RowHash;
 use connector_base::api::change_stream_and_applier::SourceTransaction;
-use connector_base::{Connector, Error, Result};
+use connector_base::{CdcSource, Connector, Error, Result, StreamRequest};
 
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -76,6 +78,18 @@ impl KeylessSnapshots {
             tables,
             transaction: None,
         })
+    }
+
+    /// Makes a stream that merges changes by key start each table at the end of its snapshot.
+    pub fn omit_copied_changes(&self, source: &dyn CdcSource, request: &mut StreamRequest) {
+        for (no, table) in &self.tables {
+            if let [snapshot] = table.snapshots.as_slice()
+                && let Some(end) = source.snapshot_end(snapshot)
+            {
+                let since = request.since.entry(*no).or_insert(end);
+                *since = end.max(*since);
+            }
+        }
     }
 
     pub fn begin_transaction(&mut self, origin: &SourceTransaction) {

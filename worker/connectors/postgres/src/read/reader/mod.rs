@@ -37,7 +37,9 @@ pub const RESET_MONEY_LOCALE: &str = "RESET lc_monetary";
 pub const BEGIN_SNAPSHOT: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE READ READ ONLY";
 /// Query for the current snapshot. As the first statement of a transaction, it establishes the
 /// snapshot for all later reads.
-const SNAPSHOT_QUERY: &str = "SELECT pg_catalog.pg_current_snapshot()::text";
+/// Returns no row on a standby, whose snapshots do not list the open transactions.
+const SNAPSHOT_QUERY: &str =
+    "SELECT pg_catalog.pg_current_snapshot()::text WHERE NOT pg_catalog.pg_is_in_recovery()";
 /// Assumed row size until the first rows have been read.
 const INITIAL_ROW_BYTES: usize = 1 << 10;
 /// Round-trip time per portion in a throttled transfer. Each multiple of this latency adds one more
@@ -134,7 +136,7 @@ impl PostgresReader {
         copies.conn.set_read_deadline(read_deadline_ms(request));
         let mut snapshot = None;
         if request.pinned {
-            snapshot = Some(copies.pin_snapshot(in_transaction).await?);
+            snapshot = Some(copies.pin_snapshot(in_transaction).await?).filter(|it| !it.is_empty());
         } else if request.counted && !in_transaction {
             copies.conn.defer(BEGIN_SNAPSHOT);
         }
