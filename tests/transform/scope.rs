@@ -274,3 +274,32 @@ async fn an_append_does_not_report_damaged_rows_as_verified() {
     let ended = run_with_writes(job, &target, &[("worker-after-commit", &DAMAGE[..])]).await;
     assert!(ended.stderr.contains("ST6001"), "{ended}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filter_without_an_sql_form_spares_other_rows() {
+    let filter = [
+        "--set",
+        "table=[{ name = 't', filter = 'tenant * 2 == 2' }]",
+    ];
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    lab.follow_until_synced(&source, &target, &filter).await;
+    target.exec(&[OTHER_TENANTS]).await;
+    // PostgreSQL logs only the keys of these rows.
+    source.exec(&["DELETE FROM t WHERE id IN (2, 3)"]).await;
+    lab.follow_until_synced(&source, &target, &filter).await;
+    let job = || lab.follow(&source, &target, &filter);
+    source.exec(&["INSERT INTO t VALUES (4711, 1, 1)"]).await;
+    let stopped = job().run().await;
+    assert!(stopped.stderr.contains("(4711)"), "{stopped}");
+    target.exec(&["UPDATE t SET id = 9 WHERE id = 4711"]).await;
+    source
+        .exec(&["TRUNCATE t", "INSERT INTO t VALUES (6, 1, 0)"])
+        .await;
+    let stopped = job().run().await;
+    assert!(stopped.stderr.contains("ST3010"), "{stopped}");
+    job()
+        .args(&["--resync", "--allow-mass-delete", "--complete"])
+        .ok()
+        .await;
+    assert_rows(&target, "t", "3, 6, 9").await;
+}

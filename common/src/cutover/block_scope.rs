@@ -37,8 +37,8 @@ impl BlockScope {
             };
             let predicate = match rows {
                 RowScope::Matching(predicate) => Some(predicate),
-                RowScope::Unknown if side == Side::Target && is_first => None,
-                RowScope::All | RowScope::Unknown => return None,
+                RowScope::Unknown | RowScope::Evaluated if side == Side::Target && is_first => None,
+                _ => return None,
             };
             Some((table_on_side(table, side).place(), predicate))
         });

@@ -10,6 +10,7 @@ pub fn scope_json(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> Value {
     let side = |rows: &RowScope| match rows.predicate() {
         Some(predicate) => json!({ "rows": "matching", "condition": predicate.sql(None) }),
         None if rows.is_all() => json!({ "rows": "all" }),
+        None if *rows == RowScope::Evaluated => json!({ "rows": "matching" }),
         None => json!({ "rows": "unknown" }),
     };
     json!({ "source": side(&scope.source), "target": side(&scope.target), "columns": scope.columns })
@@ -28,7 +29,7 @@ pub fn describe_scope(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> Option<
         (Some(filter), _) => format!("source rows where {filter}, selected by workers"),
     };
     let target = match scope.target {
-        RowScope::Matching(_) => "the target rows that match this filter",
+        RowScope::Matching(_) | RowScope::Evaluated => "the target rows that match this filter",
         RowScope::All => "all target rows, so no other writer may use the table",
         _ => "only the target rows that the job writes",
     };

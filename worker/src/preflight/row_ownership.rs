@@ -140,9 +140,11 @@ pub async fn check_overwrite(
     }
     let mut shared = Vec::new();
     for table in plan.tables.iter().filter(|table| table.has_filter()) {
-        // Without a predicate, any existing row may be one that the filter excludes.
-        let bound = plan.scope(spec, table).target_bound;
-        let scope = bound.map_or(RowScope::Unknown, RowScope::Matching);
+        let scope = match plan.scope(spec, table).target {
+            // Without the filtered values, any existing row may be one that the filter excludes.
+            RowScope::All => RowScope::Unknown,
+            scope => scope,
+        };
         if assume_rows_if_unreadable(may_hold_foreign_rows(target, table, &scope).await)? {
             shared.push(table.target.full_name());
         }

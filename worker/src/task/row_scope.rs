@@ -1,7 +1,8 @@
 //! Limits reads to the rows in a job's scope, and looks for target rows outside it.
 
+use common::base::error_code::{Code, Failure};
 use common::plan::TablePlan;
-use common::plan::scope::{RowScope, TableScope};
+use common::plan::scope::{RowScope, TableScope, TargetFilter};
 use connector_base::{Connector, Error, ReadRequest, Result, TargetTableState};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -47,8 +48,49 @@ pub(crate) async fn may_hold_foreign_rows(
     if scope.is_all() {
         return Ok(false);
     }
+    if let Some(filter) = scope.filter(table) {
+        return Box::pin(has_excluded_rows(target, table, filter))
+            .await
+            .map_err(Error::of_target);
+    }
     let others = scope
         .predicate()
         .map(|own| format!("NOT {}", own.sql(None)));
     Box::pin(has_target_rows(target, table, others)).await
+}
+
+async fn has_excluded_rows(
+    target: &dyn Connector,
+    table: &TablePlan,
+    filter: TargetFilter,
+) -> Result<bool> {
+    if !has_target_rows(target, table, None).await? {
+        return Ok(false);
+    }
+    let mut reader = target.read(ReadRequest::target(table)).await?;
+    while let Some(batch) = reader.next().await? {
+        if filter.own_rows(&batch).rows() < batch.rows() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Fails if a statement that empties the table or a key range could delete rows that fail a filter
+/// without an SQL form. `action` names the cause.
+pub(super) async fn ensure_no_excluded_rows(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    code: Code,
+    action: &str,
+) -> Result<()> {
+    let (target, scope) = (ctx.target()?, table_scope(ctx, table)?.target);
+    if scope != RowScope::Evaluated || !may_hold_foreign_rows(&*target, table, &scope).await? {
+        return Ok(());
+    }
+    let name = table.target.full_name();
+    let what =
+        format!("table {name} holds rows outside the job's scope, which {action} would delete");
+    let fix = "use --resync, which changes only the rows that pass the filter";
+    Err(Error::refused(Failure::new(code, what).fix(fix)))
 }

@@ -101,8 +101,11 @@ impl Plan {
     /// Adds a note for each filtered table in which CDC treats every target row as the job's.
     pub(crate) fn note_exclusive_tables(&mut self, spec: &JobSpec) {
         let filtered = self.tables.iter().filter(|table| table.has_filter());
-        let exclusive = filtered.filter(|table| self.scope(spec, table).target.is_all());
-        let statement = ": the filter has no SQL form on the target, so CDC may delete rows that \
+        let exclusive = filtered.filter(|table| {
+            let scope = self.scope(spec, table);
+            scope.target.is_all() && !scope.source.is_all()
+        });
+        let statement = ": the target lacks the filtered values, so CDC may delete rows that \
                          other writers add to this table; use --target-mode append to share it";
         let notes = Vec::from_iter(exclusive.map(|table| table.source.full_name() + statement));
         self.notes.extend(notes);

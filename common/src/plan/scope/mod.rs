@@ -5,6 +5,7 @@
 
 mod claims;
 mod predicate;
+mod target_filter;
 mod translation;
 
 use std::borrow::Cow;
@@ -13,6 +14,7 @@ pub(super) use self::claims::take_claims;
 pub use self::claims::{noted_shared_tables, record_claim};
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
+pub use self::target_filter::TargetFilter;
 use super::data_loss::{ColumnVerdict, Loss};
 use super::mapping::refresh_accepted_losses;
 use super::partitioner::TableSplit;
@@ -41,6 +43,8 @@ pub enum RowScope {
     #[default]
     All,
     Matching(RowPredicate),
+    /// The target rows that pass a filter without an SQL form; see [`RowScope::filter`].
+    Evaluated,
     /// No SQL condition tells the job's rows from others. The job owns only the rows that it can
     /// prove that it wrote.
     Unknown,
@@ -58,7 +62,15 @@ impl RowScope {
     pub fn predicate(&self) -> Option<&RowPredicate> {
         match self {
             RowScope::Matching(predicate) => Some(predicate),
-            RowScope::All | RowScope::Unknown => None,
+            RowScope::All | RowScope::Evaluated | RowScope::Unknown => None,
+        }
+    }
+
+    /// Compiles the filter that workers must apply to the table's target rows, if there is one.
+    pub fn filter(&self, table: &TablePlan) -> Option<TargetFilter> {
+        match self {
+            RowScope::Evaluated => TargetFilter::compile(table),
+            _ => None,
         }
     }
 }
@@ -91,7 +103,13 @@ impl Plan {
         let needs_predicate = spec.purpose.is_migration() && spec.shares_tables() && !is_archived;
         let target = match target_bound.clone() {
             Some(predicate) if is_known => RowScope::Matching(predicate),
-            None if is_known && !needs_predicate => RowScope::All,
+            None if is_known && !needs_predicate => {
+                let is_exact = TargetFilter::compile(table).is_some_and(|it| it.is_exact(table));
+                match is_exact && !is_archived && !source.is_all() {
+                    true => RowScope::Evaluated,
+                    false => RowScope::All,
+                }
+            }
             _ => RowScope::Unknown,
         };
         let columns = table.written().map(|column| column.name.clone()).collect();

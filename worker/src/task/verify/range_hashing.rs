@@ -211,10 +211,17 @@ impl<'a> RangeReader<'a> {
         let filtered = Arc::new(AtomicU64::new(0));
         let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
         let mut scan = RangeScan::open(self.ctx, end, self.rows_per_second, opening).await?;
+        let filter = match end {
+            MonitoredSide::Source => None,
+            MonitoredSide::Target => self.scope.target.filter(&self.table),
+        };
         while let Some(batch) = scan.next_batch().await? {
             self.check_width(end, &batch)?;
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
-            visit(&batch);
+            match &filter {
+                Some(filter) => visit(&filter.own_rows(&batch)),
+                None => visit(&batch),
+            }
             if end == MonitoredSide::Source {
                 self.ctx.meter.add_rows(rows, bytes);
             }

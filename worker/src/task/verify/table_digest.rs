@@ -141,8 +141,15 @@ async fn compute_digest(
         let opening = target.read(request);
         RangeScan::open(ctx, MonitoredSide::Target, None, opening).await?
     };
-    while let Some(batch) = scan.next_batch().await? {
+    let filter = row_scope::table_scope(ctx, table)?
+        .target
+        .filter(table)
+        .filter(|_| !at_source);
+    while let Some(mut batch) = scan.next_batch().await? {
         let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
+        if let Some(filter) = &filter {
+            batch = filter.own_rows(&batch);
+        }
         (fingerprint, _) = fingerprint.add(batch).await?;
         scan.throttle(rows, bytes).await;
         ctx.meter.add_rows(rows, bytes);

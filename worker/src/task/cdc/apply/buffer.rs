@@ -35,7 +35,7 @@ use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
-use super::{cascade_recopy, deferrable_keys, orphan_row_cleanup, table_errors};
+use super::{cascade_recopy, deferrable_keys, foreign_rows, orphan_row_cleanup, table_errors};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
@@ -597,8 +597,13 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Applies a batch, followed by the re-read values and foreign key actions that depend on it.
-    async fn write_batch(&mut self, batch: Vec<TableChanges>, summary: BatchSummary) -> Result<()> {
+    async fn write_batch(
+        &mut self,
+        mut batch: Vec<TableChanges>,
+        summary: BatchSummary,
+    ) -> Result<()> {
         fault_injection::point(Fault::FollowBeforeApply).await?;
+        Box::pin(foreign_rows::protect(self.ctx, &self.session, &mut batch)).await?;
         let applied = self.session.apply_batch(batch).await;
         let (mut missing, mut entered) = (Vec::new(), Vec::new());
         for (no, keys) in self.record_outcome(&summary, applied)? {
@@ -646,6 +651,7 @@ impl<'a> ApplyBuffer<'a> {
         if !summary.required.is_empty()
             || !summary.replaced.is_empty()
             || self.rereader.has_scheduled()
+            || foreign_rows::are_at_risk(&self.session, &batch)
             || self.cascades.has_pending()
         {
             // Further changes depend on the result, so they cannot share the batch's request.

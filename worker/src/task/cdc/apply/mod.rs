@@ -9,6 +9,7 @@ mod cascade_tracker;
 mod cascade_writer;
 mod checkpoint;
 mod deferrable_keys;
+mod foreign_rows;
 mod keyless_snapshot_filter;
 mod orphan_row_cleanup;
 mod source_clock;

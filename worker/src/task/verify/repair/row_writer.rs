@@ -145,7 +145,9 @@ impl<'a> RepairWriter<'a> {
         match operation {
             RepairOperation::Delete => changes.net.deletes = keys,
             // A row that the job does not own may have the key.
-            RepairOperation::Insert if self.strict || self.scope.is_unknown() => {
+            RepairOperation::Insert
+                if self.strict || matches!(self.scope, RowScope::Unknown | RowScope::Evaluated) =>
+            {
                 (changes.net.strict, changes.net.inserts) = (true, batch);
             }
             RepairOperation::Insert => (changes.net.deletes, changes.net.inserts) = (keys, batch),
