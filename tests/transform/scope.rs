@@ -303,3 +303,34 @@ async fn a_filter_without_an_sql_form_spares_other_rows() {
         .await;
     assert_rows(&target, "t", "3, 6, 9").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_partitions_inherit_the_filter() {
+    const TABLES: &str =
+        "CREATE TABLE t (id int PRIMARY KEY, tenant int, v int) PARTITION BY RANGE (id);
+        CREATE TABLE low PARTITION OF t FOR VALUES FROM (0) TO (5);
+        CREATE TABLE high PARTITION OF t DEFAULT";
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    source
+        .exec(&[
+            "DROP TABLE t",
+            TABLES,
+            "INSERT INTO t VALUES (1, 1, 0), (2, 1, 0), (3, 2, 0), (7, 2, 0)",
+        ])
+        .await;
+    lab.follow_until_synced(&source, &target, &FILTER).await;
+    target.exec(&[OTHER_TENANTS]).await;
+    source
+        .exec(&["UPDATE t SET id = id + 10 WHERE id > 1"])
+        .await;
+    lab.follow(&source, &target, &FILTER)
+        .args(&["--complete"])
+        .ok()
+        .await;
+    assert_rows(&target, "low", "1, 3").await;
+    assert_rows(&target, "high", "12, 4711").await;
+    command(&lab, "verify", &source, &target)
+        .args(&FILTER)
+        .ok()
+        .await;
+}

@@ -384,7 +384,7 @@ pub fn build_plan_among(
     prepare_canonical_reads(&mut catalog, spec, &mut notes);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
-    let spec = &with_derived_rules(spec, &catalog, others);
+    let spec = &with_derived_rules(spec, &catalog, others)?;
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
@@ -435,17 +435,23 @@ pub fn build_plan_among(
     finish_partitioning(plan, heaps, spec, writers)
 }
 
-/// Returns the job with the rules of its planned tables and the renames that match existing ones.
-fn with_derived_rules(spec: &JobSpec, catalog: &Catalog, others: &[TablePlan]) -> JobSpec {
+/// Returns the job with the rules of its planned tables, the filters that table partitions inherit,
+/// and the renames that match existing tables.
+fn with_derived_rules(
+    spec: &JobSpec,
+    catalog: &Catalog,
+    others: &[TablePlan],
+) -> Result<JobSpec, Failure> {
     let sources = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
     let existing = catalog.there.as_ref().map_or(&[][..], |it| &it.tables);
-    let spec = with_planned_rules(spec, others, &sources);
-    naming::add_case_renames(
+    let mut spec = with_planned_rules(spec, others, &sources);
+    scope::inherit_filters(&mut spec, catalog.source.engine, &sources, others)?;
+    Ok(naming::add_case_renames(
         &spec,
         &sources,
         existing,
         (catalog.source.engine, catalog.target.engine),
-    )
+    ))
 }
 
 /// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.

@@ -188,7 +188,7 @@ fn needs_existing_definition(
     (source, target): (&EndpointFacts, &EndpointFacts),
 ) -> bool {
     source.engine != target.engine
-        || origin.rule.is_some()
+        || (origin.rule.is_some() && table.member.is_none())
         || (flavors_differ(source, target)
             && existing_tables::existing_table_differs(table, existing, target))
 }
@@ -231,9 +231,9 @@ fn map_within_engine(
     let engine = facts.engine;
     let mut table = source.clone();
     let origin = find_origin(spec, source);
-    let mut changed = origin
-        .rule
-        .is_some_and(|rule| !rule.only_filters() || source.member.is_some());
+    let mut changed = origin.rule.is_some_and(|rule| {
+        !rule.only_filters() || (source.member.is_some() && spec.target.is_archive())
+    });
     for column in &mut table.columns {
         let encoding = conversions::choose_encoding(spec, facts, &origin, column);
         if let Some(cast) = find_cast(spec, &origin, column) {
@@ -252,7 +252,7 @@ fn map_within_engine(
         if source.member.is_some() {
             mapping.tables.push(format!(
                 "{}: rules and casts are not supported on partitioned tables when source and \
-                 target use the same engine",
+                 target use the same engine, except for a row filter outside a backup",
                 source.full_name()
             ));
         }

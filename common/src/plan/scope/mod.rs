@@ -4,6 +4,7 @@
 //! difference. The scope is a function of the plan, so all workers agree on it.
 
 mod claims;
+mod partitions;
 mod predicate;
 mod target_filter;
 mod translation;
@@ -12,6 +13,7 @@ use std::borrow::Cow;
 
 pub(super) use self::claims::take_claims;
 pub use self::claims::{noted_shared_tables, record_claim};
+pub(super) use self::partitions::inherit_filters;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
 pub use self::target_filter::TargetFilter;

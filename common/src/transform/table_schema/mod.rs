@@ -12,7 +12,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::engine::{RenameOutcome, type_name_parser};
 use crate::plan::naming;
 use crate::schema::{
-    CanonicalType, Catalog, CellForm, Column, Engine, SchemaObject, TableSchema,
+    CanonicalType, Catalog, CellForm, Column, Engine, PartitionRole, SchemaObject, TableSchema,
     object_dependencies,
 };
 use crate::spec::job::JobSpec;
@@ -68,7 +68,9 @@ pub fn transform_tables_among(
     shaping.notes.extend(unused_cast_notes(&sources, spec));
     for source in &sources {
         let rule = rule_of(source);
-        let form = if rule.is_none() && keeps_definition(source) {
+        // In canonical form, a partitioned table would repeat the rows of its table partitions.
+        let is_root = source.member == Some(PartitionRole::Root);
+        let form = if (rule.is_none() || is_root) && keeps_definition(source) {
             CellForm::Native
         } else {
             CellForm::Canonical

@@ -206,7 +206,7 @@ impl ApplyBackend for PostgresApplier {
             privileges: InitialPrivileges::new(&self.host),
             lease: self.work.current.clone(),
             schema: self.host.schema.clone(),
-            same_engine: has_postgres_ddl(table),
+            same_engine: table.keeps_definition(),
         };
         alter_table::alter_table(&mut ddl, before, table, &self.tables).await?;
         Ok(ddl.session)
@@ -220,7 +220,7 @@ impl ApplyBackend for PostgresApplier {
             schema: self.host.schema.clone(),
             same_engine: tables
                 .iter()
-                .any(|exchange| has_postgres_ddl(&exchange.table)),
+                .any(|exchange| exchange.table.keeps_definition()),
         };
         reload_table_swap::swap_tables(&mut at, tables, &self.tables).await?;
         Ok(at.session)
@@ -229,10 +229,4 @@ impl ApplyBackend for PostgresApplier {
     async fn detach(&mut self, session: &mut PgSession, partition: &TablePlan) -> Result<()> {
         alter_table::detach_from_parents(session, &partition.target, &self.host.schema).await
     }
-}
-
-/// Returns whether the table is transferred in native form, in which case the source's DDL is valid
-/// PostgreSQL.
-fn has_postgres_ddl(table: &TablePlan) -> bool {
-    table.form == common::schema::CellForm::Native
 }
