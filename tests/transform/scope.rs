@@ -334,3 +334,39 @@ async fn table_partitions_inherit_the_filter() {
         .ok()
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unlogged_cascades_stay_within_the_scope() {
+    const CHILD: &str = "CREATE TABLE c (id int PRIMARY KEY, tenant int, v int, t int";
+    let (lab, source, target) = tenants(Kind::Mariadb).await;
+    source
+        .exec(&[
+            format!("{CHILD}, FOREIGN KEY (t) REFERENCES t (id) ON DELETE CASCADE)").as_str(),
+            "INSERT INTO c SELECT id, 1, 0, id FROM t",
+        ])
+        .await;
+    target
+        .exec(&[
+            TABLE,
+            OTHER_TENANTS,
+            &format!("{CHILD})"),
+            "INSERT INTO c VALUES (9, 9, 0, 3)",
+        ])
+        .await;
+    let rules =
+        "table=[{ name = 't', filter = 'tenant == 1' }, { name = 'c', filter = 'tenant == 1' }]";
+    let options = [["--set", rules], APPEND].concat();
+    lab.follow_until_synced(&source, &target, &options).await;
+    // A parent that only leaves the filter keeps its children.
+    source
+        .exec(&[
+            "DELETE FROM t WHERE id IN (1, 3)",
+            "UPDATE t SET tenant = 2",
+        ])
+        .await;
+    lab.follow(&source, &target, &options)
+        .args(&["--complete"])
+        .ok()
+        .await;
+    assert_rows(&target, "c", "2, 9").await;
+}

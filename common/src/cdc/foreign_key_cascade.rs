@@ -10,6 +10,7 @@ use super::net_changes::OwnedRow;
 use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
+use crate::plan::scope::identifying_filter;
 use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
@@ -114,6 +115,14 @@ pub fn unsupported_cascade_reason(
         let mut columns = table.columns.iter();
         columns.all(|column| !contains_column(&column.name, names) || supports_exact_lookup(column))
     };
+    // A plain copy can read a snapshot instead, which needs no emulation.
+    let is_identified = |table: &TableSchema| {
+        spec.follow != FollowMode::Auto && identifying_filter(spec, table).is_some()
+    };
+    let is_filtered = |table: &TableSchema| {
+        spec.rule_of(table)
+            .is_some_and(|rule| rule.filter.is_some())
+    };
     if spec.target.is_archive() {
         // Parent rows are deleted routinely, so such a backup reads a snapshot and starts no chain. Keys are rarely
         // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.
@@ -121,12 +130,18 @@ pub fn unsupported_cascade_reason(
         let deletes = must_not_fail && parse_action(&key.on_delete).is_some();
         (deletes || spec.allow_changing_source)
             .then_some("cascades cannot be applied to an archive")
-    } else if spec.shares_tables() {
+    } else if spec.shares_tables() && !sides.iter().all(|(table, _)| is_identified(table)) {
         Some("the target table may also contain rows from other sources")
+    } else if sides.iter().any(|(table, _)| is_filtered(table)) && !is_identified(child) {
+        Some(
+            "the job's rules filter rows, which requires --follow and a filter with an SQL form on the child table",
+        )
+    } else if changes_filtered_column(spec, child, key) {
+        Some("the action can change a column that the child table's filter reads")
     } else if [&key.on_delete, &key.on_update].contains(&&"SET DEFAULT".to_owned()) {
         Some("SET DEFAULT is not emulated on the target")
     } else if sides.iter().any(is_changed) {
-        Some("the job's rules filter rows, or change or use the values of the foreign key")
+        Some("the job's rules change or use the values of the foreign key")
     } else if !sides.iter().all(is_plain) {
         Some(
             "a foreign key column is generated, or its type is not boolean, integer, text, \
@@ -137,11 +152,23 @@ pub fn unsupported_cascade_reason(
     }
 }
 
+/// Returns whether an action could move child rows into or out of their filter.
+fn changes_filtered_column(spec: &JobSpec, child: &TableSchema, key: &ForeignKey) -> bool {
+    let updates = parse_action(&key.on_update).is_some() || key.on_delete == "SET NULL";
+    updates
+        && identifying_filter(spec, child).is_some_and(|filter| {
+            filter
+                .columns()
+                .iter()
+                .any(|name| contains_column(name, &key.columns))
+        })
+}
+
 fn rule_affects_columns(rule: &TableRule, names: &[String]) -> bool {
     let is_changed = |column: &ColumnRule| {
         contains_column(&column.column, names) && (column.drop || column.changes_values())
     };
-    rule.filter.is_some() || !rule.computed.is_empty() || rule.columns.iter().any(is_changed)
+    !rule.computed.is_empty() || rule.columns.iter().any(is_changed)
 }
 
 /// Returns whether every engine stores the column's values exactly, so that rows can be looked up

@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::scope::{RowScope, record_claim};
 use common::plan::{Plan, build_plan};
-use common::schema::{Catalog, TableSchema};
+use common::schema::Catalog;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Result, TargetTableState};
@@ -62,7 +62,7 @@ async fn claim_rows(
                 "no filter"
             }
             None => "the filter has no SQL form on the target",
-            Some(own) if !own.selects_values(&key_columns(&table.target)) => {
+            Some(own) if !own.selects_values(&table.target) => {
                 "the filter selects no particular values"
             }
             Some(own) => {
@@ -103,18 +103,6 @@ async fn claim_rows(
         .fix(
             "-- give each table a filter that selects only this job's rows, such as tenant_id == 7",
         ))
-}
-
-/// Returns the columns of a table's primary, unique and foreign keys.
-fn key_columns(table: &TableSchema) -> Vec<String> {
-    let mut names = table.primary_key.clone();
-    for index in table.indexes.iter().filter(|index| index.unique) {
-        names.extend(index.columns.iter().map(|column| column.name.clone()));
-    }
-    for key in &table.foreign_keys {
-        names.extend_from_slice(&key.columns);
-    }
-    names
 }
 
 fn contested_rows_check(tables: &[String]) -> Check {

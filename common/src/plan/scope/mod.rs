@@ -22,7 +22,7 @@ use super::mapping::refresh_accepted_losses;
 use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
-use crate::schema::{CanonicalType, Column, Engine};
+use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::transform::expression::Expression;
 
@@ -147,6 +147,21 @@ impl Plan {
                 && claimed == self.tables.len()
                 && self.tables.iter().all(TablePlan::has_filter))
     }
+}
+
+/// Returns a source table's filter if it can be expected, before planning, to identify the job's
+/// target rows in SQL.
+pub(crate) fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPredicate> {
+    let rule = spec.rule_of(table)?;
+    let filter = translation::translate_filter(rule.filter.as_ref()?, table)?;
+    let unchanged = |test: &ColumnTest| {
+        rule.of(&test.column.name)
+            .is_none()
+            .then(|| test.column.clone())
+    };
+    let predicate = RowPredicate::bind(&filter, spec.source.engine()?, &unchanged)?;
+    let is_claimed = predicate.selects_values(table) && !spec.overwrite_active_target;
+    (is_claimed || !spec.shares_tables()).then_some(predicate)
 }
 
 /// A verification is planned as if every loss were accepted, but must have its migration's scope.

@@ -4,7 +4,7 @@
 //! therefore count as false: the predicate holds exactly if the filter returns true.
 
 use crate::engine::predicate_syntax::{in_list_sql, is_canonical_uuid};
-use crate::schema::{CanonicalType, Column, Engine};
+use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::transform::expression::check_bounds;
 
 /// A condition on the rows of one table that means the same in CEL and in the SQL of its engine.
@@ -131,10 +131,17 @@ impl RowPredicate {
     }
 
     /// Returns whether the predicate selects particular values, as for a tenant or shard. One that
-    /// only excludes values, tests flags, or tests a range or text outside `key` is likely to match
+    /// only excludes values, tests flags, or tests a range or text outside a key is likely to match
     /// the rows of other writers too.
-    pub fn selects_values(&self, key: &[String]) -> bool {
-        self.root.selects_values(key)
+    pub fn selects_values(&self, table: &TableSchema) -> bool {
+        let mut names = table.primary_key.clone();
+        for index in table.indexes.iter().filter(|index| index.unique) {
+            names.extend(index.columns.iter().map(|column| column.name.clone()));
+        }
+        for key in &table.foreign_keys {
+            names.extend_from_slice(&key.columns);
+        }
+        self.root.selects_values(&names)
     }
 }
 

@@ -60,7 +60,7 @@ pub struct ReplicatedTable {
     pub is_unordered: bool,
     /// Number of columns in the rows that are written.
     pub columns: usize,
-    transform: Option<Transform>,
+    pub transform: Option<Transform>,
     /// The target rows that the job owns.
     pub scope: RowScope,
     /// Whether the filter reads only the key, which every change includes.

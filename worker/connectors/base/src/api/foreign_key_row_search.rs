@@ -6,7 +6,7 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::{Column, TableSchema};
+use common::schema::{Column, Engine, TableSchema};
 
 use super::error::{Error, Result};
 use super::row_reader::ReadRequest;
@@ -77,6 +77,18 @@ impl RowSearch {
             table.columns = columns.into_iter().cloned().collect();
         }
         request
+    }
+
+    /// Returns what follows `WHERE`: the condition, the table's row filter and the limit.
+    pub fn clause(&self, plan: &TablePlan, engine: Engine, condition: &str) -> String {
+        let own = plan
+            .target_predicate(engine)
+            .map(|own| format!(" AND {}", own.sql(None)));
+        format!(
+            "({condition}){} LIMIT {}",
+            own.unwrap_or_default(),
+            self.limit
+        )
     }
 
     /// Returns the timeout for the target's response in milliseconds. Finding orphan rows takes as

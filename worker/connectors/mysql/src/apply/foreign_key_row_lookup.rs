@@ -3,7 +3,7 @@
 
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::{CellForm, Column};
+use common::schema::{CellForm, Column, Engine};
 use connector_base::api::foreign_key_row_search::{
     RowSearch, SearchCondition, columns_at, columns_named, find_table_plan, orphan_condition,
 };
@@ -32,7 +32,7 @@ pub async fn search_target(
             orphan_condition((&names[0], &columns), (&names[1], &referenced), quote_ident)
         }
     };
-    let which = format!("{condition} LIMIT {}", search.limit);
+    let which = search.clause(plan, Engine::Mysql, &condition);
     session.read_deadline_ms = search.deadline_ms();
     read_matching_rows(session, database, &search.request(plan), &which).await
 }

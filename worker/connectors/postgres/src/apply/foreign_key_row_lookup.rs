@@ -2,7 +2,7 @@
 
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
-use common::schema::TableSchema;
+use common::schema::{Engine, TableSchema};
 use connector_base::Result;
 use connector_base::api::foreign_key_row_search::{
     RowSearch, SearchCondition, columns_at, find_table_plan, orphan_condition,
@@ -47,7 +47,7 @@ pub async fn search_rows(
             orphan_condition((&names[0], &columns), (&names[1], &referenced), ident)
         }
     };
-    let which = format!("{condition} LIMIT {}", search.limit);
+    let which = search.clause(plan, Engine::Postgres, &condition);
     session.read_deadline_ms = search.deadline_ms();
     read_matching_rows(session, host, &search.request(plan), vec![which]).await
 }

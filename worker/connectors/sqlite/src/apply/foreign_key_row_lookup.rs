@@ -2,6 +2,7 @@
 
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::Engine;
 use connector_base::Result;
 use connector_base::api::foreign_key_row_search::{
     RowSearch, SearchCondition, columns_at, find_table_plan, orphan_condition,
@@ -44,8 +45,8 @@ pub async fn lookup_rows(
     let (layout, list) = SqliteRowDecoder::new(&search.request(plan), session.is_utf16().await?)?;
     let (list, table) = (list.join(", "), quote(&plan.target.name));
     let sql = format!(
-        "SELECT {list} FROM {table} AS s WHERE {condition} LIMIT {}",
-        search.limit
+        "SELECT {list} FROM {table} AS s WHERE {}",
+        search.clause(plan, Engine::Sqlite, &condition)
     );
     let location = session.error_context();
     let reading = session.call(move |conn| {

@@ -313,6 +313,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
         let checked = !batch.unchecked;
+        let causes = self.cascades.unfiltered_changes(table, &batch)?;
         let images = self
             .keyless
             .remove_copied_rows(source, &table.plan, batch, &mut pending.truncated)
@@ -322,11 +323,16 @@ impl<'a> ApplyBuffer<'a> {
             });
         let images = images.map_err(|error| self.session.table_error(no, error))?;
         self.checkpoints.pending.touched.insert(no);
+        let mut images = images.into_iter();
+        for (cause, is_kept) in causes {
+            let image = if is_kept { images.next() } else { None };
+            Box::pin(self.add_with_cascades(source, no, image, Some(cause), checked)).await?;
+        }
         for image in images {
             if self.cascades.foreign_keys.keys().is_empty() {
                 self.add_change(no, image).await?;
             } else {
-                Box::pin(self.add_with_cascades(source, no, image, checked)).await?;
+                Box::pin(self.add_with_cascades(source, no, Some(image), None, checked)).await?;
             }
         }
         if self.bytes >= limits::APPLY_BUFFER_BYTES {
@@ -348,25 +354,34 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Buffers a change and its foreign key actions. `checked` is whether the source enforced foreign keys.
+    /// `cause` is the change before the row filter, if that may have altered or removed it.
     async fn add_with_cascades(
         &mut self,
         source: &dyn Connector,
         no: TableNo,
-        image: RowChange,
+        image: Option<RowChange>,
+        cause: Option<RowChange>,
         checked: bool,
     ) -> Result<()> {
+        let Some(cause) = cause.as_ref().or(image.as_ref()) else {
+            return Ok(());
+        };
         let is_ordered = self.ordered_tables.contains(&no);
-        let may_reorder = self.strict && checked && !is_ordered;
+        // Only strict mode rejects a change that has wrongly overtaken an action.
+        let may_reorder = self.session.tables[&no].is_strict(self.strict) && checked && !is_ordered;
         if self
             .cascades
-            .must_run_before(&self.session.tables, no, &image, may_reorder)
+            .must_run_before(&self.session.tables, no, cause, may_reorder)
         {
             self.flush().await?;
         }
-        let mut actions = self.cascades.triggered_by(no, &image, checked);
-        let resumed = self.cascades.take_deferred(no, image.new.as_ref());
-        let op = image.op;
-        let added = self.add_change(no, image).await;
+        let mut actions = self.cascades.triggered_by(no, cause, checked);
+        let resumed = self.cascades.take_deferred(no, cause.new.as_ref());
+        let op = cause.op;
+        let added = match image {
+            Some(image) => self.add_change(no, image).await,
+            None => Ok(()),
+        };
         if added.is_err() && self.cascades.affects(no) && !is_ordered {
             self.order_conflict.get_or_insert(no);
         }

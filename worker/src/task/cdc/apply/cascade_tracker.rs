@@ -16,9 +16,9 @@ use std::hash::BuildHasher;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::Checkpoint;
 use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades, project_row};
-use common::cdc::net_changes::OwnedRow;
+use common::cdc::net_changes::{OwnedRow, iter_changes};
+use common::cdc::{ChangeBatch, ChangeOp, Checkpoint};
 use common::plan::TablePlan;
 use common::schema::{CanonicalType, TableSchema};
 use connector_base::api::foreign_key_row_search::columns_at;
@@ -26,7 +26,7 @@ use connector_base::{Error, Result};
 
 use super::keyless_snapshot_filter::KeylessSnapshots;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::row_transform::{ReplicatedTables, RowChange};
+use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, RowChange};
 
 /// Maximum number of parent values to remember. Verification finds differences caused by any others.
 const TRACKED_VALUES_MAX: usize = 2_000_000;
@@ -36,6 +36,25 @@ pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Resul
     let cascades = Cascades::of(tables);
     if cascades.keys().is_empty() || ctx.source()?.followable()?.logs_cascades().await? {
         return Ok(Cascades::default());
+    }
+    for child in cascades
+        .keys()
+        .iter()
+        .map(|key| &tables[key.child.0 as usize])
+    {
+        // Only the plan shows whether a conversion keeps the target from evaluating the filter.
+        let spec = &ctx.job.spec;
+        let is_applied = spec.purpose.is_migration() && !spec.target.is_archive();
+        if is_applied
+            && child.has_filter()
+            && ctx.plan()?.scope(spec, child).target.predicate().is_none()
+        {
+            let name = child.source.full_name();
+            let what = format!(
+                "cannot reproduce cascades to {name}: its filter does not identify the job's target rows"
+            );
+            return Err(Error::permanent(Code::LogUnusable, what));
+        }
     }
     Ok(cascades)
 }
@@ -104,6 +123,45 @@ impl CascadeTracker {
             self.foreign_keys.follow(no, change, &mut actions);
         }
         actions
+    }
+
+    /// Returns the changes of a filtered parent table as its foreign keys see them, each with whether
+    /// the filter keeps it. A row that leaves the filter triggers no action, but an excluded one can.
+    pub fn unfiltered_changes(
+        &self,
+        table: &ReplicatedTable,
+        batch: &ChangeBatch,
+    ) -> Result<Vec<(RowChange, bool)>> {
+        let keys = self.foreign_keys.to(table.no);
+        let columns = Vec::from_iter(keys.flat_map(|(_, key)| key.referenced.iter().copied()));
+        let Some(transform) = table
+            .transform
+            .as_ref()
+            .filter(|it| it.filters() && !columns.is_empty())
+        else {
+            return Ok(Vec::new());
+        };
+        let mut changes = Vec::new();
+        for (op, old, new, _) in iter_changes(batch) {
+            let mut is_kept = op == ChangeOp::Truncate;
+            for row in old.iter().chain(&new) {
+                is_kept |= transform.selects(row).map_err(Error::refused)?;
+            }
+            // No child on the target references a value that the target cannot store.
+            let [old, new] = [old, new].map(|row| transform.key(&row?, &columns).ok());
+            let (unchanged, unknown) = (Vec::new(), Vec::new());
+            changes.push((
+                RowChange {
+                    op,
+                    old,
+                    new,
+                    unchanged,
+                    unknown,
+                },
+                is_kept,
+            ));
+        }
+        Ok(changes)
     }
 
     /// Returns whether the pending actions must run before this change is buffered.

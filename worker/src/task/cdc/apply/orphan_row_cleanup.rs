@@ -114,7 +114,10 @@ async fn source_orphans(
         let chunk = to_batch(key.columns.len(), chunk);
         // Read the children first, so that a parent inserted between the reads is seen.
         let children = matching_values(source, child, &key.columns, &chunk).await?;
-        if !children.is_empty() {
+        if parent.has_filter() {
+            // The target lacks the parents that the filter excludes.
+            orphans.extend(children);
+        } else if !children.is_empty() {
             let parents = matching_values(source, parent, &key.references_columns, &chunk).await?;
             orphans.extend(children.difference(&parents).cloned());
         }
