@@ -200,6 +200,19 @@ impl ClusterClient {
     /// Returns the job's options, and the job file's throttling settings if `sterna set` has
     /// overridden them.
     pub async fn spec_status(&self, name: &str) -> Result<SpecStatus> {
+        self.get_spec(name).await
+    }
+
+    /// Returns the tables of unknown ownership that a verification has compared.
+    pub async fn shared_tables(&self, job: &JobStatus) -> Result<Vec<String>> {
+        if job.verify.is_none() {
+            return Ok(Vec::new());
+        }
+        let extension: JobSpecExtension = self.get_spec(&job.job).await?;
+        Ok(extension.shared_tables)
+    }
+
+    async fn get_spec<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
         let job = name.to_owned();
         self.call(async |mut admin: AdminStub| {
             let job = job.clone();

@@ -3,7 +3,6 @@
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
-use common::plan::scope::noted_shared_tables;
 use common::spec::job::JobSpec;
 use common::status::{API_VERSION, VerifyStatus};
 use common::verify::{RowDifference, TableRange};
@@ -40,7 +39,12 @@ pub struct PlannedRange {
 }
 
 /// Atomically writes a repair plan for the differences that a verification found.
-pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus, notes: &[String]) -> Result<()> {
+pub fn write(
+    path: &Path,
+    spec: &JobSpec,
+    verify: &VerifyStatus,
+    shared_tables: &[String],
+) -> Result<()> {
     let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
         range: found.range.clone(),
         counts: serde_json::json!(found.counts),
@@ -54,7 +58,7 @@ pub fn write(path: &Path, spec: &JobSpec, verify: &VerifyStatus, notes: &[String
             notify: None,
             ..spec.clone()
         },
-        shared_tables: noted_shared_tables(notes),
+        shared_tables: shared_tables.to_vec(),
         ranges: verify.differing.iter().map(range).collect(),
     };
     let text = serde_json::to_string_pretty(&plan)

@@ -90,6 +90,8 @@ pub struct FinishedJob {
     pub is_stale: bool,
     /// The file of the definitions that the job left behind, if one was written.
     pub omission_file: Option<PathBuf>,
+    /// For a verification, the tables of unknown ownership.
+    pub shared_tables: Vec<String>,
     dir: StateDir,
 }
 
@@ -158,10 +160,12 @@ pub async fn run_job(
             status,
             is_stale,
             omission_file,
+            shared_tables,
         } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
             is_stale,
             omission_file,
+            shared_tables,
             dir,
         })),
     })
@@ -186,6 +190,7 @@ enum WatchOutcome {
         status: Box<JobStatus>,
         is_stale: bool,
         omission_file: Option<PathBuf>,
+        shared_tables: Vec<String>,
     },
 }
 
@@ -245,7 +250,8 @@ async fn start_and_watch(
         status = watch_job((embedded, &client), (options, dir), hint, progress) => {
             let status = Box::new(status?);
             let omission_file = write_omissions(&client, options, dir, &status).await;
-            return Ok(WatchOutcome::Done { status, is_stale, omission_file });
+            let shared_tables = client.shared_tables(&status).await?;
+            return Ok(WatchOutcome::Done { status, is_stale, omission_file, shared_tables });
         }
         stop = signals.wait_for_stop() => stop,
     };

@@ -47,7 +47,7 @@ pub struct PlanStrategy {
     /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
-    /// For an append, verification or repair, the source names of the tables of unknown ownership.
+    /// The source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
 }

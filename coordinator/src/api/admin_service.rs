@@ -303,16 +303,34 @@ impl AdminService {
     }
 
     async fn show_spec(&self, request: v1::GetJobRequest) -> Reply {
+        #[derive(Serialize)]
+        struct ExtendedSpec {
+            #[serde(flatten)]
+            status: status::SpecStatus,
+            #[serde(flatten)]
+            extension: JobSpecExtension,
+        }
         self.shared.confirm_leadership().await?;
         let read = |state: &State| {
             if let Some(retired) = state.retired_job(&request.job) {
                 return Some(json_reply(&retired.spec.redacted()));
             }
             let job = state.job(find_job_id(state, &request.job)?)?;
-            Some(json_reply(&status::SpecStatus {
+            let status = status::SpecStatus {
                 spec: job.spec.redacted(),
                 declared_throttle: job.declared_throttle.clone(),
-            }))
+            };
+            let mut extension = JobSpecExtension::default();
+            if let Some(plan) = job
+                .plan
+                .as_ref()
+                .filter(|_| !job.spec.purpose.is_migration())
+            {
+                extension
+                    .shared_tables
+                    .extend(plan.strategy.shared_tables.iter().cloned());
+            }
+            Some(json_reply(&ExtendedSpec { status, extension }))
         };
         let spec = self.shared.consensus.with_state(read);
         spec.ok_or_else(|| no_such_job(&request.job))

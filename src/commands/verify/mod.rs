@@ -55,7 +55,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
-            let exit = report_result(&ended.status, &spec, &args, global)?;
+            let exit = report_result(&ended.status, &spec, &ended.shared_tables, &args, global)?;
             ended.mark_reported();
             Ok(exit)
         }
@@ -162,12 +162,13 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
 fn report_result(
     status: &JobStatus,
     spec: &JobSpec,
+    shared_tables: &[String],
     args: &VerifyArgs,
     global: &GlobalArgs,
 ) -> Result<u8> {
     let report = VerifyReport::from_status(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
-        repair_plan_file::write(path, spec, report.verify, &status.notes)?;
+        repair_plan_file::write(path, spec, report.verify, shared_tables)?;
     }
     if let Some(path) = &args.html {
         html::write_atomically(path, &verify_report::render_html(&report))?;

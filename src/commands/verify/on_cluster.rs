@@ -37,7 +37,8 @@ pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -
     match end {
         Ok((status, spec)) => {
             crate::embedded::require_completed(&status)?;
-            report_result(&status, &spec, args, global)
+            let shared_tables = client.shared_tables(&status).await?;
+            report_result(&status, &spec, &shared_tables, args, global)
         }
         Err(stop) => Ok(report_detached(
             submitted.as_deref().unwrap_or(name),

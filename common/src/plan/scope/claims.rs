@@ -14,18 +14,6 @@ use crate::spec::job::{FollowMode, JobSpec};
 /// [`Catalog`] is a released type, so a claim travels as an object without statements.
 const CLAIM_KIND: &str = "row claim";
 
-/// Ends the note from which a repair plan learns that a table is shared. It must not be reworded.
-const SHARED_NOTE_SUFFIX: &str =
-    ": rows that exist only on the target are ignored, because they may belong to another writer";
-
-/// Returns the tables of unknown ownership, given the notes of a verification.
-pub fn noted_shared_tables(notes: &[String]) -> Vec<String> {
-    let names = notes
-        .iter()
-        .filter_map(|note| note.strip_suffix(SHARED_NOTE_SUFFIX));
-    names.map(str::to_owned).collect()
-}
-
 /// Records that no target row matches the filter of the source table with this full name.
 pub fn record_claim(catalog: &mut Catalog, table: String) {
     catalog.objects.push(SchemaObject {
@@ -111,27 +99,18 @@ impl Plan {
         self.notes.extend(notes);
     }
 
-    /// Adds a note for each table in which a comparison cannot recognize extra rows.
+    /// Lists and notes the tables in which a comparison cannot recognize extra rows.
     pub(crate) fn note_unknown_ownership(&mut self, spec: &JobSpec) {
         let unknown = self
             .tables
             .iter()
             .filter(|table| self.scope(spec, table).target.is_unknown());
-        let notes =
-            Vec::from_iter(unknown.map(|table| table.source.full_name() + SHARED_NOTE_SUFFIX));
-        self.notes.extend(notes);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stored_notes_name_the_shared_tables() {
-        let stored = "a.b: rows that exist only on the target are ignored, because they may \
-                      belong to another writer";
-        let notes = [stored, "c: another note"].map(str::to_owned);
-        assert_eq!(noted_shared_tables(&notes), ["a.b"]);
+        for name in Vec::from_iter(unknown.map(|table| table.source.full_name())) {
+            self.notes.push(format!(
+                "{name}: rows that exist only on the target are ignored, because they may belong \
+                 to another writer"
+            ));
+            self.strategy.shared_tables.insert(name);
+        }
     }
 }

@@ -11,8 +11,8 @@ mod translation;
 
 use std::borrow::Cow;
 
+pub use self::claims::record_claim;
 pub(super) use self::claims::take_claims;
-pub use self::claims::{noted_shared_tables, record_claim};
 pub(super) use self::partitions::inherit_filters;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
