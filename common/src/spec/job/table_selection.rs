@@ -136,7 +136,8 @@ impl JobSpec {
     }
 
     /// Returns whether an existing target object must be kept even if it differs. A restore of
-    /// selected tables must not revert the types and routines that they share with newer tables.
+    /// selected tables must not revert the types and routines that they share with newer tables,
+    /// and a database with other tenants has its own series of keys.
     pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
         const ROUTINES: [&str; 6] = [
             "function",
@@ -148,7 +149,10 @@ impl JobSpec {
         ];
         let is_shared =
             object.stage == ObjectStage::BeforeTables || ROUTINES.contains(&object.kind.as_str());
-        self.restores_some() && (is_shared || object.optional)
+        let has_own_series = object.kind == "sequence"
+            && self.has_filters()
+            && (self.shares_tables() || self.has_rows());
+        has_own_series || (self.restores_some() && (is_shared || object.optional))
     }
 
     /// Returns whether the job restores only selected tables from an archive.

@@ -59,7 +59,17 @@ pub(super) fn diff_with_existing(
         match by_name.find(planned, |left, right| same_name(target.engine, left, right)) {
             Some(other) => {
                 let planned = columns::expected_table(table, context.engine, other);
-                compare_table(context, &planned, other, &mut found);
+                if table.has_filter() {
+                    let planned = without_identity_options(&planned);
+                    compare_table(
+                        context,
+                        &planned,
+                        &without_identity_options(other),
+                        &mut found,
+                    );
+                } else {
+                    compare_table(context, &planned, other, &mut found);
+                }
             }
             None => {
                 let expected = Some("a table".to_owned());
@@ -72,6 +82,19 @@ pub(super) fn diff_with_existing(
         found.extend(object_differences(target.engine, objects, existing_objects));
     }
     found
+}
+
+/// Databases that each hold some tenants of a table must generate different series of keys.
+fn without_identity_options(table: &TableSchema) -> TableSchema {
+    let mut table = table.clone();
+    if let Some(ddl) = &mut table.native_ddl {
+        let mut parts = Vec::from_iter(ddl.split(" AS IDENTITY ("));
+        for part in &mut parts[1..] {
+            *part = part.trim_start_matches(|c: char| c != ')');
+        }
+        *ddl = parts.join(" AS IDENTITY (");
+    }
+    table
 }
 
 fn compare_table(
