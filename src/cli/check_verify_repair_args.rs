@@ -30,6 +30,9 @@ pub struct CheckArgs {
     /// Exclude checks whose name matches this pattern (may be repeated)
     #[arg(long = "exclude-check", value_name = "GLOB")]
     pub skip: Vec<String>,
+    /// Check a job that adopts the existing target tables
+    #[arg(long, conflicts_with = "data")]
+    pub resync: bool,
     /// Also scan all source rows, and list every value that the target cannot store and every
     /// difference to existing target tables
     #[arg(long)]

@@ -281,6 +281,11 @@ pub fn base_dir() -> Result<PathBuf> {
     Ok(base.join("sterna"))
 }
 
+/// Returns the default directory in which `sterna worker` saves rows.
+pub fn saved_rows_dir() -> PathBuf {
+    base_dir().unwrap_or_default().join("saved-rows")
+}
+
 fn hashed_dir_name(source: &str, target: &str) -> String {
     let mut hasher = RowHasher::default();
     hasher.cell(1, source.as_bytes());

@@ -14,6 +14,7 @@ use crate::cutover::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_
 use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
+use crate::verify::repair::safeguards::read_saved_rows;
 
 const STOCK_ROWS: usize = 10_000;
 
@@ -114,11 +115,7 @@ async fn rewrites_only_what_differs(from: Engine, to: Engine) {
         "SELECT concat(id) FROM stock WHERE written = 1",
     )
     .await;
-    assert!(
-        (25..=STOCK_ROWS / 20).contains(&written.len()),
-        "{}",
-        written.len()
-    );
+    assert_eq!(written.len(), 25, "{written:?}");
     fixture
         .target
         .exec(&["ALTER TABLE stock DROP COLUMN written"])
@@ -236,6 +233,7 @@ async fn reloads_tables_altered_meanwhile(from: Engine, to: Engine) {
     .await;
     let changes = [
         "ALTER TABLE stock ADD COLUMN weight INT DEFAULT 7",
+        "DELETE FROM stock WHERE id = 5",
         "DROP TABLE brief",
         &create("late"),
         "INSERT INTO late VALUES (1)",
@@ -249,6 +247,12 @@ async fn reloads_tables_altered_meanwhile(from: Engine, to: Engine) {
         .wait_completed(JOB, WAIT_TIMEOUT)
         .await
         .expect_ok();
+    let mut saved = read_saved_rows(&fixture.cluster.dir.file("saved-rows"));
+    saved.retain(|line| line["table"] == "stock");
+    assert!(
+        saved.len() == 1 && saved[0]["row"]["id"] == "5",
+        "{saved:?}"
+    );
     // The target keeps a dropped table by default.
     fixture.target.exec(&["DROP TABLE brief"]).await;
     fixture.assert_same().await;
@@ -325,6 +329,7 @@ async fn rewrites_values_that_cannot_be_compared() {
             "CREATE TABLE keyless AS SELECT 1 AS n, '2020-01-01'::varchar(33) AS at",
             "ALTER TABLE keyless REPLICA IDENTITY FULL",
             "INSERT INTO event SELECT * FROM keyless",
+            "INSERT INTO event VALUES (2, '2021-2-3')",
         ]
     };
     let options = "casts = [{ from = '*(33)', to = 'date' }]\naccept = ['type-cast:*']\nfollow.auto_resync = true";
@@ -333,7 +338,7 @@ async fn rewrites_values_that_cannot_be_compared() {
     let fixture = fixture.expect("PostgreSQL is always available");
     fixture.until_following().await;
     let changes = [
-        "UPDATE event SET at = '2021-02-03'",
+        "UPDATE event SET at = '2021-02-03' WHERE id = 1",
         "UPDATE keyless SET at = '2021-02-03'",
     ];
     lose_changes(&fixture, &changes).await;
@@ -341,8 +346,12 @@ async fn rewrites_values_that_cannot_be_compared() {
     let dates = "SELECT (at + 1)::text FROM (TABLE event UNION ALL TABLE keyless) both_tables";
     assert_eq!(
         query_strings(&fixture.target, dates).await,
-        ["2021-02-04"; 2]
+        ["2021-02-04"; 3]
     );
+    let mut saved = read_saved_rows(&fixture.cluster.dir.file("saved-rows"));
+    saved.retain(|line| line["table"] == "event" || line["table"] == "keyless");
+    let dates = Vec::from_iter(saved.iter().map(|line| line["row"]["at"].as_str()));
+    assert_eq!(dates, [Some("2020-01-01"); 2]);
     fixture.cancel().await;
 }
 

@@ -128,4 +128,12 @@ async fn replica_and_its_primary_are_rejected() {
     let swapped = ["clone", &source, &shop, "--target-mode", "recreate"];
     let refused = Sterna::new(dir.path(), &swapped).run().await;
     assert!(refused.stderr.contains("ST3009"), "{refused}");
+    let check =
+        || Sterna::new(dir.path(), &["check", "--include-check=direction"]).args(&swapped[1..]);
+    assert_eq!(check().run().await.code, 8);
+    replica.exec("", &["RESET REPLICA ALL"]).await;
+    check()
+        .superuser("only replica status shows a promotion")
+        .ok()
+        .await;
 }

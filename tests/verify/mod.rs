@@ -6,7 +6,7 @@ pub(crate) mod assertions;
 mod during_cdc;
 mod memory_limits;
 mod process_failures;
-mod repair;
+pub mod repair;
 mod report_matching;
 mod row_count;
 mod row_differences;

@@ -284,12 +284,16 @@ impl WorkerHandle {
     }
 
     /// Sets the directory for the rows that resyncs and repairs remove, unless
-    /// `STERNA_SAVED_ROWS_DIR` is set. Only the first call has an effect.
+    /// `STERNA_SAVED_ROWS_DIR` is set. Only the first call has an effect. Logs a warning if the
+    /// directory is unsuitable.
     pub fn save_rows_in(&self, directory: PathBuf) {
         self.shared
             .saved_rows
             .default_directory
             .get_or_init(|| directory);
+        if let Some(check) = self.shared.saved_rows.check() {
+            tracing::warn!("{}; see docs/guides/saved-rows.md", check.found);
+        }
     }
 
     pub fn figures(&self) -> WorkerStats {

@@ -1,9 +1,11 @@
 //! The job data for workers that `JobContext` cannot hold, because its fields are released. Both
 //! are encoded in one JSON object.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::JobUid;
+use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::spec::job::JobSpecExtension;
 
@@ -19,6 +21,9 @@ pub struct JobContextExtension {
     pub source_origin: Option<SourceOrigin>,
     /// The unfinished jobs that have this job's source and target swapped.
     pub opposite_jobs: Vec<JobUid>,
+    /// The tables whose next reload has the safeguards of a resync. Workers must not cache them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unrepaired_tables: BTreeSet<TableNo>,
 }
 
 /// What the task for one part of a resync or repair does.

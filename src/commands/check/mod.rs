@@ -7,6 +7,7 @@ mod resolved_job_file;
 
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
+use common::base::id::JobUid;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::status::API_VERSION;
 use worker::preflight;
@@ -14,6 +15,7 @@ use worker::preflight;
 use self::assessment::Assessment;
 use crate::cli::{CheckArgs, GlobalArgs, OutputFormat};
 use crate::config::job_builder;
+use crate::embedded::state_dir;
 use crate::logging;
 use crate::output;
 use crate::output::error::{self, Result};
@@ -27,7 +29,11 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
     if let Some(path) = &args.html {
         html::check_writable(path)?;
     }
-    let (spec, secrets) = job_builder::build_spec(&args.job)?;
+    let (mut spec, secrets) = job_builder::build_spec(&args.job)?;
+    if args.resync {
+        spec.adopt_target();
+        job_builder::validate_job(&spec)?;
+    }
     let outcome = if args.data {
         Box::pin(assessment::run(&args, (&spec, &secrets), global, signals)).await?
     } else {
@@ -96,10 +102,16 @@ async fn run_checks(
     secrets: &Secrets,
     mut signals: Signals,
 ) -> Interruptible<Vec<Check>> {
-    tokio::select! {
-        checks = Box::pin(preflight::run(spec, secrets)) => Ok(checks),
-        stop = signals.wait_for_stop() => Err(stop),
-    }
+    let opposite = Vec::from_iter(state_dir::find_opposite_job(spec).map(JobUid));
+    let mut checks = tokio::select! {
+        checks = Box::pin(preflight::run_with(spec, secrets, &opposite)) => checks,
+        stop = signals.wait_for_stop() => return Err(stop),
+    };
+    checks.extend(preflight::check_saved_rows(
+        spec,
+        state_dir::saved_rows_dir(),
+    ));
+    Ok(checks)
 }
 
 fn parse_patterns(patterns: &[String]) -> Result<Vec<Pattern<'_>>> {

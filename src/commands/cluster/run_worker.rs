@@ -44,7 +44,7 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
     };
     let worker = { worker::start_secured(config, security).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
-    worker.save_rows_in(state_dir::base_dir().unwrap_or_default().join("saved-rows"));
+    worker.save_rows_in(state_dir::saved_rows_dir());
     let worker = Arc::new(worker);
     let address = listener.as_ref().map(Listener::address);
     let mut line = listening_line(None, address.map(|address| address.to_string()));

@@ -3,7 +3,7 @@
 
 mod dataset;
 mod interrupted;
-mod safeguards;
+pub mod safeguards;
 
 use test_support::processes::sterna_command::{CommandOutput, Sterna};
 use test_support::test_env::{Database, Kind, TestEnv};

@@ -30,6 +30,7 @@ const TARGET_ONLY_COLUMN: [&str; 2] = [
     "ALTER TABLE small ADD COLUMN own INTEGER",
     "UPDATE small SET own = id",
 ];
+const UNUSABLE_DIRECTORY: &str = "/dev/null/rows";
 
 async fn databases(from: Kind, to: Kind) -> (TestEnv, Database, Database) {
     let lab = TestEnv::new(&[from, to]).await.expect("available");
@@ -52,13 +53,7 @@ async fn assert_refused(output: &CommandOutput, [code, flag]: [&str; 2], target:
     assert_eq!(target.query_bool(is_unchanged).await, Ok(true));
 }
 
-/// Checks the target and the saved rows after [`CHANGES`] were rewritten.
-async fn assert_rewritten(lab: &TestEnv, report: &Value, target: &Database) {
-    let directory = lab.dir.file("saved-rows");
-    assert!(
-        report["notes"].to_string().contains(&directory),
-        "{report:#}"
-    );
+pub fn read_saved_rows(directory: &str) -> Vec<Value> {
     let mut saved: Vec<Value> = Vec::new();
     for file in std::fs::read_dir(directory).expect("a directory").flatten() {
         let mode = file.metadata().expect("a file").permissions().mode();
@@ -69,6 +64,17 @@ async fn assert_rewritten(lab: &TestEnv, report: &Value, target: &Database) {
                 .map(|line| line.parse::<Value>().expect("JSON")),
         );
     }
+    saved
+}
+
+/// Checks the target and the saved rows after [`CHANGES`] were rewritten.
+async fn assert_rewritten(lab: &TestEnv, report: &Value, target: &Database) {
+    let directory = lab.dir.file("saved-rows");
+    assert!(
+        report["notes"].to_string().contains(&directory),
+        "{report:#}"
+    );
+    let mut saved = read_saved_rows(&directory);
     assert_eq!(saved.len(), 153);
     saved.retain(|line| line["table"] == "small");
     for (action, id, v) in [("deleted", "4", "é\n"), ("overwritten", "1", "a")] {
@@ -89,6 +95,18 @@ async fn resync(kind: Kind) {
         .run()
         .await;
     assert_refused(&swapped, ["ST3009", "opposite direction"], &source).await;
+    let check = Sterna::new(
+        lab.dir.path(),
+        &["check", &target.url, &source.url, "--resync"],
+    );
+    let check = check.env("STERNA_SAVED_ROWS_DIR", UNUSABLE_DIRECTORY);
+    let checked = check
+        .superuser("each test account serves one side")
+        .run()
+        .await;
+    for words in ["opposite direction", "saved-rows"] {
+        assert!(checked.stdout.contains(words), "{checked}");
+    }
 
     source.exec(&CHANGES).await;
     target.exec(&TARGET_ONLY_COLUMN).await;
@@ -187,4 +205,20 @@ async fn repair_between_engines() {
     earlier.set_modified(UNIX_EPOCH).expect("writable");
     assert_rewritten(&lab, &allowed().ok().await.json(), &target).await;
     lab.no_leftovers(&target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resync_of_an_altered_table() {
+    let (lab, source, target) = databases(Kind::Sqlite, Kind::Sqlite).await;
+    lab.follow_until_synced(&source, &target, &[]).await;
+    let changes = [CHANGES[0], "ALTER TABLE large ADD COLUMN n INT DEFAULT 1"];
+    source.exec(&changes).await;
+    let resync = || lab.follow(&source, &target, &["--resync", "--complete"]);
+    let refused = resync().run().await;
+    assert_refused(&refused, ["150 of 300", "--allow-mass-delete"], &target).await;
+    let ended = resync().args(&["--allow-mass-delete"]).ok().await;
+    let directory = lab.dir.file("saved-rows");
+    assert!(ended.to_string().contains(&directory), "{ended}");
+    assert_eq!(read_saved_rows(&directory).len(), 150);
+    row_diff::assert_same(&source, &target, &[]).await;
 }

@@ -10,6 +10,7 @@ mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
+pub(crate) mod direction;
 mod index_and_key_name_conflicts;
 pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
@@ -20,11 +21,14 @@ pub(crate) mod table_limit;
 pub(crate) mod target_exposure;
 mod text_encoding;
 
+use std::path::PathBuf;
+
 use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::JobUid;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
 use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
-use common::spec::job::{JobSpec, TargetMode};
+use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::lock_yield::repeat_after_yield;
@@ -33,6 +37,7 @@ use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, T
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
+use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::inspect::source_and_target::inspect_both;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
@@ -41,6 +46,11 @@ const LEFT_BEHIND_CHECK: &str = "left-behind";
 /// Runs all preflight checks, even if some fail. Returns the source's checks, then the target's,
 /// then those that involve both.
 pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
+    Box::pin(run_with(spec, secrets, &[])).await
+}
+
+/// Like [`run`]. `opposite` lists the unfinished jobs that have source and target swapped.
+pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
     let open = |endpoint| connector::open(endpoint, secrets);
     let (source, target) = (open(&spec.source), open(&spec.target));
     let (at_source, at_target) = tokio::join!(
@@ -97,6 +107,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
+        checks.extend(direction::check(from.0, to.0, spec, &tables, opposite).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
         checks
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
@@ -107,6 +118,18 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
         }
     }
     checks
+}
+
+/// Returns a warning if a resync of the job could not keep its saved rows on this host.
+pub fn check_saved_rows(spec: &JobSpec, default_directory: PathBuf) -> Option<Check> {
+    let store = SavedRowStore::default();
+    store.default_directory.get_or_init(|| default_directory);
+    check_saved_row_store(spec, &store)
+}
+
+pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Option<Check> {
+    let may_resync = spec.adopt || spec.auto_resync || spec.follow == FollowMode::Live;
+    may_resync.then(|| store.check()).flatten()
 }
 
 fn checks_planned_rows(spec: &JobSpec) -> bool {
@@ -388,6 +411,7 @@ async fn check_target_empty(
         (false, mode) => {
             let check = Check::warning(NAME, CheckScope::Target, Code::TargetNotEmpty, found);
             check.means(match mode {
+                _ if spec.adopt => "the rows of these tables will be made equal to the source's",
                 TargetMode::Append => "rows will be appended to these existing tables",
                 TargetMode::Truncate => "these tables will be truncated before the copy",
                 _ => "these tables will be dropped and recreated",

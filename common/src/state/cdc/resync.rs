@@ -12,9 +12,11 @@ use std::collections::BTreeSet;
 use super::recovery_state::{Resync, ResyncStatus, ResyncStep};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
+use crate::base::limits::STAGED_TABLE_BYTES_MAX;
 use crate::cdc::StartPosition;
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::TablePlan;
+use crate::protocol::context_extension::RewriteStage;
 use crate::protocol::lease::Epoch;
 use crate::protocol::recovery_task::{RecoveryResult, ResyncPart, ResyncTask};
 use crate::protocol::task::{CdcStopPoint, TaskKind, TaskResult};
@@ -28,8 +30,6 @@ const FIRST_LANE: u32 = 2;
 const ROUNDS_MAX: u32 = 3;
 /// The number of automatic resyncs that may start without one of them finishing.
 const AUTOMATIC_STARTS_MAX: u32 = 3;
-/// A larger table without a key is reloaded, because its repair stages all rows in a temporary file.
-const KEYLESS_BYTES_MAX: u64 = 4 << 30;
 
 impl State {
     /// Handles a user's request. A failed job resumes, and an unfinished resync continues unless it
@@ -67,6 +67,12 @@ impl State {
         let id = self.stream_of(id).map_or(id, |(stream, _)| stream);
         let job = self.existing_job(id);
         job.extension.overrides.merge(overrides);
+        // Repeat the reloads that the safeguards of an earlier resync have stopped.
+        for (table, failure) in &job.not_reloaded {
+            if matches!(failure.code, Code::TargetActive | Code::StateDirFull) {
+                job.to_reload.extend([exact_pattern(table)]);
+            }
+        }
         job.revision += 1;
         Ok(applied)
     }
@@ -300,7 +306,7 @@ impl Job {
         let plan = self.plan.clone().expect("a resync follows planning");
         let mut reloaded = Vec::new();
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
-            let is_large = table.source.bytes_estimate > KEYLESS_BYTES_MAX;
+            let is_large = table.source.bytes_estimate > STAGED_TABLE_BYTES_MAX;
             if self.apart.aside.contains_key(&no) {
                 continue;
             } else if is_large && table.change_key().is_empty() && self.spec.makes_tables() {
@@ -335,8 +341,33 @@ impl Job {
         part
     }
 
+    /// Before their last round, replaces the rejected parts of a table by one part for the whole
+    /// table, in which rows of different ranges can exchange unique values in one transaction.
+    fn merge_rejected_parts(&mut self) {
+        let parts: Vec<ResyncPart> = self.pending_resync_parts().cloned().collect();
+        let mut tables: BTreeSet<TableNo> = parts.iter().map(|part| part.table).collect();
+        for part in &parts {
+            if part.range.is_none() || part.rejections + 1 < ROUNDS_MAX {
+                tables.remove(&part.table);
+            }
+        }
+        for part in parts.iter().filter(|part| tables.contains(&part.table)) {
+            self.resync_mut().pending.remove(&part.lane);
+            self.rewrite.forget_part(part.lane);
+        }
+        for table in tables {
+            let mut whole = self.add_pending_part(table, None);
+            whole.rejections = ROUNDS_MAX - 1;
+            self.resync_mut().pending.insert(whole.lane, whole);
+        }
+    }
+
     /// Adds a task for each pending part of a replicated table, or the `Seal` task if there is none.
     fn add_repair_round(&mut self) {
+        // The logs of older versions never reach this stage, so they replay unchanged.
+        if self.rewrite_stage() == RewriteStage::Approved {
+            self.merge_rejected_parts();
+        }
         let parts: Vec<ResyncPart> = self.pending_resync_parts().cloned().collect();
         if parts.is_empty() {
             self.stop_log_retention();
@@ -399,6 +430,7 @@ impl Job {
                 }
             }
             (ResyncTask::Seal { .. }, TaskResult::Done) => {
+                self.rewrite.unrepaired_tables = self.apart.aside.keys().copied().collect();
                 let resync = self.resync_mut();
                 resync.step = ResyncStep::Replaying;
                 resync.pending.clear();

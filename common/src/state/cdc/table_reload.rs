@@ -278,6 +278,11 @@ impl State {
             return;
         };
         let by = reload.spec.name.clone();
+        let job = self.existing_job(id);
+        let suspended = &job.apart.aside;
+        job.rewrite
+            .unrepaired_tables
+            .retain(|no| suspended.contains_key(no));
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);
     }

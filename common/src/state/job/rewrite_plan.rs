@@ -29,6 +29,9 @@ pub(crate) struct RewritePlan {
     equal: BTreeMap<TableNo, PlannedChanges>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
+    /// The tables that were suspended when the repairs of a resync ended, until they are reloaded.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub unrepaired_tables: BTreeSet<TableNo>,
 }
 
 impl RewritePlan {
@@ -46,6 +49,16 @@ impl RewritePlan {
 
     pub fn awaits_rewrite(&self, part: u32) -> bool {
         self.differing.contains_key(&part)
+    }
+
+    pub fn forget_part(&mut self, part: u32) {
+        self.differing.remove(&part);
+    }
+
+    fn add_notes(&mut self, notes: &[String]) {
+        if self.notes.len() < NOTES_MAX {
+            self.notes.extend(notes.iter().cloned());
+        }
     }
 }
 
@@ -72,6 +85,12 @@ impl Job {
         kind: &TaskKind,
         result: TaskResult,
     ) -> Option<TaskResult> {
+        if let (TaskKind::Join(_), TaskResult::Batch(reports)) = (kind, &result)
+            && let [TaskResult::Noted(notes), last @ TaskResult::Followed(_)] = reports.as_slice()
+        {
+            self.rewrite.add_notes(notes);
+            return Some(last.clone());
+        }
         let part = match kind {
             TaskKind::Repair { range, .. } => {
                 self.table_of_range(*range).map(|table| (*range, table))
@@ -103,9 +122,7 @@ impl Job {
                 let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
                 plan.equal.entry(table).or_default().merge(changes);
             }
-            [TaskResult::Noted(notes)] if plan.notes.len() < NOTES_MAX => {
-                plan.notes.extend(notes.iter().cloned())
-            }
+            [TaskResult::Noted(notes)] => plan.add_notes(notes),
             _ => {}
         }
         plan.differing.remove(&part);

@@ -97,6 +97,9 @@ env:
   {{- if .Values.tls.enabled }}
   - { name: STERNA_TLS_DIR, value: /etc/sterna/tls }
   {{- end }}
+  {{- if and (eq .role "worker") (or (not $own.savedRowsVolume) (hasKey ($own.savedRowsVolume | default dict) "emptyDir")) }}
+  - { name: STERNA_SAVED_ROWS_EPHEMERAL, value: "1" }
+  {{- end }}
   {{- with $own.env }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

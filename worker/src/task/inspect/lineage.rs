@@ -2,15 +2,13 @@
 //! that the job has replicated, and the target is not the active side. Modifies nothing.
 
 use common::base::error_code::{Code, Failure};
-use common::base::id::JobUid;
 use common::cdc::lineage::SourceOrigin;
 use common::plan::naming;
 use common::schema::TableSchema;
 use common::spec::job::{JobPurpose, RewritePreview};
-use connector_base::api::write_block::WriteBlockListing;
-use connector_base::{Error, Result, Role};
+use connector_base::{Error, Result};
 
-use crate::preflight::{self, overwrite_after_cutover, same_database};
+use crate::preflight::{self, direction, overwrite_after_cutover};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Fails unless the server at the source's address may be the source of a resync.
@@ -41,26 +39,12 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
         return check_source(ctx, origin).await;
     }
     let rewrites = spec.adopt || preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_));
-    let is_exempt = spec.overwrite_active_target
-        || spec.reload.is_some()
-        || spec.reverse.is_some()
-        || spec.source.is_archive()
-        || spec.target.is_archive();
-    if is_exempt || !(rewrites || spec.is_destructive()) {
+    if !direction::applies(spec, rewrites) {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
-    if same_database::is_configured_replica(&*source, &*target, spec, tables).await? {
-        return Err(swapped(
-            "the source is or was a replica of the target".to_owned(),
-        ));
-    }
-    if rewrites && let Some(job) = find_opposite_job(ctx).await? {
-        return Err(swapped(format!(
-            "the unfinished job {job} replicates in the opposite direction, from {} to {}",
-            spec.target.url, spec.source.url
-        )));
-    }
+    let opposite_jobs = rewrites.then_some(ctx.job.extension.opposite_jobs.as_slice());
+    direction::ensure_not_swapped(&*source, &*target, spec, tables, opposite_jobs).await?;
     // The preflight checks of a migration look for a cutover themselves.
     let engines = spec.source.engine().zip(spec.target.engine());
     let Some((from, to)) = engines.filter(|_| !spec.purpose.is_migration()) else {
@@ -79,30 +63,4 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
     refusal
         .filter(|error| error.failure.code == Code::TargetActive)
         .map_or(Ok(()), Err)
-}
-
-/// Returns a job that reads this job's target and has written to this job's source.
-async fn find_opposite_job(ctx: &TaskContext) -> Result<Option<JobUid>> {
-    let (source, target) = (ctx.source()?, ctx.target()?);
-    let mut candidates = ctx.job.extension.opposite_jobs.clone();
-    let slots = target.followable()?.kept().await?;
-    candidates.extend(slots.into_iter().map(|slot| slot.job));
-    for job in candidates {
-        if !source.writable()?.job_records(&job).await?.has_fence {
-            continue;
-        }
-        let blocks = target.guardable()?.gates(Role::Target).await?;
-        let is_cut_over = matches!(blocks, WriteBlockListing::Known(blocks)
-            if blocks.iter().any(|block| block.job == job.0 && !block.is_open));
-        if !is_cut_over {
-            return Ok(Some(job));
-        }
-    }
-    Ok(None)
-}
-
-fn swapped(what: String) -> Error {
-    let failure =
-        Failure::new(Code::TargetActive, what).fix("check whether source and target are swapped");
-    Error::refused(failure.fix(Code::TargetActive.fix()))
 }

@@ -104,6 +104,8 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
 }
 
 async fn upload(ctx: &TaskContext, mut catalog: Catalog) -> Result<TaskResult> {
+    let saved_rows = preflight::check_saved_row_store(&ctx.job.spec, &ctx.shared.saved_rows);
+    catalog.notes.extend(saved_rows.map(|check| check.found));
     ctx.pins.record(&mut catalog);
     let transfer = &ctx.shared.contexts.transfer;
     Box::pin(transfer.upload_catalog(ctx.lease, &ctx.job.uid, &mut catalog)).await?;

@@ -8,7 +8,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::plan::TablePlan;
 use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
-use common::row::digest::Digest;
+use common::row::digest::{Digest, RowHasher};
 use common::schema::{CellForm, Column, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
@@ -28,7 +28,23 @@ use crate::task::row_scope;
 /// error.
 const RECOUNTS: usize = 8;
 
+/// How the target's rows are hashed.
+#[derive(Clone)]
+pub(crate) enum TargetHashing {
+    /// Like the source's rows.
+    Normalized,
+    /// So that they match no source row, and all rows differ.
+    Distrusted,
+    /// By the bytes at these positions, for a comparison with other target rows. `None` stands for
+    /// NULL, and an empty key for the whole row.
+    Exact {
+        columns: Vec<Option<usize>>,
+        key: Vec<usize>,
+    },
+}
+
 /// Reads the same key ranges of one table from source and target in a comparable format.
+#[derive(Clone)]
 pub(crate) struct RangeReader<'a> {
     pub ctx: &'a TaskContext,
     pub table: TablePlan,
@@ -41,8 +57,7 @@ pub(crate) struct RangeReader<'a> {
     rows_per_second: Option<u64>,
     /// Whether the source is read in a snapshot with a known log position.
     pub pinned: bool,
-    /// Whether target rows get hashes that match no source row, so that all rows differ.
-    pub distrusts_target: bool,
+    pub target_hashing: TargetHashing,
     /// Further columns to read from the target, which follow the compared ones in each row.
     pub target_only_columns: Vec<Column>,
 }
@@ -65,7 +80,7 @@ impl<'a> RangeReader<'a> {
             key,
             rows_per_second,
             pinned: false,
-            distrusts_target: false,
+            target_hashing: TargetHashing::Normalized,
             target_only_columns: Vec::new(),
         })
     }
@@ -188,10 +203,24 @@ impl<'a> RangeReader<'a> {
         mut visit: impl FnMut(RowHashes, &[Option<&[u8]>]),
     ) -> Result<Option<String>> {
         let mut hasher = self.hasher();
-        let is_distrusted = self.distrusts_target && end == MonitoredSide::Target;
+        let mut exact = RowHasher::default();
         let mut visit = |mut hashes: RowHashes, cells: &[Option<&[u8]>]| {
-            if is_distrusted {
-                (hashes.row, hashes.raw) = (!hashes.row, !hashes.raw);
+            match (end, &self.target_hashing) {
+                (MonitoredSide::Source, _) | (_, TargetHashing::Normalized) => {}
+                (_, TargetHashing::Distrusted) => {
+                    (hashes.row, hashes.raw) = (!hashes.row, !hashes.raw);
+                }
+                (_, TargetHashing::Exact { columns, key }) => {
+                    let row = hash_cells(
+                        &mut exact,
+                        columns.iter().map(|at| at.and_then(|at| cells[at])),
+                    );
+                    let key = match key.as_slice() {
+                        [] => row,
+                        key => hash_cells(&mut exact, key.iter().map(|at| cells[*at])),
+                    };
+                    hashes = RowHashes { key, row, raw: row };
+                }
             }
             visit(hashes, cells);
         };
@@ -290,6 +319,16 @@ impl<'a> RangeReader<'a> {
             Err(error) => Err(error),
         }
     }
+}
+
+fn hash_cells<'a>(hasher: &mut RowHasher, cells: impl Iterator<Item = Option<&'a [u8]>>) -> u128 {
+    for cell in cells {
+        match cell {
+            Some(cell) => hasher.cell(1, cell),
+            None => hasher.null(),
+        }
+    }
+    hasher.finish()
 }
 
 /// Returns the target name of a source key column.

@@ -32,6 +32,7 @@ use crate::task::cdc;
 use crate::task::cutover::endpoint::block_reloaded_tables;
 use crate::task::row_scope;
 use crate::task::schema::{mirror_objects, port_objects};
+use crate::task::verify::repair::{replaced_rows, rewrite_report};
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     let contexts = &ctx.shared.contexts;
@@ -42,6 +43,7 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     // Finish a swap that a previous owner of this task started.
     let known =
         { buffer.checkpoint().joining.as_deref() }.filter(|joining| joining.job == join.uid);
+    let mut note = None;
     let joining = match known.cloned() {
         Some(known) => known,
         None => {
@@ -58,7 +60,9 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
                     .await?;
             let at = catch_up_staging(ctx, &join, &job).await?;
             fault_injection::point(Fault::JoinAfterReplay).await?;
+            let live = unrepaired_tables(ctx, buffer.plans(), &copied).await?;
             drop(buffer);
+            note = Box::pin(save_replaced_rows(ctx, &live, &job)).await?;
             catch_up_live_tables(ctx, &join, at.clone()).await;
             buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
             ensure_no_foreign_rows(ctx, buffer.plans(), &tables).await?;
@@ -74,32 +78,76 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     };
     // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
-        fault_injection::point(Fault::JoinBeforeExchange).await?;
-        let swaps = build_swaps(ctx, &job, &joining, &buffer.suspended_targets()).await?;
-        Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
-        let access = Box::pin(mirror_objects::read_object_access(ctx)).await?;
-        if let Err(error) = buffer.table_editor().swap(&swaps).await {
-            // After a permanent error no table was changed, so cancel the swap.
-            if error.class == ErrorClass::Permanent {
-                drop(buffer);
-                let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-                buffer.table_editor().abort_swap().await?;
-            }
-            return Err(error);
-        }
-        fault_injection::point(Fault::JoinAfterExchange).await?;
-        if ctx.job.spec.mirrors_schema() {
-            // The swap has happened, so only a retry can finish it.
-            let finished = Box::pin(finish_mirrored_swap(ctx, &joining, access)).await;
-            finished.map_err(|error| Error {
-                class: ErrorClass::Transient,
-                ..error
-            })?;
-        }
-        let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
-        buffer.table_editor().finish_swap(ctx, dropped).await?;
+        buffer = Box::pin(swap_tables(ctx, &join, &job, joining, buffer)).await?;
     }
-    Ok(TaskResult::Followed(Box::new(buffer.checkpoint().clone())))
+    let result = TaskResult::Followed(Box::new(buffer.checkpoint().clone()));
+    Ok(rewrite_report(ctx, note, result))
+}
+
+async fn swap_tables<'a>(
+    ctx: &TaskContext,
+    join: &TableSwapTask,
+    job: &LoadedJob,
+    joining: PendingSwap,
+    mut buffer: ApplyBuffer<'a>,
+) -> Result<ApplyBuffer<'a>> {
+    fault_injection::point(Fault::JoinBeforeExchange).await?;
+    let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
+    Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
+    let access = Box::pin(mirror_objects::read_object_access(ctx)).await?;
+    if let Err(error) = buffer.table_editor().swap(&swaps).await {
+        // After a permanent error no table was changed, so cancel the swap.
+        if error.class == ErrorClass::Permanent {
+            drop(buffer);
+            let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
+            buffer.table_editor().abort_swap().await?;
+        }
+        return Err(error);
+    }
+    fault_injection::point(Fault::JoinAfterExchange).await?;
+    if ctx.job.spec.mirrors_schema() {
+        // The swap has happened, so only a retry can finish it.
+        let finished = Box::pin(finish_mirrored_swap(ctx, &joining, access)).await;
+        finished.map_err(|error| Error {
+            class: ErrorClass::Transient,
+            ..error
+        })?;
+    }
+    let dropped = dropped_foreign_keys::find_dropped_keys(ctx, joining.foreign_keys).await?;
+    buffer.table_editor().finish_swap(ctx, dropped).await?;
+    Ok(buffer)
+}
+
+/// Returns the live tables among `reloaded` that a resync has skipped. They may hold the last copy of
+/// commits that the source has lost.
+async fn unrepaired_tables(
+    ctx: &TaskContext,
+    live: &[TablePlan],
+    reloaded: &[TableNo],
+) -> Result<Vec<TablePlan>> {
+    let contexts = &ctx.shared.contexts;
+    let (_, current) = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let unrepaired = reloaded
+        .iter()
+        .filter(|no| current.unrepaired_tables.contains(*no));
+    Ok(unrepaired
+        .filter_map(|no| live.get(no.0 as usize).cloned())
+        .collect())
+}
+
+async fn save_replaced_rows(
+    ctx: &TaskContext,
+    live: &[TablePlan],
+    job: &Arc<LoadedJob>,
+) -> Result<Option<String>> {
+    let staged = crate::task::with_staging_tables(Arc::clone(job));
+    let mut pairs = Vec::new();
+    for staging in &reload_plan(&staged)?.tables {
+        let name = staging.source.full_name();
+        let table = live.iter().find(|it| it.source.full_name() == name);
+        pairs.extend(table.map(|table| (table, staging)));
+    }
+    replaced_rows::before_swap(ctx, &pairs).await
 }
 
 /// Fails if the swap would discard rows that other writers added to a filtered table.

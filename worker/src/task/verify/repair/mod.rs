@@ -2,6 +2,7 @@
 //!
 //! Differences are found as in a verify job. An interrupted repair can be repeated safely.
 
+pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;
 mod row_writer;
@@ -18,6 +19,7 @@ use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
+pub use self::rewrite::rewrite_report;
 use self::row_writer::RepairWriter;
 use super::range_comparison::{FirstPass, compare_range};
 use super::range_hashing::RangeReader;
@@ -47,6 +49,7 @@ pub async fn run(
     if needs_approval && options.ranges.len() > 1 {
         let found = Box::pin(FirstPass::read_rows(&range)).await?;
         let counts = found.mismatches.filter_map(select).await?.counts;
+        saved_rows::ensure_possible(&range, &counts)?;
         return Ok(rewrite::comparison_report(found.at_target, counts, None));
     }
     let (mut left, mismatches) = compare_range(&range).await?;
@@ -59,7 +62,8 @@ pub async fn run(
     let mut note = None;
     if !options.dry_run && selected.counts.differing() > 0 {
         writer.fence().await?;
-        note = Box::pin(rewrite::run(&mut range, writer, &selected, None)).await?;
+        let saves = saved_rows::is_required(ctx, &selected.counts);
+        note = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await?;
         (left, _) = compare_range(&range).await?;
     }
     let result = TaskResult::Repaired(Box::new(RepairResult {
@@ -68,7 +72,7 @@ pub async fn run(
         deleted: selected.counts.extra,
         left,
     }));
-    Ok(rewrite::rewrite_report(ctx, note, result))
+    Ok(rewrite_report(ctx, note, result))
 }
 
 fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {

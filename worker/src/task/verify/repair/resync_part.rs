@@ -6,6 +6,7 @@
 //! rewritten.
 
 use common::base::error_code::{Code, Failure};
+use common::base::limits::STAGED_TABLE_BYTES_MAX;
 use common::protocol::context_extension::RewriteStage;
 use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows};
@@ -18,15 +19,15 @@ use common::verify::checksum::RowHashes;
 use common::verify::row_diff::RowMismatch;
 use connector_base::{Error, Result};
 
-use super::rewrite;
 use super::row_writer::RepairWriter;
 use super::staged_rows::StagedRows;
+use super::{replaced_rows, rewrite, saved_rows};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_comparison::{FirstPass, hash_side};
-use crate::task::verify::range_hashing::RangeReader;
+use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 use crate::task::verify::table_split;
 
 pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
@@ -37,7 +38,9 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     };
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
     range.pinned = range.table.change_key().is_empty();
-    range.distrusts_target = range.table.has_incomparable_column();
+    if range.table.has_incomparable_column() {
+        range.target_hashing = TargetHashing::Distrusted;
+    }
     match repair(&mut range, &part).await {
         Err(error) if error.failure.code == Code::SourceFailed => {
             Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await)
@@ -48,21 +51,19 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
 
 async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult> {
     let ctx = range.ctx;
-    let mut writer = RepairWriter::new(range, part.lane);
-    if !range.pinned {
-        writer = writer.for_changing_source(part.displaces);
-    }
-    // An earlier owner may still be writing, so it is fenced even if nothing differs.
-    if !part.is_new || ctx.lease.epoch != Epoch(1) {
-        writer.fence().await?;
-    }
+    let writer = Box::pin(open_writer(range, part)).await?;
     if !range.pinned
         && part.range.is_none()
+        && part.rejections == 0
         && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
     {
         return Ok(TaskResult::Cut(split));
     }
-    let (at_target, found, mut source_rows) = if range.pinned {
+    // The rows of a single read have no conflicting unique values.
+    let reads_once = part.rejections > 0
+        && part.range.is_none()
+        && range.table.source.bytes_estimate <= STAGED_TABLE_BYTES_MAX;
+    let (at_target, found, mut source_rows) = if range.pinned || reads_once {
         Box::pin(compare_in_snapshot(range)).await?
     } else {
         // Server-side checksums would cost an extra scan of every part that has changed.
@@ -75,11 +76,18 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         return Err(unowned_rows_error(range));
     }
     let snapshot = source_rows.as_mut().and_then(|rows| rows.snapshot.take());
+    let snapshot = snapshot.filter(|_| range.pinned);
+    saved_rows::ensure_possible(range, &counts)?;
+    let saves = saved_rows::is_required(ctx, &counts);
     let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
     let note = match counts.differing() {
         0 => None,
         _ if is_comparing => return Ok(rewrite::comparison_report(at_target, counts, None)),
-        _ => Box::pin(rewrite::run(range, writer, &mismatches, source_rows)).await?,
+        _ if saves && range.table.has_incomparable_column() => {
+            let run = replaced_rows::rewrite_incomparable(range, writer, &mismatches, source_rows);
+            Box::pin(run).await?
+        }
+        _ => Box::pin(rewrite::run(range, writer, &mismatches, source_rows, saves)).await?,
     };
     let rows = RewrittenRows {
         inserted: counts.missing,
@@ -96,6 +104,22 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         true => rewrite::comparison_report(at_target, counts, Some(result)),
         false => rewrite::rewrite_report(ctx, note, result),
     })
+}
+
+async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
+    let ctx = range.ctx;
+    let mut writer = RepairWriter::new(range, part.lane);
+    if !range.pinned {
+        // An older coordinator does not merge the parts that are rejected as a result.
+        let keeps_rows = ctx.job.extension.rewrite_stage == RewriteStage::Approved
+            && !saved_rows::target_only_columns(range).await?.is_empty();
+        writer = writer.for_changing_source(part.displaces, keeps_rows);
+    }
+    // An earlier owner may still be writing, so it is fenced even if nothing differs.
+    if !part.is_new || ctx.lease.epoch != Epoch(1) {
+        writer.fence().await?;
+    }
+    Ok(writer)
 }
 
 fn unowned_rows_error(range: &RangeReader<'_>) -> Error {

@@ -15,6 +15,7 @@ use connector_base::{Error, Result};
 use super::row_writer::{RepairOperation, RepairWriter};
 use super::saved_rows;
 use super::staged_rows::{RowFile, StagedRows, next_batch};
+use crate::runtime::saved_row_store::SavedRowKind;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::hash_spool::{HashSpool, Record, SpoolCursor};
 use crate::task::verify::mismatch_list::MismatchList;
@@ -51,17 +52,15 @@ pub fn rewrite_report(ctx: &TaskContext, note: Option<String>, result: TaskResul
     }
 }
 
-/// Rewrites `mismatches`, from `source_rows` if those are staged already. Returns a note that says
-/// where rows were saved, if any were.
+/// Rewrites `mismatches`, from `source_rows` if those are staged already. If it `saves` the old
+/// rows, returns a note that says where.
 pub async fn run(
     range: &mut RangeReader<'_>,
     mut writer: RepairWriter<'_>,
     mismatches: &MismatchList,
     source_rows: Option<StagedRows>,
+    saves: bool,
 ) -> Result<Option<String>> {
-    let counts = mismatches.counts;
-    let saves = counts.extra + counts.different > 0
-        && !range.ctx.job.extension.options.overrides.no_save_rows;
     if saves {
         range.target_only_columns = saved_rows::target_only_columns(range).await?;
     }
@@ -84,11 +83,15 @@ pub async fn run(
     .await?;
     let mut note = None;
     if saves {
-        let actions = [
-            ("deleted", &rows.deleted),
-            ("overwritten", &rows.overwritten),
-        ];
-        note = Some(Box::pin(saved_rows::save(range, &mut old.file, actions)).await?);
+        let lost = rows.lost();
+        Box::pin(saved_rows::save(
+            range,
+            &mut old.file,
+            &lost,
+            SavedRowKind::Planned,
+        ))
+        .await?;
+        note = Some(saved_rows::note(range.ctx));
         range.target_only_columns.clear();
     }
     writer
@@ -110,7 +113,7 @@ pub async fn run(
 }
 
 /// Updates rows in place. Returns those that the target rejects, as it does while a row of another
-/// range holds one of their unique values.
+/// range holds one of their unique values, or fails if the writer must keep them.
 async fn update_rows(
     writer: &mut RepairWriter<'_>,
     rows: &mut RowFile,
@@ -157,12 +160,12 @@ async fn update_rows(
     let exchanged = Box::pin(exchanging).await;
     match exchanged {
         Ok(()) => HashSpool::default().into_sorted(|_| true).await,
-        Err(error) if is_rejection(&error) => Ok(rejected),
+        Err(error) if is_rejection(&error) && !writer.keeps_rows => Ok(rejected),
         Err(error) => Err(error),
     }
 }
 
-fn is_rejection(error: &Error) -> bool {
+pub fn is_rejection(error: &Error) -> bool {
     error.class == ErrorClass::Permanent
         && matches!(
             error.failure.code,
@@ -172,7 +175,7 @@ fn is_rejection(error: &Error) -> bool {
 
 /// The locations of staged rows by what happens to them, in the order in which they were read.
 #[derive(Default)]
-struct RowLocations {
+pub struct RowLocations {
     /// Target rows.
     deleted: HashSpool,
     overwritten: HashSpool,
@@ -183,7 +186,7 @@ struct RowLocations {
 
 impl RowLocations {
     /// A row that was deleted before it could be staged is left to the next comparison or the replay.
-    async fn find(
+    pub async fn find(
         mismatches: &MismatchList,
         old_index: &HashSpool,
         new_index: &HashSpool,
@@ -220,6 +223,14 @@ impl RowLocations {
             *spool = std::mem::take(spool).into_sorted(|_| true).await?;
         }
         Ok(rows)
+    }
+
+    /// Returns the target rows to save, by action.
+    pub fn lost(&self) -> [(&'static str, &HashSpool); 2] {
+        [
+            ("deleted", &self.deleted),
+            ("overwritten", &self.overwritten),
+        ]
     }
 
     fn add(&mut self, old: Option<Record>, new: Option<Record>, is_unique: bool) {

@@ -47,6 +47,9 @@ pub struct RepairWriter<'a> {
     /// Whether the target's rows must still be as they were compared.
     strict: bool,
     displaces: bool,
+    /// Whether a row that the source has must never be deleted in one transaction and inserted in
+    /// another, which would lose its target-only values.
+    pub keeps_rows: bool,
     /// Time spent in the open transaction. `written` holds its rows and bytes.
     work_time: Duration,
     written: (u64, u64),
@@ -68,6 +71,7 @@ impl<'a> RepairWriter<'a> {
             applier: None,
             strict: true,
             displaces: false,
+            keeps_rows: true,
             work_time: Duration::ZERO,
             written: (0, 0),
         }
@@ -75,9 +79,10 @@ impl<'a> RepairWriter<'a> {
 
     /// Tolerates what the repairs of other parts do to this one, if they read the source at other
     /// times: a row may be gone, and its key or unique values taken. The table must have a key.
-    pub fn for_changing_source(mut self, displaces: bool) -> Self {
+    pub fn for_changing_source(mut self, displaces: bool, keeps_rows: bool) -> Self {
         // In a shared table, the holder of a unique value may be outside the job's scope.
-        self.displaces = displaces && self.scope.is_all();
+        self.displaces = displaces && !keeps_rows && self.scope.is_all();
+        self.keeps_rows = keeps_rows;
         self.strict = false;
         self
     }

@@ -4,11 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use common::base::error_code::{Code, Failure};
-use common::plan::naming;
+use common::plan::{TablePlan, naming};
 use common::schema::{CanonicalType, Column, TableSchema};
+use common::verify::DifferenceCounts;
 use common::verify::checksum::CellEncoding;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{Error, Result};
@@ -16,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use super::staged_rows::{RowFile, next_batch};
 use crate::runtime::loaded_job::TargetOnlyColumns;
-use crate::runtime::saved_row_store::{DIRECTORY_VARIABLE, LIMIT_VARIABLE};
+use crate::runtime::saved_row_store::{self, DIRECTORY_VARIABLE, LIMIT_VARIABLE, SavedRowKind};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
@@ -33,37 +35,83 @@ pub async fn target_only_columns(range: &RangeReader<'_>) -> Result<Vec<Column>>
 }
 
 async fn read_target_only_columns(ctx: &TaskContext) -> Result<TargetOnlyColumns> {
-    let (plan, target) = (ctx.whole_plan().await?, ctx.target()?);
-    let existing = target.writable()?.definitions().await?;
-    let default = naming::default_schema(&ctx.job.spec.target);
-    let name = |table: &TableSchema| {
-        (
-            table.schema.as_ref().or(default.as_ref()).cloned(),
-            table.name.clone(),
-        )
-    };
-    let existing = BTreeMap::from_iter(existing.iter().map(|table| (name(table), table)));
+    let (plan, existing) = (ctx.whole_plan().await?, TargetTables::read(ctx).await?);
     let tables = plan.tables.iter().filter_map(|table| {
-        let is_unwritten = |column: &&Column| {
-            !table
-                .written()
-                .any(|it| it.name.eq_ignore_ascii_case(&column.name))
-        };
-        let columns = existing.get(&name(&table.target))?.copied_columns();
-        Some((
-            table.target.full_name(),
-            columns.filter(is_unwritten).cloned().collect(),
-        ))
+        let columns = unwritten_columns(table, existing.find(table)?);
+        Some((table.target.full_name(), columns))
     });
     Ok(tables.collect())
 }
 
-/// Durably saves the `rows` at the locations of each action. Returns a note that says where.
+pub fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<Column> {
+    let is_unwritten = |column: &&Column| {
+        !table
+            .written()
+            .any(|it| it.name.eq_ignore_ascii_case(&column.name))
+    };
+    stored
+        .copied_columns()
+        .filter(is_unwritten)
+        .cloned()
+        .collect()
+}
+
+/// The current definitions of the target's tables.
+pub struct TargetTables {
+    default_schema: Option<String>,
+    by_name: BTreeMap<(Option<String>, String), TableSchema>,
+}
+
+impl TargetTables {
+    pub async fn read(ctx: &TaskContext) -> Result<TargetTables> {
+        let mut tables = TargetTables {
+            default_schema: naming::default_schema(&ctx.job.spec.target),
+            by_name: BTreeMap::new(),
+        };
+        let target = ctx.target()?;
+        for table in target.writable()?.definitions().await? {
+            let name = tables.name(&table);
+            tables.by_name.insert(name, table);
+        }
+        Ok(tables)
+    }
+
+    fn name(&self, table: &TableSchema) -> (Option<String>, String) {
+        let schema = table.schema.as_ref().or(self.default_schema.as_ref());
+        (schema.cloned(), table.name.clone())
+    }
+
+    pub fn find(&self, table: &TablePlan) -> Option<&TableSchema> {
+        let (schema, name) = self.name(&table.target);
+        // A server may store names in lowercase.
+        let folded = (schema.clone(), name.to_lowercase());
+        self.by_name
+            .get(&(schema, name))
+            .or_else(|| self.by_name.get(&folded))
+    }
+}
+
+pub fn is_required(ctx: &TaskContext, counts: &DifferenceCounts) -> bool {
+    counts.extra + counts.different > 0 && !ctx.job.extension.options.overrides.no_save_rows
+}
+
+/// Fails if rows will have to be saved in an unusable directory. The first pass calls it, so that the
+/// job stops before any part is written.
+pub fn ensure_possible(range: &RangeReader<'_>, counts: &DifferenceCounts) -> Result<()> {
+    if !is_required(range.ctx, counts) {
+        return Ok(());
+    }
+    let probed = range.ctx.shared.saved_rows.probe();
+    probed.map_err(|error| save_error(range, &error))
+}
+
+/// Durably saves the `rows` at the locations of each action, and returns the file.
 pub async fn save(
     range: &RangeReader<'_>,
     rows: &mut RowFile,
-    actions: [(&'static str, &HashSpool); 2],
-) -> Result<String> {
+    actions: &[(&'static str, &HashSpool)],
+    kind: SavedRowKind,
+) -> Result<PathBuf> {
     let (ctx, table) = (range.ctx, &range.table);
     let (name, encoding) = (table.target.full_name(), range.hasher().words());
     let further = &range.target_only_columns;
@@ -72,7 +120,7 @@ pub async fn save(
     let mut file = ctx
         .shared
         .saved_rows
-        .create_file()
+        .create_file(kind)
         .await
         .map_err(|error| save_error(range, &error))?;
     for (action, locations) in actions {
@@ -92,16 +140,26 @@ pub async fn save(
             tokio::task::yield_now().await;
         }
     }
-    let pattern = file
+    let path = file
         .commit(&ctx.job.uid)
         .await
         .map_err(|error| save_error(range, &error))?;
-    tracing::info!(table = name, files = %pattern.display(), "saved the rows that will be deleted or overwritten");
-    Ok(format!(
-        "deleted and overwritten rows are saved on {} in {} (to restore them, see docs/guides/saved-rows.md)",
+    tracing::info!(table = name, file = %path.display(), "saved rows that are deleted or overwritten");
+    Ok(path)
+}
+
+/// Returns the note that says where this worker saves the job's rows.
+pub fn note(ctx: &TaskContext) -> String {
+    let warning = if saved_row_store::is_ephemeral() {
+        "; WARNING: copy these files now, because they are lost when that worker is removed"
+    } else {
+        ""
+    };
+    format!(
+        "deleted and overwritten rows are saved on {} in {} (to restore them, see docs/guides/saved-rows.md){warning}",
         host_name(),
-        pattern.display()
-    ))
+        ctx.shared.saved_rows.pattern(&ctx.job.uid).display()
+    )
 }
 
 /// Converts a value to a string, or to `{"base64": …}` if it is not text.
@@ -140,7 +198,7 @@ fn host_name() -> String {
 
 fn save_error(range: &RangeReader<'_>, error: &io::Error) -> Error {
     let what = format!(
-        "rows of {} were left unchanged, because they cannot be saved on {} in {}: {error}",
+        "the rewrite of {} has stopped, because its rows cannot be saved on {} in {}: {error}",
         range.table.target.full_name(),
         host_name(),
         range.ctx.shared.saved_rows.directory().display()
@@ -148,12 +206,15 @@ fn save_error(range: &RangeReader<'_>, error: &io::Error) -> Error {
     let mut failure = Failure::new(Code::StateDirFull, what).fix(format!(
         "move the saved files elsewhere, raise {LIMIT_VARIABLE} or set {DIRECTORY_VARIABLE}, and resume the job"
     ));
-    failure.fixes.extend(
-        range
-            .ctx
-            .job
-            .spec
-            .override_advice("to discard the rows", "--no-save-rows"),
-    );
+    let job = &range.ctx.job;
+    // Another resync needs all of its overrides again.
+    let flags = if job.extension.options.overrides.allow_mass_delete {
+        "--allow-mass-delete --no-save-rows"
+    } else {
+        "--no-save-rows"
+    };
+    failure
+        .fixes
+        .extend(job.spec.override_advice("to discard the rows", flags));
     Error::refused(failure)
 }

@@ -64,6 +64,15 @@ impl StagedRows {
         .await
     }
 
+    /// Returns the locations of all rows, in the order in which they were read.
+    pub async fn locations(&self) -> Result<HashSpool> {
+        let (mut locations, mut index) = (HashSpool::default(), self.index.cursor());
+        while let Some([_, offset, length]) = index.next().await? {
+            locations.push([offset, length, length]);
+        }
+        locations.into_sorted(|_| true).await
+    }
+
     /// Stages the rows of one side that pass `filter`; none without a filter.
     pub async fn read(
         range: &RangeReader<'_>,
