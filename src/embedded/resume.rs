@@ -100,6 +100,8 @@ fn choose_start_action(
         && known.is_some_and(|known| known.accept != spec.accept)
         && failure.is_some_and(|it| it.remedies().iter().any(Remedy::recreates_tables));
     let other_mode = known.is_none_or(|known| known.target_mode != spec.target_mode);
+    // Advice to repeat the command must not make its unchanged target mode drop the tables again.
+    let starts_over = spec.is_destructive() && (other_mode || !failure.is_some_and(is_recoverable));
     match (before.phase, before.intent) {
         // A job that is being cancelled cannot be resumed.
         (_, Intent::Cancel) => StartAction::Replace,
@@ -112,7 +114,7 @@ fn choose_start_action(
         _ if known.is_some_and(|known| known.chain != spec.chain) => StartAction::Replace,
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
         _ if !same && (untouched || compares) => StartAction::Replace,
-        _ if spoiled && (spec.is_destructive() || compares) => StartAction::Replace,
+        _ if spoiled && (starts_over || compares) => StartAction::Replace,
         _ if needs_new_tables || (unfilled && spec.is_destructive()) => StartAction::Replace,
         (Phase::Failed, _) | (_, Intent::Pause) if same => StartAction::Resume,
         _ if same => StartAction::Continue,
@@ -121,6 +123,14 @@ fn choose_start_action(
         _ if known.is_none() => StartAction::Refuse(unknown_options(before)),
         _ => StartAction::Amend,
     }
+}
+
+/// Returns whether the failure's advice is to continue the job.
+fn is_recoverable(failure: &Failure) -> bool {
+    let remedies = failure.remedies();
+    failure.code == Code::TargetOther
+        || (remedies.iter().any(Remedy::continues_job)
+            && !remedies.iter().any(Remedy::recreates_tables))
 }
 
 fn unknown_options(before: &JobStatus) -> Failure {

@@ -107,7 +107,7 @@ async fn job_file_conflicts_name_their_keys() {
     }
 }
 
-/// Without `--resync`, the repeated `--target-mode recreate` would copy every row again.
+/// The repeated `--target-mode recreate` must not drop the tables again.
 #[tokio::test(flavor = "multi_thread")]
 async fn clone_follows_the_advice_after_a_lost_log() {
     let (lab, source, target) = databases().await;
@@ -120,6 +120,7 @@ async fn clone_follows_the_advice_after_a_lost_log() {
     for words in ["ST2013", "the same command with --resync"] {
         assert!(stopped.stderr.contains(words), "{words}: {stopped}");
     }
+    assert_eq!(clone().run().await.code, stopped.code);
     let ended = clone().args(&["--resync"]).ok().await;
     assert!(ended.stdout.contains(SUMMARY), "{ended}");
     row_diff::assert_same(&source, &target, &[]).await;

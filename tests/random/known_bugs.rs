@@ -60,12 +60,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "definitions",
     },
     KnownBug {
-        summary: "with recreate, the advised rerun of a failed job drops all tables again",
-        trigger: "recreate target-failover|source-failover|alter-table|random-ddl target-index|target-grant|target-child|target-publication|cutover",
-        example: "mariadb mariadb apply recreate target-index target-failover",
-        symptoms: "target-index changed",
-    },
-    KnownBug {
         summary: "a reload removes its table from the user's publications",
         trigger: "target-publication reload|alter-table",
         example: "postgres postgres follow target-publication reload",

@@ -281,6 +281,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow row-security default-privileges",
         "sqlite mariadb follow stock-target cutover",
         "sqlite mysql9 copy recreate",
+        "mariadb mariadb apply recreate target-index target-failover",
         "postgres postgres follow row-filter serial-key add-index",
         "sqlite sqlite follow row-filter cutover failback",
         "postgres postgres follow excluded-parent cutover",

@@ -149,6 +149,11 @@ impl Remedy {
         self.kind == StepKind::RecreateTables || self.action == Some(Action::Recreate)
     }
 
+    /// Returns whether the remedy recovers the failed job, rather than starting another.
+    pub fn continues_job(&self) -> bool {
+        self.action == Some(Action::Resume) || self.resyncs() || self.reloads_tables()
+    }
+
     pub(crate) fn reloads_tables(&self) -> bool {
         matches!(self.action, Some(Action::Reload { .. }))
     }
