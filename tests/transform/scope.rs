@@ -5,6 +5,7 @@ use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
 
 const KINDS: [Kind; 3] = [Kind::Sqlite, Kind::Postgres, Kind::Mariadb];
 const TABLE: &str = "CREATE TABLE t (id integer PRIMARY KEY, tenant int, v int)";
@@ -397,4 +398,40 @@ async fn a_shared_table_keeps_its_own_series_of_keys() {
         target.query_bool("SELECT nextval('s') = 200").await,
         Ok(true)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_names_missing_parents_outside_the_job() {
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    for (name, kind) in [("pg", Kind::Postgres), ("maria", Kind::Mariadb)] {
+        let (_lab, source, target) = tenants(kind).await;
+        target
+            .exec(&[
+                TABLE,
+                "CREATE TABLE p (id int PRIMARY KEY)",
+                "INSERT INTO p VALUES (0)",
+                "ALTER TABLE t ADD FOREIGN KEY (v) REFERENCES p (id)",
+            ])
+            .await;
+        let job = "mode = 'append'\n[follow]\nmode = 'live'\n[[table]]\nname = 't'\nfilter = 'tenant == 1'";
+        let file = cluster.job_file(name, &source.url, &target.url, job);
+        cluster
+            .sterna(&["apply", "-f", &file, "--wait-for", "Following"])
+            .ok()
+            .await;
+        source.exec(&[DAMAGE[1]]).await;
+        until("the update", short_wait(), || async {
+            (target.query_bool("SELECT max(v) = 7 FROM t").await == Ok(true)).then_some(())
+        })
+        .await;
+        let checked = cluster
+            .sterna(&["cutover", "-j", name, "--dry-run"])
+            .run()
+            .await;
+        assert!(
+            checked.to_string().contains("1 in t (parent p)"),
+            "{checked}"
+        );
+        cluster.sterna(&["cancel", "-j", name]).run().await;
+    }
 }

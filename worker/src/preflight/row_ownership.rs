@@ -63,7 +63,7 @@ async fn claim_rows(
             }
             None => "the filter has no SQL form on the target",
             Some(own) if !own.selects_values(&table.target) => {
-                "the filter selects no particular values"
+                "the filter selects no particular values, or text outside any unique or foreign key"
             }
             Some(own) => {
                 if !assume_rows_if_unreadable(
@@ -99,7 +99,10 @@ async fn claim_rows(
         Check::warning(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
     };
     Ok(check
-        .means("the job cannot resync, and verification ignores rows that exist only on the target")
+        .means(
+            "the job can neither resync nor fail back, and verification ignores rows that exist \
+             only on the target",
+        )
         .fix(
             "-- give each table a filter that selects only this job's rows, such as tenant_id == 7",
         ))

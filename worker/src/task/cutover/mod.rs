@@ -7,6 +7,7 @@ pub(super) mod endpoint;
 pub mod execute_step;
 pub mod hooks;
 mod late_writes;
+mod missing_parents;
 mod prechecks;
 mod probe;
 pub mod recovery;

@@ -15,7 +15,7 @@ use connector_base::shared::preflight::check_result_builders::with_fixes;
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
-use super::{hooks, probe};
+use super::{hooks, missing_parents, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -44,6 +44,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
+    found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
     found.extend(Box::pin(probe::check(ctx, step, false)).await?);
     reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
     match preflight::blocking_error(&found) {
