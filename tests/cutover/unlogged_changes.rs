@@ -72,16 +72,12 @@ async fn check_unlogged_changes() {
     );
     let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
     dry_run.expect_ok();
-    let warning = dry_run
-        .stdout
-        .lines()
-        .find(|line| line.contains("definitions"));
-    let warning = warning.is_some_and(|line| {
-        line.starts_with("WARN") && !line.contains("recent") && line.contains("of_t3")
-    });
-    assert!(warning, "{dry_run}");
+    for applied in ["view recent", "of_t3"] {
+        let is_warning = |line: &str| line.starts_with("WARN") && line.contains(applied);
+        assert!(!dry_run.stdout.lines().any(is_warning), "{dry_run}");
+    }
     fixture.switch("cutover").await;
-    let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1') AND convalidated";
+    let keys = "SELECT conname::text FROM pg_constraint WHERE conname IN ('one_each', 'of_t1', 'of_t3') AND convalidated";
     assert_eq!(query_strings(target, keys).await.len(), 2);
     let view = "SELECT viewname::text FROM pg_views WHERE schemaname = 'public'";
     assert_eq!(query_strings(target, view).await, ["recent"]);

@@ -30,12 +30,6 @@ impl KnownBug {
 
 pub const KNOWN_BUGS: &[KnownBug] = &[
     KnownBug {
-        summary: "the old copy of a renamed table keeps its foreign key, which rejects deletes",
-        trigger: "rename-table cutover",
-        example: "sqlite sqlite apply rename-table cutover",
-        symptoms: "write rejected",
-    },
-    KnownBug {
         summary: "a reload erases the columns that only the target has",
         trigger: "target-column reload|alter-table",
         example: "sqlite postgres follow truncate target-column reload",

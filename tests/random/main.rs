@@ -280,6 +280,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres copy superuser grants default-privileges",
         "postgres postgres follow row-security default-privileges",
         "sqlite mariadb follow stock-target cutover",
+        "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",
         "mariadb mariadb apply recreate target-index target-failover",
         "postgres postgres follow row-filter serial-key add-index",

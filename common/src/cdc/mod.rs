@@ -176,7 +176,7 @@ impl UnreplicatedTables {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableSuspension {
     pub why: String,
-    /// Whether the table was dropped on the source. The target table is left unchanged.
+    /// Whether the table was dropped on the source. The target table keeps its rows.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub gone: bool,
 }

@@ -8,7 +8,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::{DriftMode, refresh_planned_objects};
 use crate::plan::preflight_result::{Check, CheckScope};
-use crate::plan::{Plan, objects};
+use crate::plan::{Plan, TablePlan, objects};
 use crate::schema::SchemaObject;
 use crate::spec::job::{JobSpec, TargetMode};
 use crate::verify::{SchemaDifference, schema_drift_and_failures};
@@ -58,6 +58,32 @@ pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let user_managed = fills && plan.source.engine != plan.target.engine;
     plan.surveyed && spec.migrates_objects() && !user_managed
+}
+
+/// Returns whether the job drops the foreign keys of a table that is gone from the source. Other
+/// writers may still use a shared table, and an excluded one still has its keys on the source.
+pub fn unlinks_dropped_table(spec: &JobSpec, table: &TablePlan) -> bool {
+    !spec.shares_tables()
+        && !spec.has_fixed_tables()
+        && !spec.target.is_archive()
+        && !spec.excludes(&table.source.full_name())
+}
+
+/// Like [`adjust_for_dropped_tables`], without the foreign keys that the job drops itself.
+pub fn without_dropped_tables(
+    changed: Vec<SchemaDifference>,
+    plan: &Plan,
+    spec: &JobSpec,
+    dropped: &BTreeSet<TableNo>,
+) -> Vec<SchemaDifference> {
+    let tables = dropped
+        .iter()
+        .filter_map(|no| plan.tables.get(no.0 as usize));
+    let unlinked = tables.filter(|table| unlinks_dropped_table(spec, table));
+    let unlinked = BTreeSet::from_iter(unlinked.map(|table| table.source.full_name()));
+    let mut changed = adjust_for_dropped_tables(changed, plan, dropped);
+    changed.retain(|change| !unlinked.contains(&change.object));
+    changed
 }
 
 /// Replaces the differences of each table dropped on the source by the removal of its foreign keys.

@@ -8,7 +8,8 @@ use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
 use crate::cdc::{ChangeCounts, FollowProgress, LogState, detach_dropped_partitions};
 use crate::control::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
-use crate::plan::Plan;
+use crate::cutover::schema_changes::unlinks_dropped_table;
+use crate::plan::{Plan, TablePlan};
 use crate::protocol::lease::Lease;
 use crate::protocol::messages::UnitProgress;
 use crate::protocol::task::{CdcStopPoint, TaskKind};
@@ -267,9 +268,12 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
                  detached and kept as a standalone table"
                     .to_owned()
             }
-            (true, _) => {
-                "no longer exists on the source; the target table is left unchanged".to_owned()
-            }
+            (true, _) => kept_table_note(job, plan.table(*no)),
+            (false, Some(failure)) if job.spec.shares_tables() => format!(
+                "is no longer replicated: {}; exclude the table, or cancel the job, delete the rows \
+                 that it added, alter the target and start again",
+                failure.what
+            ),
             (false, Some(failure)) => format!(
                 "could not be reloaded: {}; fix the cause, then run: {}",
                 failure.what,
@@ -299,6 +303,15 @@ fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
         notes.push(format!(
             "{table} could not be reloaded and is unchanged on the target: {why}"
         ));
+    }
+}
+
+fn kept_table_note(job: &Job, table: &TablePlan) -> String {
+    let note = "no longer exists on the source; the target table keeps its rows";
+    if unlinks_dropped_table(&job.spec, table) {
+        format!("{note}, but loses the foreign keys from and to it at completion or cutover")
+    } else {
+        note.to_owned()
     }
 }
 

@@ -161,7 +161,7 @@ async fn one_reload_resolves_a_cdc_table_dropped_before_verification() {
     let ended = run_with_changes(job(), "objects-midway", &source, &["DROP TABLE u CASCADE"]).await;
     assert!(ended.stderr.contains("--reload 'u'"), "{ended}");
     let ended = job().args(&["--reload", "u"]).ok().await;
-    let note = "u no longer exists on the source; the target table is left unchanged";
+    let note = "u no longer exists on the source; the target table keeps its rows";
     assert!(ended.stdout.contains(note), "{ended}");
 }
 

@@ -219,42 +219,51 @@ async fn renamed_table_keeps_the_names_of_its_objects() {
     );
 }
 
-/// A SQLite table keeps its foreign keys unless it is reloaded. The referenced table must therefore
-/// stay, or all inserts would fail.
-#[tokio::test(flavor = "multi_thread")]
-async fn referenced_sqlite_table_is_not_dropped() {
-    let lab = TestEnv::new(&[Kind::Postgres])
-        .await
-        .expect("PostgreSQL is always available");
-    let source = lab.database(Kind::Postgres, "refer").await;
-    let target = lab.database(Kind::Sqlite, "refer_copy").await;
+/// The old copies of dropped tables stay, but their foreign keys no longer restrict other tables.
+async fn check_old_copies(lab: &TestEnv, kind: Kind) {
+    let source = lab
+        .database(Kind::Postgres, &format!("refer_{kind:?}").to_lowercase())
+        .await;
+    let target = lab.database(kind, "refer_copy").await;
     let tables = [
         "CREATE TABLE a (id int PRIMARY KEY)",
         "CREATE TABLE b (id int PRIMARY KEY)",
         "CREATE TABLE c (id int PRIMARY KEY REFERENCES b)",
-        "CREATE TABLE d (id int PRIMARY KEY, n int REFERENCES a)",
-        "INSERT INTO a VALUES (1)",
-        "INSERT INTO d VALUES (1, 1)",
+        "CREATE TABLE d (id int PRIMARY KEY REFERENCES b, n int REFERENCES a)",
+        "INSERT INTO b VALUES (1); INSERT INTO c VALUES (1)",
     ];
     source.exec(&tables).await;
     lab.follow_until_synced(&source, &target, &[]).await;
-    let leave = ["DROP TABLE a CASCADE", "DROP TABLE b, c"];
-    source.exec(&leave).await;
+    source.exec(&["DROP TABLE a, c CASCADE"]).await;
     let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
-    assert!(stopped.stderr.contains("--reload 'a,b,c'"), "{stopped}");
-    let ended = lab.follow(&source, &target, &["--reload", "a,b,c"]);
-    let ended = ended.args(&["--complete", "--dropped", "drop"]).ok().await;
-    let remaining = "SELECT name FROM sqlite_master WHERE name GLOB '[a-d]' ORDER BY name";
+    assert!(stopped.stderr.contains("--reload 'a,c'"), "{stopped}");
+    let ended = lab
+        .follow(&source, &target, &["--reload", "a,c", "--complete"])
+        .ok()
+        .await;
+    let keys = match kind {
+        Kind::Sqlite => {
+            "SELECT t.name || k.[table] FROM sqlite_master t, pragma_foreign_key_list(t.name) k"
+        }
+        _ => {
+            "SELECT CONCAT(table_name, referenced_table_name) FROM \
+             information_schema.referential_constraints WHERE constraint_schema = DATABASE()"
+        }
+    };
+    assert_eq!(query_strings(&target, keys).await, ["db"], "{ended}");
     assert_eq!(
-        query_strings(&target, remaining).await,
-        ["a", "d"],
-        "{ended}"
+        query_strings(&target, "SELECT 'kept' FROM c").await,
+        ["kept"]
     );
-    assert!(
-        ended
-            .to_string()
-            .contains("table a was dropped on the source but is kept on the target"),
-        "{ended}"
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_copies_lose_their_foreign_keys() {
+    let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
+    let lab = lab.expect("both engines are always available");
+    tokio::join!(
+        check_old_copies(&lab, Kind::Mariadb),
+        check_old_copies(&lab, Kind::Sqlite)
     );
 }
 

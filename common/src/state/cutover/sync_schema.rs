@@ -104,8 +104,12 @@ impl State {
         };
         let Some(plan) = &stream.plan else { return };
         let dropped = stream.apart.aside.keys().copied().collect();
-        let mut changed =
-            schema_changes::adjust_for_dropped_tables(stream.changed.clone(), plan, &dropped);
+        let mut changed = schema_changes::without_dropped_tables(
+            stream.changed.clone(),
+            plan,
+            &stream.spec,
+            &dropped,
+        );
         changed.retain(|change| {
             !objects_follow
                 || !refresh_planned_objects::is_fixed_by_revision(change, plan, &stream.spec)

@@ -47,6 +47,7 @@ use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
 use super::inspect::schema_drift;
+use super::schema::replicate_drop_table::unlink_old_copies;
 use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -389,6 +390,10 @@ impl<'a> CdcTask<'a> {
         if self.to != CdcStopPoint::Open && plan.strategy.ports_objects {
             self.revised_objects =
                 changed_objects(plan, &ctx.job.spec, &seen.tables, &seen.objects);
+        }
+        if cuts_over || self.to == CdcStopPoint::Now {
+            let (plans, unreplicated) = (buffer.plans(), &buffer.pending().apart);
+            Box::pin(unlink_old_copies(ctx, plans, unreplicated)).await?;
         }
         let tables = seen.tables;
         if ctx.job.spec.since().is_some() {

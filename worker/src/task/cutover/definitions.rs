@@ -100,7 +100,8 @@ async fn check_row_security(ctx: &TaskContext) -> Result<Option<Check>> {
 
 async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let (plan, changed) = (ctx.plan()?, schema_check::find_schema_changes(ctx).await?);
-    let changed = schema_changes::adjust_for_dropped_tables(changed, plan, &step.dropped);
+    let changed =
+        schema_changes::without_dropped_tables(changed, plan, &ctx.job.spec, &step.dropped);
     let mut checks = vec![schema_changes::check_schema_changes(
         &changed,
         plan,

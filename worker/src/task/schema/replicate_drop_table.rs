@@ -1,11 +1,15 @@
-//! Drops a target table that was dropped on the source during CDC.
+//! Drops a target table that was dropped on the source during CDC, or only its foreign keys.
 //!
 //! If the table cannot be dropped, the job does not fail: all other tables are verified by then,
 //! and the report names the table.
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
+use common::cdc::UnreplicatedTables;
+use common::cutover::schema_changes::unlinks_dropped_table;
+use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::TableSchema;
 use connector_base::{Error, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
@@ -48,4 +52,45 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
         Err(error) if error.class == ErrorClass::Permanent => stays(&error.failure.what),
         dropped => dropped,
     }
+}
+
+/// Drops the foreign keys from and to the old copies of dropped and renamed tables, which would
+/// reject writes that the source accepts.
+pub async fn unlink_old_copies(
+    ctx: &TaskContext,
+    tables: &[TablePlan],
+    unreplicated: &UnreplicatedTables,
+) -> Result<()> {
+    if unreplicated.aside.is_empty() {
+        return Ok(());
+    }
+    let (target, facts) = (ctx.target()?, &ctx.plan()?.target);
+    let (mut obsolete, mut current) = (Vec::<TableSchema>::new(), Vec::<TableSchema>::new());
+    for (no, table) in (0u32..).zip(tables) {
+        let is_gone = unreplicated
+            .aside
+            .get(&TableNo(no))
+            .is_some_and(|entry| entry.gone);
+        if !is_gone || unreplicated.newcomers.contains(&table.source.full_name()) {
+            current.push(table.target.clone());
+        } else if unlinks_dropped_table(&ctx.job.spec, table) {
+            let scope = row_scope::table_scope(ctx, table)?;
+            if !row_scope::may_hold_foreign_rows(&*target, table, &scope.target).await? {
+                obsolete.push(table.target.clone());
+            }
+        }
+    }
+    // A new table may have taken the name of an old copy.
+    obsolete.retain(|old| {
+        let names = &facts.engine.facts().names;
+        !current.iter().any(|new| {
+            new.schema == old.schema && names.alike_tables(&new.name, &old.name, facts.folds_names)
+        })
+    });
+    if obsolete.is_empty() {
+        return Ok(());
+    }
+    let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
+    let mut editor = target.writable()?.object_editor(work).await?;
+    editor.unlink_tables(&obsolete, &current).await
 }

@@ -1,7 +1,9 @@
-//! The interface for creating and dropping the objects that are ported from another product.
+//! The interface for creating and dropping the objects that are ported from another product, and
+//! for dropping obsolete foreign keys.
 
 use async_trait::async_trait;
 use common::base::error_code::ErrorClass;
+use common::schema::TableSchema;
 use common::schema::ported_object::TargetObject;
 
 use super::error::Result;
@@ -28,6 +30,17 @@ pub trait ObjectEditor: Send {
 
     /// Drops an object without cascading.
     async fn remove(&mut self, object: &TargetObject) -> Result<()>;
+
+    /// Drops the foreign keys that lead from the `obsolete` tables to any other table, and those that
+    /// lead to them from the `current` tables. Idempotent.
+    async fn unlink_tables(
+        &mut self,
+        obsolete: &[TableSchema],
+        current: &[TableSchema],
+    ) -> Result<()> {
+        let _ = (obsolete, current);
+        Ok(())
+    }
 
     /// Drops those of `objects` that Sterna has created, in an order that the target accepts.
     /// Returns the positions of the objects that remain.

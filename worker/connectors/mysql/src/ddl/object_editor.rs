@@ -3,10 +3,12 @@
 //! Views and triggers have no comment that could mark them, so an object counts as Sterna's only if
 //! it has the planned definition.
 
+use std::collections::BTreeSet;
+
 use async_trait::async_trait;
 use common::base::error_code::ErrorClass;
-use common::schema::Engine;
 use common::schema::ported_object::TargetObject;
+use common::schema::{Engine, TableSchema};
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::{DdlRequest, Result};
 
@@ -14,7 +16,7 @@ use super::create_objects::{restore_session_settings, run_definition};
 use super::leased_session::MysqlDdlSession;
 use super::schema_tasks;
 use crate::catalog::show_create_object::show_create;
-use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::quote::{database_of, quote_ident, text_literal};
 use crate::connection::session::{MysqlHost, SessionUse};
 use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
 
@@ -151,6 +153,62 @@ impl ObjectEditor for MysqlObjectEditor {
 
     async fn create(&mut self, object: &TargetObject) -> Result<()> {
         self.run(object, &object.statements).await
+    }
+
+    async fn unlink_tables(
+        &mut self,
+        obsolete: &[TableSchema],
+        current: &[TableSchema],
+    ) -> Result<()> {
+        let folds = self
+            .ddl
+            .session
+            .query_value("SELECT @@lower_case_table_names")
+            .await?;
+        let stored = |name: &str| match folds.as_deref() {
+            Some("0") => name.to_owned(),
+            _ => name.to_lowercase(),
+        };
+        let [obsolete, current] = [obsolete, current].map(|tables| {
+            BTreeSet::from_iter(tables.iter().map(|table| {
+                (
+                    stored(database_of(&self.default_database, table)),
+                    stored(&table.name),
+                )
+            }))
+        });
+        let databases = BTreeSet::from_iter(obsolete.union(&current).map(|name| name.0.clone()));
+        for database in databases {
+            let sql = format!(
+                "SELECT DISTINCT table_name, constraint_name, referenced_table_schema, referenced_table_name \
+                 FROM information_schema.key_column_usage WHERE table_schema = {} AND \
+                 referenced_table_name IS NOT NULL",
+                text_literal(&database)
+            );
+            for row in self.ddl.session.query_rows(&sql).await? {
+                let [Some(child), Some(key), Some(parent_database), Some(parent)] = row.as_slice()
+                else {
+                    continue;
+                };
+                let leads_to_obsolete =
+                    obsolete.contains(&(stored(parent_database), stored(parent)));
+                let children = if leads_to_obsolete {
+                    &current
+                } else {
+                    &obsolete
+                };
+                if children.contains(&(database.clone(), stored(child))) {
+                    let statement = format!(
+                        "ALTER TABLE {}.{} DROP FOREIGN KEY {}",
+                        quote_ident(&database),
+                        quote_ident(child),
+                        quote_ident(key)
+                    );
+                    self.ddl.run_ddl(&statement).await?;
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn remove(&mut self, object: &TargetObject) -> Result<()> {

@@ -4,12 +4,14 @@
 //! has replaced it, and of the statement that created it. A trigger is recognized by its name.
 
 use async_trait::async_trait;
+use common::schema::TableSchema;
 use common::schema::ported_object::TargetObject;
 use connector_base::Result;
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 
-use super::DdlSession;
 use super::initial_privileges::Created;
+use super::sql_builder::oid_array;
+use super::{DdlSession, query_first_column};
 use crate::connection::quote::{qualified, quote_literal};
 
 /// Returns an expression for the start of the comment of the translated view with this OID.
@@ -88,6 +90,24 @@ impl ObjectEditor for DdlSession {
         Ok(self
             .create_restricted(statements.join(";\n"), view.as_slice())
             .await?)
+    }
+
+    async fn unlink_tables(
+        &mut self,
+        obsolete: &[TableSchema],
+        current: &[TableSchema],
+    ) -> Result<()> {
+        let [obsolete, current] = [obsolete, current].map(|tables| oid_array(tables, &self.schema));
+        let sql = format!(
+            "WITH obsolete AS (SELECT oid FROM pg_catalog.pg_class WHERE oid = ANY ({obsolete})) SELECT \
+             format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) FROM \
+             pg_catalog.pg_constraint WHERE contype = 'f' AND conparentid = 0 AND CASE WHEN confrelid IN \
+             (TABLE obsolete) THEN conrelid = ANY ({current}) ELSE conrelid IN (TABLE obsolete) END"
+        );
+        for statement in query_first_column(&mut self.session, &sql).await? {
+            self.execute(&statement).await?;
+        }
+        Ok(())
     }
 
     async fn remove(&mut self, object: &TargetObject) -> Result<()> {

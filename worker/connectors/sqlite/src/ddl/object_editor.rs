@@ -5,13 +5,14 @@ use async_trait::async_trait;
 use common::base::limits;
 use common::protocol::lease::WorkUnit;
 use common::row::digest::RowHasher;
-use common::schema::Engine;
 use common::schema::ported_object::TargetObject;
+use common::schema::{Engine, TableSchema};
 use common::sql::lexer::TokenKind;
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::{DdlRequest, Result};
 
+use super::foreign_key_removal::removal_statements;
 use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::load::metadata_tables::{self, run_leased};
 
@@ -97,6 +98,35 @@ impl ObjectEditor for SqliteObjectEditor {
             ));
         }
         self.run_in_transaction(&statements).await
+    }
+
+    async fn unlink_tables(
+        &mut self,
+        obsolete: &[TableSchema],
+        current: &[TableSchema],
+    ) -> Result<()> {
+        let has = |tables: &[TableSchema], name: &str| {
+            tables
+                .iter()
+                .any(|table| table.name.eq_ignore_ascii_case(name))
+        };
+        // A SQLite source keeps the keys that reference a dropped table.
+        let keeps_dangling = self.work.spec.source.engine() == Some(Engine::Sqlite);
+        let sql = "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND rootpage > 0";
+        for row in self.session.query(sql, args([])).await? {
+            let (child, create): (String, String) = (cell(&row, 0)?, cell(&row, 1)?);
+            let statements = removal_statements(&create, |parent| {
+                if has(obsolete, parent) {
+                    !keeps_dangling && has(current, &child)
+                } else {
+                    has(obsolete, &child)
+                }
+            });
+            if !statements.is_empty() {
+                self.run_in_transaction(&statements).await?;
+            }
+        }
+        Ok(())
     }
 
     async fn remove(&mut self, object: &TargetObject) -> Result<()> {
