@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
 use std::time::Duration;
 
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
 use test_support::wait::{pause, until};
 use tokio::task::JoinHandle;
@@ -183,6 +183,20 @@ async fn check_tenant_round_trip(engine: Engine) {
     let dir = TestDir::new();
     let pair = orders_pair(engine, &dir).await;
     let (source, target) = (&pair.source, &pair.target);
+    if source.kind != Kind::Postgres {
+        let filter = "table=[{ name = 'orders', filter = 'tenant == 3' }]";
+        let words = [
+            "check",
+            &source.url,
+            &target.url,
+            "--follow",
+            "--set",
+            filter,
+        ];
+        let checked = Sterna::new(dir.path(), &words).run().await;
+        let mut names = ["write-stop-account", "way-back-capture"].into_iter();
+        assert!(names.any(|name| checked.stdout.contains(name)), "{checked}");
+    }
     let earlier = start_move(&pair, 3, "require-empty").await;
     if engine != Engine::Sqlite {
         let dry_run = earlier.run(&["cutover", "--dry-run"]).await;

@@ -26,7 +26,7 @@ use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::{BINLOG_REQUIRES_SUPER, MysqlError};
 use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
-use crate::preflight::target_triggers;
+use crate::preflight::{target_triggers, trigger_definer};
 
 /// The age at which an open write transaction fails the check, because it could extend write
 /// downtime indefinitely.
@@ -73,8 +73,10 @@ pub async fn run_cutover_checks(
                     "the write-blocking triggers add about 0.05 ms per changed row until they \
                      are removed",
                 ));
+                if scope.is_shared() || !tables.ancestors().is_empty() {
+                    checks.push(trigger_definer::warning(work.end));
+                }
             }
-            checks.extend(check_definer(work, scope, &tables));
             let answer = checker.check_replicated_writes().await;
             checks.push(checker.finish_check("write-stop-gaps", answer));
             let answer = checker.check_reverse_triggers().await;
@@ -95,20 +97,6 @@ pub async fn run_cutover_checks(
         }
     }
     checks
-}
-
-/// Warns if writers that stay on the old side will fire triggers that run as Sterna's account.
-fn check_definer(
-    work: &WriteBlockRequest,
-    scope: &BlockScope,
-    tables: &BlockedTables,
-) -> Option<Check> {
-    let has_other_writers = scope.is_shared() || !tables.ancestors().is_empty();
-    (work.stop.is_triggers() && has_other_writers).then(|| {
-        let found = "tables that stay in use get triggers that run as Sterna's account";
-        Check::warning("write-stop-account", work.end, Code::CheckFound, found)
-            .means("keep the account until `sterna complete --lift`, or all writes to them fail")
-    })
 }
 
 /// The session and parameters for the cutover readiness checks.

@@ -13,6 +13,7 @@ mod server;
 mod source;
 mod target;
 pub(crate) mod target_triggers;
+pub(crate) mod trigger_definer;
 
 use common::plan::preflight_result::{Check, CheckScope};
 use connector_base::shared::preflight::check_result_builders::check_not_run;
@@ -48,6 +49,7 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
         }
         Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }
+    checks.extend(trigger_definer::predict(request, end));
     let has_fixes = checks.iter().any(|check| !check.fixes.is_empty());
     if has_fixes && amazon_rds::is_rds(&mut ctx.session).await {
         for check in &mut checks {

@@ -28,6 +28,7 @@ use crate::catalog::virtual_tables::is_virtual;
 use crate::connection::session::{OpenMode, SqliteRow, SqliteSession, args, cell, literal, quote};
 use crate::ddl::schema_tasks;
 use crate::load::metadata_tables::is_internal_name;
+use crate::preflight::reverse_capture_notice;
 
 /// The table that holds each job's write block state. Its `closed` column is 2 only within a Sterna
 /// transaction that bypasses the block, so other connections never see that value.
@@ -511,6 +512,8 @@ impl WriteBlocker for SqliteConnector {
         let mut checks = vec![privileges, free, gaps];
         if role == CutoverRole::Old {
             checks.push(work.check_boundary_keys(list_boundary_keys(&self.path, work).await));
+        } else {
+            checks.push(reverse_capture_notice(work.end));
         }
         if triggers && role == CutoverRole::Old {
             let cost = "the write-blocking triggers add one row lookup per changed row until they \

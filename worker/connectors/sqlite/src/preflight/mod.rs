@@ -81,7 +81,18 @@ pub async fn run_checks(file: &SqliteConnector, request: &CheckRequest) -> Vec<C
             session.close().await;
         }
     }
+    let spec = &request.spec;
+    if request.role == Role::Target && spec.follow == FollowMode::Live && spec.cutover.reverse {
+        checks.push(reverse_capture_notice(end));
+    }
     checks
+}
+
+/// Reports that an active side has Sterna's triggers, because SQLite has no change log.
+pub(crate) fn reverse_capture_notice(end: CheckScope) -> Check {
+    let found = "while this side is active, triggers record every write in sterna_changes for \
+         failback; `sterna complete` removes them, and a switch with --no-reverse creates none";
+    Check::passed("way-back-capture", end, found)
 }
 
 impl SqliteCheckContext<'_> {

@@ -1,0 +1,45 @@
+//! Warns if writers outside the job will fire write-blocking triggers. A trigger always runs as its
+//! definer and fails without that account, and only an administrator can name another definer.
+
+use common::base::error_code::Code;
+use common::cdc::FollowMode;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::ForeignKey;
+use connector_base::{CheckRequest, Role};
+
+/// Returns the warning for a side on which such writers exist.
+pub fn warning(side: CheckScope) -> Check {
+    let found = "a switch away from this side leaves triggers that run as Sterna's account on tables that stay in use";
+    let check = Check::warning("write-stop-account", side, Code::CheckFound, found)
+        .means("all writes to these tables fail if the account is dropped or loses its privileges")
+        .fix("-- end the job with `sterna complete --lift`; until then, disable the account only with ALTER USER ... ACCOUNT LOCK");
+    if side == CheckScope::Target {
+        return check;
+    }
+    check.fix("-- or avoid the triggers: set stop to a hook or \"by-hand\" under [cutover]")
+}
+
+/// Predicts the warning before the job starts.
+pub(super) fn predict(request: &CheckRequest, side: CheckScope) -> Option<Check> {
+    let spec = &request.spec;
+    if spec.follow != FollowMode::Live
+        || spec.reverse.is_some()
+        || spec.reload.is_some()
+        || spec.target.is_archive()
+    {
+        return None;
+    }
+    let cascades_into_job = |key: &ForeignKey| {
+        let actions = [key.on_delete.as_str(), key.on_update.as_str()];
+        (actions.contains(&"CASCADE") || actions.contains(&"SET NULL"))
+            && !spec.chooses(&key.references_table)
+    };
+    let mut keys = request.tables.iter().flat_map(|table| &table.foreign_keys);
+    let applies = match request.role {
+        Role::Source => {
+            spec.cutover.stop.is_triggers() && (spec.has_filters() || keys.any(cascades_into_job))
+        }
+        Role::Target => spec.cutover.reverse && spec.has_filters() && spec.shares_tables(),
+    };
+    applies.then(|| warning(side))
+}
