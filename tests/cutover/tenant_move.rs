@@ -134,7 +134,7 @@ async fn assert_blocked(side: &Database, statements: &[&str]) {
 }
 
 /// Creates a source with one order for each of the tenants 1 to 3.
-async fn orders_pair(engine: Engine, dir: &TestDir) -> DatabasePair {
+async fn orders_pair(engine: Engine, is_partitioned: bool, dir: &TestDir) -> DatabasePair {
     let pair = Box::pin(DatabasePair::new([engine; 2], dir))
         .await
         .expect("available");
@@ -143,10 +143,18 @@ async fn orders_pair(engine: Engine, dir: &TestDir) -> DatabasePair {
         Kind::Sqlite => "text NOT NULL DEFAULT (hex(randomblob(8)))",
         _ => "int AUTO_INCREMENT",
     };
-    let orders = format!(
-        "CREATE TABLE orders (id {key} PRIMARY KEY, tenant int NOT NULL, no int NOT NULL, \
-         paid int NOT NULL DEFAULT 0, UNIQUE (tenant, no))"
+    let columns = format!(
+        "id {key}, tenant int NOT NULL, no int NOT NULL, paid int NOT NULL DEFAULT 0, UNIQUE (tenant, no)"
     );
+    let orders = if is_partitioned {
+        format!(
+            "CREATE TABLE orders ({columns}, PRIMARY KEY (id, no)) PARTITION BY RANGE (no); \
+             CREATE TABLE orders_early PARTITION OF orders FOR VALUES FROM (-9) TO (9); \
+             CREATE TABLE orders_late PARTITION OF orders DEFAULT"
+        )
+    } else {
+        format!("CREATE TABLE orders ({columns}, PRIMARY KEY (id))")
+    };
     let rows = "INSERT INTO orders (tenant, no) VALUES (1, -1), (2, -2), (3, -3)";
     pair.source.exec(&[orders.as_str(), rows]).await;
     pair
@@ -179,9 +187,9 @@ async fn set_key_series(side: &Database, offset: u32, increment: u32) {
 }
 
 /// Tenant 3 moves to an empty target and stays. Tenant 1 then joins it and returns to tenant 2.
-async fn check_tenant_round_trip(engine: Engine) {
+async fn check_tenant_round_trip(engine: Engine, is_partitioned: bool) {
     let dir = TestDir::new();
-    let pair = orders_pair(engine, &dir).await;
+    let pair = orders_pair(engine, is_partitioned, &dir).await;
     let (source, target) = (&pair.source, &pair.target);
     if source.kind != Kind::Postgres {
         let filter = "table=[{ name = 'orders', filter = 'tenant == 3' }]";
@@ -231,6 +239,13 @@ async fn check_tenant_round_trip(engine: Engine) {
             entering.as_str(),
         ];
         assert_blocked(inactive, &rejected).await;
+        if is_partitioned {
+            let direct = [
+                "DELETE FROM orders_early WHERE no = -1",
+                "TRUNCATE orders_late",
+            ];
+            assert_blocked(inactive, &direct).await;
+        }
         if verb == "cutover" {
             until_no_triggers(target).await;
         }
@@ -251,23 +266,28 @@ async fn check_tenant_round_trip(engine: Engine) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_moves_and_returns_on_postgres() {
-    Box::pin(check_tenant_round_trip(Engine::PostgresPrepared)).await;
+    Box::pin(check_tenant_round_trip(Engine::PostgresPrepared, false)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_of_a_partitioned_table_moves_and_returns() {
+    Box::pin(check_tenant_round_trip(Engine::PostgresPrepared, true)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_moves_and_returns_on_mariadb() {
-    Box::pin(check_tenant_round_trip(Engine::Mariadb)).await;
+    Box::pin(check_tenant_round_trip(Engine::Mariadb, false)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_tenant_moves_and_returns_on_sqlite() {
-    Box::pin(check_tenant_round_trip(Engine::Sqlite)).await;
+    Box::pin(check_tenant_round_trip(Engine::Sqlite, false)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_the_moving_tenants_writes_are_late() {
     let (dir, hold) = (TestDir::new(), FaultHold::new());
-    let pair = orders_pair(Engine::PostgresPrepared, &dir).await;
+    let pair = orders_pair(Engine::PostgresPrepared, false, &dir).await;
     let urls = (pair.source.url.as_str(), pair.target.url.as_str());
     let settings = format!(
         "reverse = false\nstop = {{ exec = ['true'] }}\n{}",

@@ -15,6 +15,7 @@ use super::{block_trigger_name, table_names_array};
 use crate::catalog::table_queries::{partition_tree_sql, query_as};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 
 /// A table that needs write-blocking triggers.
 #[derive(Debug)]
@@ -78,6 +79,7 @@ pub(super) async fn tables_to_block(
     let mut relatives = read_relatives(session, host, work).await?;
     relatives.retain(|it| scope.blocks(&work.tables[it.table_index]));
     let (mut whole, mut filtered) = (BTreeSet::new(), BTreeMap::new());
+    let inherits_triggers = session.server.has(Feature::PartitionedRowTriggers);
     for relative in &relatives {
         match (
             scope.predicate(&work.tables[relative.table_index]),
@@ -85,6 +87,12 @@ pub(super) async fn tables_to_block(
         ) {
             (None, _) => {
                 whole.insert(relative.oid);
+            }
+            (Some(predicate), Relation::Itself | Relation::Partition) if !inherits_triggers => {
+                filtered.insert(
+                    relative.oid,
+                    (!relative.is_partitioned).then_some(predicate),
+                );
             }
             (Some(predicate), Relation::Itself) => {
                 filtered.entry(relative.oid).or_insert(Some(predicate));

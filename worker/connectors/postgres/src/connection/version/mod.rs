@@ -24,6 +24,8 @@ pub enum Feature {
 
     /// Logical decoding delivers TRUNCATE.
     PublishedTruncate,
+    /// A partitioned table can have row triggers, which its partitions inherit.
+    PartitionedRowTriggers,
     /// The function `sha256`.
     Sha256,
     /// ANALYZE accepts several tables.
@@ -73,7 +75,10 @@ impl Feature {
         match self {
             Self::Source => 90_600,
             Self::Publications => 100_000,
-            Self::PublishedTruncate | Self::AnalyzeList | Self::Sha256 => 110_000,
+            Self::PublishedTruncate
+            | Self::PartitionedRowTriggers
+            | Self::AnalyzeList
+            | Self::Sha256 => 110_000,
             Self::ShortestFloats | Self::PartitionTree => 120_000,
             Self::PublishedPartitionedTables => 130_000,
             Self::Target
