@@ -15,7 +15,7 @@ use super::table_names_array;
 use crate::catalog::sequence_privileges::IS_READABLE;
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::session::{PgEndpoint, PgSession};
-use crate::ddl::sequence_advance::{SequenceColumn, SequenceMove, continue_at, sequence_columns};
+use crate::ddl::sequence_advance::{SequenceMove, continue_at, is_shared, sequence_columns};
 
 /// Number of sequences read or advanced per round trip.
 const SEQUENCES_PER_QUERY: usize = 100;
@@ -140,22 +140,6 @@ fn to_counter_value(sequence: &JobSequence, next: i64) -> SequenceValue {
     }
 }
 
-/// Returns whether other tenants may use a sequence: it serves a shared table, or no known column.
-fn is_shared(
-    name: &str,
-    columns: &[SequenceColumn],
-    work: &WriteBlockRequest,
-    scope: &BlockScope,
-) -> bool {
-    let mut users = columns
-        .iter()
-        .filter(|column| column.sequence == name)
-        .peekable();
-    scope.is_shared()
-        && (users.peek().is_none()
-            || users.any(|column| scope.shares(&work.tables[column.table_index as usize])))
-}
-
 /// The origin of the values passed to [`advance_to_values`].
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum ValueOrigin {
@@ -208,13 +192,16 @@ pub async fn advance_to_values(
             cycling.insert(column.sequence.as_str());
         }
     }
+    let tables = (0u32..).zip(&work.tables);
+    let shared =
+        BTreeSet::from_iter(tables.filter_map(|(at, table)| scope.shares(table).then_some(at)));
     let mut statements = Vec::new();
-    let mode =
-        |name: &str, may_rewind: bool| match (is_shared(name, &columns, work, scope), may_rewind) {
-            (true, _) => SequenceMove::Shared,
-            (false, true) => SequenceMove::Exact,
-            (false, false) => SequenceMove::Forward,
-        };
+    let mode = |name: &str, may_rewind: bool| match (is_shared(name, &columns, &shared), may_rewind)
+    {
+        (true, _) => SequenceMove::Shared,
+        (false, true) => SequenceMove::Exact,
+        (false, false) => SequenceMove::Forward,
+    };
     for (name, next) in &by_name {
         let mode = mode(
             name,

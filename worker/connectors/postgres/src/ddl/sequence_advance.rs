@@ -3,6 +3,8 @@
 //! A sequence keeps its bounds and its offset within its increment. It never moves backwards unless it cycles.
 //! Values that leave no room for a successor, such as a placeholder row with id 2147483647, are ignored.
 
+use std::collections::BTreeSet;
+
 use connector_base::Result;
 use serde::Deserialize;
 
@@ -71,6 +73,23 @@ pub async fn sequence_columns(
         default_sequence_sql()
     );
     query_as(session, &sql).await
+}
+
+/// Returns whether other tenants may use a sequence: it serves a table that the job shares with them,
+/// or it serves none of the job's `columns` and the job shares any table. `shared_tables` holds values
+/// of [`SequenceColumn::table_index`].
+pub fn is_shared(
+    sequence: &str,
+    columns: &[SequenceColumn],
+    shared_tables: &BTreeSet<u32>,
+) -> bool {
+    let mut users = columns
+        .iter()
+        .filter(|column| column.sequence == sequence)
+        .peekable();
+    !shared_tables.is_empty()
+        && (users.peek().is_none()
+            || users.any(|column| shared_tables.contains(&column.table_index)))
 }
 
 /// Returns SQL that makes `sequence` continue at `next`, the value of its counterpart on another

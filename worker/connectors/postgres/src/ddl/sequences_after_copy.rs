@@ -11,7 +11,9 @@ use common::spec::job::{FollowMode, TargetMode};
 use connector_base::{DdlRequest, Error, Result};
 use serde::Deserialize;
 
-use super::sequence_advance::{SequenceColumn, SequenceMove, continue_at, sequence_columns};
+use super::sequence_advance::{
+    SequenceColumn, SequenceMove, continue_at, is_shared, sequence_columns,
+};
 use super::{DdlSession, sql_builder};
 use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
@@ -53,20 +55,23 @@ pub async fn with_safe_sequence_values(
         sequence_of(object)
             .is_none_or(|sequence| sequence.is_own != Some(false) || sequence.is_asked)
     });
-    let in_use = shared_sequences(ddl, work).await?;
+    let (shared, mut columns) = (shared_tables(work, &work.tables), Vec::new());
+    if !shared.is_empty() {
+        columns = read_job_columns(ddl, work).await?;
+    }
     let appends = work.spec.target_mode == TargetMode::Append;
     for object in &mut objects {
         let Some(sequence) = sequence_of(object) else {
             continue;
         };
-        let mode = if in_use.contains(&sequence.name) {
-            SequenceMove::Shared
-        } else {
-            SequenceMove::Forward
-        };
-        let is_shared =
+        let mode = forward_move(&sequence.name, &columns, &shared);
+        let is_forward_only =
             appends || mode == SequenceMove::Shared || !sequence.is_own.unwrap_or(is_alone);
-        for statement in object.statements.iter_mut().skip(usize::from(!is_shared)) {
+        for statement in object
+            .statements
+            .iter_mut()
+            .skip(usize::from(!is_forward_only))
+        {
             *statement = forward_only_setval(sequence, statement, mode).ok_or_else(|| {
                 let what = format!(
                     "cannot parse the value of sequence {} from the statement: {statement}",
@@ -79,31 +84,32 @@ pub async fn with_safe_sequence_values(
     Ok(objects)
 }
 
-/// A live job that merges or filters a table leaves its sequences in use on both sides.
-fn sequence_move(work: &DdlRequest, plan: &TablePlan) -> SequenceMove {
+/// Returns the positions of the tables that a live job merges or filters, which stay in use on both
+/// sides.
+fn shared_tables<'a>(
+    work: &DdlRequest,
+    tables: impl IntoIterator<Item = &'a TablePlan>,
+) -> BTreeSet<u32> {
     let spec = &work.spec;
-    let is_partial = spec.shares_tables() || plan.has_filter();
-    if is_partial && spec.follow == FollowMode::Live && spec.reload.is_none() {
+    let is_live = spec.follow == FollowMode::Live && spec.reload.is_none();
+    let shared = (0u32..)
+        .zip(tables)
+        .filter(|(_, plan)| is_live && (spec.shares_tables() || plan.has_filter()));
+    shared.map(|(at, _)| at).collect()
+}
+
+fn forward_move(name: &str, columns: &[SequenceColumn], shared: &BTreeSet<u32>) -> SequenceMove {
+    if is_shared(name, columns, shared) {
         SequenceMove::Shared
     } else {
         SequenceMove::Forward
     }
 }
 
-/// Returns the sequences that other tenants may use: those of shared tables, and those of no table.
-async fn shared_sequences(ddl: &mut DdlSession, work: &DdlRequest) -> Result<BTreeSet<String>> {
-    let shared = Vec::from_iter(
-        work.tables
-            .iter()
-            .filter(|plan| sequence_move(work, plan) == SequenceMove::Shared),
-    );
-    if shared.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-    let tables = sql_builder::oid_array(shared.into_iter().map(|plan| &plan.target), &ddl.schema);
-    let mut sequences = read_target_sequences(ddl, &tables).await?;
-    sequences.retain(|_, sequence| sequence.is_own != Some(false) || sequence.is_asked);
-    Ok(sequences.into_keys().collect())
+async fn read_job_columns(ddl: &mut DdlSession, work: &DdlRequest) -> Result<Vec<SequenceColumn>> {
+    let name = |plan: &TablePlan| sql_builder::qualified_table_name(&plan.target, &ddl.schema);
+    let names = sql_builder::text_array(&Vec::from_iter(work.tables.iter().map(name)));
+    sequence_columns(&mut ddl.session, &names).await
 }
 
 /// Reads all target sequences, keyed by name. `tables` is an SQL array of the OIDs of the job's
@@ -175,9 +181,12 @@ pub async fn advance_sequences(
         return Ok(());
     }
     let mut statements = Vec::new();
-    for column in sequence_columns(&mut ddl.session, &sql_builder::text_array(&names)).await? {
+    let columns = sequence_columns(&mut ddl.session, &sql_builder::text_array(&names)).await?;
+    let shared = shared_tables(work, due.iter().copied());
+    for column in &columns {
+        let mode = forward_move(&column.sequence, &columns, &shared);
         let plan = due.get(column.table_index as usize);
-        statements.extend(plan.and_then(|plan| advance_sql(ddl, work, plan, &column)));
+        statements.extend(plan.and_then(|plan| advance_sql(ddl, work, plan, column, mode)));
     }
     Ok(ddl.execute_each(&statements).await?)
 }
@@ -185,9 +194,7 @@ pub async fn advance_sequences(
 /// Moves sequences past the values of their columns. The WAL does not show that a sequence was
 /// restarted, so the values that a point-in-time restore knows can both be too low.
 pub async fn advance_past_rows(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
-    let name = |plan: &TablePlan| sql_builder::qualified_table_name(&plan.target, &ddl.schema);
-    let names = sql_builder::text_array(&Vec::from_iter(work.tables.iter().map(name)));
-    let mut columns = sequence_columns(&mut ddl.session, &names).await?;
+    let mut columns = read_job_columns(ddl, work).await?;
     columns.retain(|column| !column.cycles);
     let statements = Vec::from_iter(
         columns
@@ -213,6 +220,7 @@ fn advance_sql(
     work: &DdlRequest,
     plan: &TablePlan,
     column: &SequenceColumn,
+    mode: SequenceMove,
 ) -> Option<String> {
     let table = &plan.target;
     let counted = first_counter(table)
@@ -222,12 +230,10 @@ fn advance_sql(
     let carries = |object: &SchemaObject| object.name == column.sequence && object.is_value();
     let (is_native, is_own) = (sql_builder::uses_native_ddl(plan), work.spec.makes_tables());
     match table.auto_increment.filter(|_| is_counted) {
-        Some(next) if has_exact_counter(ddl, work, plan) => Some(continue_at(
-            &column.sequence,
-            next.into(),
-            sequence_move(work, plan),
-        )),
+        Some(next) if has_exact_counter(ddl, work, plan) => {
+            Some(continue_at(&column.sequence, next.into(), mode))
+        }
         _ if is_native && (is_own || work.objects.iter().any(carries)) => None,
-        counter => column.advance(counter, true, sequence_move(work, plan)),
+        counter => column.advance(counter, true, mode),
     }
 }
