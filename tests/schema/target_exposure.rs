@@ -143,6 +143,20 @@ async fn restores_and_other_engines_withhold_default_privileges() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_of_extensions_have_the_access_of_the_source() {
+    let (server, dir) = (start_server(), TestDir::new());
+    server.sql(
+        "shop",
+        "ALTER ROLE admin SUPERUSER; CREATE EXTENSION pg_buffercache; CREATE EXTENSION tablefunc; \
+         REVOKE ALL ON FUNCTION normal_rand FROM PUBLIC; GRANT ALL ON FUNCTION normal_rand TO batch",
+    );
+    let (source, target) = (admin_url(&server, "shop"), open_database(&server, "copy"));
+    clone(&dir, &source, &target).ok().await;
+    assert_eq!(access(&server, "copy"), access(&server, "shop"));
+    server.sql("copy", "SET ROLE pg_monitor; TABLE pg_buffercache LIMIT 1");
+}
+
 #[tokio::test]
 async fn check_names_accounts_with_privileges_on_the_whole_target_database() {
     let (lab, dir) = (

@@ -52,39 +52,57 @@ pub struct AccessLimits {
 impl AccessLimits {
     /// Returns the limits that the source's `rules` set. Without rules, no role has any privilege.
     pub fn from_rules(rules: Vec<AccessRule>, engine: Engine, spec: &JobSpec) -> AccessLimits {
-        let mut limits = AccessLimits::default();
         let mut grants = BTreeMap::<Securable, Vec<SourceGrant>>::new();
         let mut named = Vec::new();
         for mut rule in rules {
-            if let Some(role) = granted_role(&rule) {
+            // A job that covers only some tables has the same limits.
+            rule.database_wide = false;
+            let is_sequence = rule.object.starts_with("SEQUENCE ");
+            let Some(table) = rule.table.take() else {
+                named.push(rule);
+                continue;
+            };
+            let object = if is_sequence {
+                Securable::SequencesOf(table)
+            } else {
+                Securable::Table(table)
+            };
+            grants
+                .entry(object)
+                .or_default()
+                .extend(source_grant(&rule));
+            named.extend(is_sequence.then_some(rule));
+        }
+        let mut limits = AccessLimits::from_named_rules(&rules_for_job(named, engine, None, spec));
+        limits.grants.get_or_insert_default().extend(grants);
+        limits.awaits_owners = spec.grants && spec.reload.is_none() && !spec.has_rows();
+        limits
+    }
+
+    /// Returns the limits of rules that have the target's names, with every object [`Securable::Named`].
+    pub(super) fn from_named_rules(rules: &[AccessRule]) -> AccessLimits {
+        let mut limits = AccessLimits::default();
+        for rule in rules {
+            if let Some(role) = granted_role(rule) {
                 let members = limits.members.entry(role.to_owned()).or_default();
                 members.push(rule.account.clone());
             }
-            let Some(grant) = source_grant(&rule) else {
-                continue;
-            };
-            match rule.table.take() {
-                Some(table) if rule.object.starts_with("SEQUENCE ") => {
-                    grants
-                        .entry(Securable::SequencesOf(table))
-                        .or_default()
-                        .push(grant);
-                    named.push(rule);
-                }
-                Some(table) => grants
-                    .entry(Securable::Table(table))
+            if let Some(grant) = source_grant(rule) {
+                let grants = limits.grants.get_or_insert_default();
+                grants
+                    .entry(Securable::named(&rule.object))
                     .or_default()
-                    .push(grant),
-                None => named.push(rule),
+                    .push(grant);
             }
         }
-        for rule in rules_for_job(named, engine, None, spec) {
-            let known = grants.entry(Securable::named(&rule.object)).or_default();
-            known.extend(source_grant(&rule));
-        }
-        limits.grants = Some(grants);
-        limits.awaits_owners = spec.grants && spec.reload.is_none() && !spec.has_rows();
         limits
+    }
+
+    /// Returns whether the source is known to have the object.
+    pub fn knows(&self, object: &Securable) -> bool {
+        self.grants
+            .as_ref()
+            .is_some_and(|grants| grants.contains_key(object))
     }
 
     /// Records the tables on which `objects`, with the source's names, enable row-level security.

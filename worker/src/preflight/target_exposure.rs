@@ -103,7 +103,7 @@ pub(crate) async fn check_default_privileges(
     let check = warning(DEFAULT_PRIVILEGES, found)
         .means(
             "on the objects that Sterna creates, these roles get only the privileges that they have on \
-             a source of the same engine at that time; on the objects of extensions, they get all of them",
+             a source of the same engine at that time",
         )
         .fix("-- if an application relies on them, add ?trusted_roles=ROLE to the target URL before the copy, or use GRANT after it");
     (!roles.is_empty()).then_some(check)
@@ -150,9 +150,7 @@ async fn check_containers(
     if spec.target.engine() != Some(engine) {
         return None;
     }
-    let mut rules = source.access_rules(spec).await.ok()?;
-    // The owners show which objects the source has, also for a job that covers only some tables.
-    rules.iter_mut().for_each(|rule| rule.database_wide = false);
+    let rules = source.access_rules(spec).await.ok()?;
     let limits = AccessLimits::from_rules(rules, engine, spec);
     // No other role gets privileges on the copied objects by default.
     let mut roles = target.automatic_grantees(Role::Target).await.ok()?;

@@ -78,7 +78,10 @@ async fn read_privileges(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessL
     let (source, spec) = (&ctx.plan()?.source, &ctx.job.spec);
     let limits = |rules| AccessLimits::from_rules(rules, source.engine, &spec.reading(source));
     // Routines are public even without default privileges.
-    let has_routines = work.objects.iter().any(is_routine);
+    let has_routines = work
+        .objects
+        .iter()
+        .any(|object| is_routine(object) || object.kind == "extension");
     if !has_routines
         && ctx
             .target()?

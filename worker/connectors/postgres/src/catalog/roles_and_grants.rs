@@ -3,6 +3,7 @@
 //! A source lists the roles that have privileges in the database, their members and their groups. A
 //! target lists every role. Names are fully qualified, so that both sides print equal statements.
 //! Built-in roles and those of managed services are never created, and their rules are optional.
+//! So are the rules of extensions' objects, whose owners are never changed.
 
 use common::schema::access_control::AccessRule;
 use connector_base::Result;
@@ -22,6 +23,14 @@ const SIDE_SETTINGS: &str = "('default_transaction_read_only', 'session_replicat
 /// Condition on `pg_roles r` for the roles that come with a server or a managed service.
 const IS_BUILT_IN: &str =
     "(r.oid < 16384 OR r.rolname ~ '^(pg_|rds_|rdsadmin|cloudsql|alloydb|azure_|azuresu)')";
+
+/// The rows of the CTE `o` for the relations and routines of extensions, which have rank 5.
+const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.class, x.id, 0)).identity, x.owner, x.acl, \
+     x.acl_type, NULL, NULL::oid, 5 FROM (SELECT tableoid, oid, 'ROUTINE '::text, proowner, proacl, 'f'::text FROM \
+     pg_proc UNION ALL SELECT tableoid, oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END, relowner, \
+     relacl, CASE relkind WHEN 'S' THEN 's' ELSE 'r' END FROM pg_class) x(class, id, keyword, owner, acl, acl_type) \
+     JOIN pg_depend e ON e.classid = x.class AND e.objid = x.id WHERE e.deptype = 'e' AND e.refclassid = \
+     'pg_extension'::regclass AND x.id >= 16384";
 
 /// The roles to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -125,7 +134,7 @@ fn objects_cte(default_schema: &str) -> String {
          d.refclassid = c.tableoid AND d.deptype IN ('a', 'i')) ELSE c.oid END), c.oid, \
          CASE c.relkind WHEN 'S' THEN 3 ELSE 2 END FROM pg_class c JOIN pg_namespace n ON \
          n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND {USER_SCHEMAS} AND {} \
-         UNION ALL {}), \
+         UNION ALL {} UNION ALL {EXTENSION_OBJECTS}), \
          acl(name, tab, rank, grantee, privilege, col, is_grantable, is_revoked) AS MATERIALIZED (\
          SELECT o.name, o.tab, o.rank, x.grantee, x.privilege_type, '', x.is_grantable, false FROM o, \
          aclexplode(nullif(coalesce(o.acl, acldefault(o.acl_type::\"char\", o.owner)), '{{}}')) x \
@@ -159,7 +168,7 @@ fn roles_cte(scope: RoleScope) -> String {
          coalesce((to_jsonb(m) ->> 'inherit_option')::bool, r.rolinherit) AS inherits, r.rolinherit, \
          coalesce((to_jsonb(m) ->> 'set_option')::bool, true) AS sets FROM pg_auth_members m JOIN pg_roles r \
          ON r.oid = m.member), \
-         below(oid) AS ((SELECT owner FROM o UNION SELECT grantee FROM acl UNION SELECT unnest(polroles) \
+         below(oid) AS ((SELECT owner FROM o WHERE rank < 5 UNION SELECT grantee FROM acl UNION SELECT unnest(polroles) \
          FROM pg_policy UNION SELECT defaclrole FROM pg_default_acl UNION SELECT x.grantee FROM pg_default_acl, \
          aclexplode(nullif(defaclacl, '{{}}')) x UNION SELECT oid FROM g WHERE role ~ '^pg_(read|write)_all_data$') \
          UNION SELECT e.member FROM below JOIN g ON g.oid = below.oid JOIN edges e ON e.roleid = g.oid \
@@ -213,8 +222,9 @@ fn memberships_query() -> String {
 }
 
 fn owners_query() -> String {
-    "SELECT 'owner', g.role, o.name, o.tab, format('ALTER %s OWNER TO %s', o.name, g.role), '', g.built_in OR \
-     r.rolsuper OR o.rank = 0 OR o.name = 'SCHEMA public', o.rank = 0 OR o.name = 'SCHEMA public', o.rank FROM o \
+    "SELECT 'owner', g.role, o.name, o.tab, CASE o.rank WHEN 5 THEN '' ELSE format('ALTER %s OWNER TO %s', \
+     o.name, g.role) END, '', g.built_in OR r.rolsuper OR o.rank IN (0, 5) OR o.name = 'SCHEMA public', \
+     o.rank IN (0, 5) OR o.name = 'SCHEMA public', o.rank FROM o \
      JOIN g ON g.oid = o.owner JOIN pg_roles r ON r.oid = g.oid"
         .to_owned()
 }
@@ -223,10 +233,10 @@ fn owners_query() -> String {
 /// is separate, because servers before PostgreSQL 17 reject it.
 fn privileges_query() -> String {
     "SELECT 'privilege', role, name, tab, CASE WHEN is_revoked THEN removes ELSE adds END, CASE WHEN is_revoked \
-     THEN adds ELSE removes END, optional, false, rank FROM (SELECT *, format('GRANT %s ON %s TO %s%s', list, name, \
+     THEN adds ELSE removes END, optional, rank = 5, rank FROM (SELECT *, format('GRANT %s ON %s TO %s%s', list, name, \
      role, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS adds, format('REVOKE %s ON %s FROM %s CASCADE', \
      list, name, role) AS removes FROM (SELECT g.role, a.name, a.tab, a.rank, a.is_grantable, a.is_revoked, \
-     g.built_in OR a.rank = 0 OR a.name = 'SCHEMA public' OR a.privilege = 'MAINTAIN' AS optional, \
+     g.built_in OR a.rank IN (0, 5) OR a.name = 'SCHEMA public' OR a.privilege = 'MAINTAIN' AS optional, \
      string_agg(a.privilege || a.col, ', ' ORDER BY a.privilege COLLATE \"C\") AS list FROM acl a JOIN g ON \
      g.oid = a.grantee GROUP BY 1, 2, 3, 4, 5, 6, 7, a.col, a.privilege = 'MAINTAIN') grouped) privileges"
         .to_owned()

@@ -53,6 +53,10 @@ impl Created<'_> {
         matches!(self, Created::Object(object) if is_routine(object))
     }
 
+    fn is_extension(self) -> bool {
+        matches!(self, Created::Object(object) if object.kind == "extension")
+    }
+
     /// Returns expressions for the catalog and OID of each object that can have privileges.
     fn catalog_entries(self, default_schema: &str) -> Vec<String> {
         let entry = |catalog: &str, lookup: &str, name: &str| {
@@ -74,6 +78,10 @@ impl Created<'_> {
             Created::View(name) => vec![relation(name)],
             Created::Object(object) => match altered_kind(object) {
                 "schema" => vec![schema(&object.name)],
+                "extension" => vec![format!(
+                    "'pg_extension'::regclass, (SELECT oid FROM pg_extension WHERE extname = {})",
+                    quote_literal(&object.name)
+                )],
                 "view" | "materialized view" | "sequence" => vec![relation(&object.name)],
                 _ if self.is_routine() => vec![entry("pg_proc", "to_regprocedure", &object.name)],
                 _ => Vec::new(),
@@ -101,8 +109,9 @@ struct ObjectAccess {
     columns: BTreeSet<String>,
 }
 
-/// Returns the query for the privileges of `created` and of their identity sequences, or `None` if
-/// they cannot have any.
+/// Returns the query for the privileges of `created`, their identity sequences and extension
+/// members, or `None` if they cannot have any. It omits the objects that Sterna's role cannot alter,
+/// such as those of a trusted extension.
 fn privileges_query(created: &[Created<'_>], default_schema: &str) -> Option<String> {
     let mut entries = Vec::new();
     for (position, item) in created.iter().enumerate() {
@@ -113,7 +122,8 @@ fn privileges_query(created: &[Created<'_>], default_schema: &str) -> Option<Str
     (!entries.is_empty()).then(|| format!(
         "WITH listed(no, class, id) AS (VALUES {entries}), t AS (TABLE listed UNION ALL SELECT no, class, objid \
          FROM listed JOIN pg_depend ON refclassid = class AND refobjid = id AND classid = class AND deptype = 'i' \
-         AND refobjsubid > 0) \
+         AND refobjsubid > 0 UNION ALL SELECT no, classid::regclass, objid FROM listed JOIN pg_depend ON \
+         refclassid = class AND refobjid = id AND deptype = 'e') \
          SELECT t.no::text, o.kind || ' ' || (pg_identify_object(t.class, t.id, 0)).identity, o.owner::regrole::text, \
          o.col, CASE x.grantee WHEN 0 THEN 'PUBLIC' ELSE x.grantee::regrole::text END, x.privilege_type, \
          x.is_grantable::text FROM t CROSS JOIN LATERAL (\
@@ -125,7 +135,7 @@ fn privileges_query(created: &[Created<'_>], default_schema: &str) -> Option<Str
          WHERE tableoid = t.class AND oid = t.id \
          UNION ALL SELECT 'SCHEMA', nspowner, '', nspacl FROM pg_namespace WHERE tableoid = t.class AND oid = t.id \
          OFFSET 0) o(kind, owner, col, acl) LEFT JOIN LATERAL aclexplode(nullif(o.acl, '{{}}')) x ON \
-         x.grantee <> o.owner ORDER BY t.no"
+         x.grantee <> o.owner WHERE pg_has_role(o.owner, 'USAGE') ORDER BY t.no"
     ))
 }
 
@@ -192,6 +202,12 @@ fn restoring_statements(object: &str, before: &ObjectAccess, after: &ObjectAcces
     statements
 }
 
+/// Returns whether the scripts of extensions commonly grant this privilege.
+fn is_usual_for_extension(role: &str, privilege: &str) -> bool {
+    role.starts_with("pg_")
+        || (role == PUBLIC && ["EXECUTE", "SELECT", "USAGE"].contains(&privilege))
+}
+
 impl DdlSession {
     /// Runs `script` and sets the privileges of what it creates, in one transaction. The tables
     /// among `created` must not exist yet.
@@ -230,6 +246,7 @@ impl DdlSession {
         Ok(settings.has_defaults == Some(true)
             || created.iter().any(|item| {
                 item.is_routine()
+                    || item.is_extension()
                     || matches!(item, Created::Object(object) if is_alteration(object))
             }))
     }
@@ -284,6 +301,8 @@ impl DdlSession {
         let stays_public = !limits.are_known()
             && item.is_routine()
             && matches!(item, Created::Object(routine) if !is_security_definer(routine));
+        // Another version of an extension may have other objects.
+        let is_new_member = item.is_extension() && !limits.knows(&securable);
         let mut statements = Vec::new();
         for Privilege {
             role,
@@ -294,6 +313,7 @@ impl DdlSession {
         {
             if is_trusted(role, trusted_roles)
                 || (stays_public && role == PUBLIC)
+                || (is_new_member && is_usual_for_extension(role, name))
                 || limits.allows(role, &securable, name, *is_grantable)
             {
                 continue;

@@ -122,6 +122,7 @@ impl AccessSync {
     async fn join_owners(&mut self) -> Result<()> {
         let needs_membership = |rule: &AccessRule| {
             matches!(rule.kind, AccessKind::Owner | AccessKind::DefaultPrivilege)
+                && !rule.grant.is_empty()
         };
         let pending = self.pending().await?;
         // The tables may not exist yet, but the owners of a schema or database are known to differ.
