@@ -87,7 +87,12 @@ async fn recreated_postgres_objects_keep_their_owners_and_grants() {
         CREATE FUNCTION rate() RETURNS int RETURN 1; REVOKE ALL ON FUNCTION rate FROM PUBLIC; \
         GRANT EXECUTE ON FUNCTION rate TO pg_monitor";
     source.exec(&[setup]).await;
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    // The retry of the swap finds its views already dropped.
+    let env = [(
+        "STERNA_FAULT",
+        "join-after-exchange=lose-answer@1".to_owned(),
+    )];
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &env).await;
     let before = postgres_access(source).await;
     fixture.switch("cutover").await;
     let deployment = "DROP VIEW pair; CREATE VIEW pair AS SELECT 3 AS a; DROP FUNCTION rate; \

@@ -67,8 +67,14 @@ async fn copied_added_and_reloaded_objects_have_the_access_of_the_source() {
         "shop",
         "SET ROLE admin; BEGIN; CREATE TABLE added (id int PRIMARY KEY); INSERT INTO added VALUES (1); \
          ALTER TABLE added ENABLE ROW LEVEL SECURITY; GRANT SELECT ON added TO anon; \
+         ALTER TABLE \"Logs\".rest ENABLE ROW LEVEL SECURITY; \
          ALTER TABLE secret ADD luck float DEFAULT random(); INSERT INTO secret DEFAULT VALUES; COMMIT",
     );
+    let secured = "SELECT relrowsecurity FROM pg_class WHERE relname = 'rest'";
+    until("row-level security", short_wait(), || async {
+        (server.sql("copy", secured) == "t").then_some(())
+    })
+    .await;
     until("the tables to be reloaded", short_wait(), || async {
         server
             .try_sql("copy", "SELECT luck FROM added, secret")
@@ -83,9 +89,13 @@ async fn copied_added_and_reloaded_objects_have_the_access_of_the_source() {
     job.finish(short_wait()).await;
     server.sql(
         "shop",
-        "ALTER TABLE \"Logs\".log DISABLE ROW LEVEL SECURITY",
+        "ALTER TABLE \"Logs\".log DISABLE ROW LEVEL SECURITY; REVOKE SELECT ON secret FROM staff; \
+         REVOKE ALL ON FUNCTION one FROM PUBLIC; GRANT EXECUTE ON FUNCTION one TO batch",
     );
+    server.sql("copy", "GRANT UPDATE ON profile TO app");
     follow().args(&["--complete"]).ok().await;
+    // The grant that only the target had is still there.
+    server.sql("shop", "GRANT UPDATE ON profile TO app");
     assert_eq!(access(&server, "copy"), access(&server, "shop"));
     assert_eq!(server.sql("copy", "SET ROLE anon; TABLE profile"), "anon");
 }

@@ -108,7 +108,9 @@ pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
 pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
     let mut tables = plan.tables.iter();
     let is_of_table = difference.kind == "table"
-        || tables.any(|table| table.source.full_name() == difference.object);
+        // This object has the name of its table.
+        || (difference.kind != "row level security of"
+            && tables.any(|table| table.source.full_name() == difference.object));
     let kinds = [difference.kind.clone(), alteration_kind(&difference.kind)];
     let mut objects = plan.objects.iter();
     let planned =

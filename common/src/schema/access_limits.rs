@@ -31,9 +31,9 @@ impl Securable {
 }
 
 #[derive(Clone, Debug)]
-struct SourceGrant {
+pub(super) struct SourceGrant {
     role: String,
-    privileges: Vec<String>,
+    pub(super) privileges: Vec<String>,
     is_grantable: bool,
 }
 
@@ -219,7 +219,7 @@ fn granted_role(rule: &AccessRule) -> Option<&str> {
     role.filter(|_| rule.kind == AccessKind::Membership)
 }
 
-fn source_grant(rule: &AccessRule) -> Option<SourceGrant> {
+pub(super) fn source_grant(rule: &AccessRule) -> Option<SourceGrant> {
     let list = match rule.kind {
         AccessKind::Owner => ALL_PRIVILEGES,
         AccessKind::Privilege if !rule.is_for_columns() => {

@@ -1,6 +1,7 @@
 //! The engine-independent description of a database: tables, columns, keys, the inspected catalog,
 //! and the canonical types used between engines.
 
+pub mod access_changes;
 pub mod access_control;
 pub mod access_limits;
 pub mod object_dependencies;

@@ -77,9 +77,15 @@ impl AccessMigration<'_> {
             gaps => gaps?,
         };
         let found = format!("the new side lacks: {}", describe(&gaps));
+        let fix = if self.spec.reverse.is_some() {
+            "-- apply only the changes that you made since the last switch; the other differences \
+             exist because the job never migrated owners and privileges"
+        } else {
+            "-- apply these by hand, or start the job with --grants"
+        };
         let check = Check::warning("grants-differ", CheckScope::Both, Code::Privileges, found)
             .means("the application may be unable to log in there, or may see other rows")
-            .fix("-- apply these by hand, or start the job with --grants");
+            .fix(fix);
         Ok((!gaps.is_empty()).then_some(check))
     }
 

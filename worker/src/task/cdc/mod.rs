@@ -40,6 +40,7 @@ use connector_base::{ChangeStream, Connector, Error, LookupSnapshot, Result, Rol
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
+pub(super) use self::apply::target_session::lane_session;
 pub use self::apply::unique_conflicts::DisplacingApplier;
 use self::progress::CdcProgressReporter;
 use self::schema_change::backup_history::{self, ChangedTables};
@@ -48,6 +49,7 @@ use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
 use super::inspect::schema_drift;
 use super::schema::replicate_drop_table::unlink_old_copies;
+use super::schema::saved_access::replicate_restrictions;
 use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -395,6 +397,8 @@ impl<'a> CdcTask<'a> {
             let (plans, unreplicated) = (buffer.plans(), &buffer.pending().apart);
             Box::pin(unlink_old_copies(ctx, plans, unreplicated)).await?;
         }
+        let checkpoint = buffer.checkpoint();
+        Box::pin(replicate_restrictions(ctx, checkpoint, &seen)).await?;
         let tables = seen.tables;
         if ctx.job.spec.since().is_some() {
             self.changed_tables = backup_history::find_changed_tables(ctx, &tables)?;

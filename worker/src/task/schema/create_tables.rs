@@ -9,7 +9,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::CellForm;
 use connector_base::{Error, Result};
 
-use super::restricted_ddl;
+use super::{restricted_ddl, saved_access};
 use crate::preflight::access_control::AccessMigration;
 use crate::preflight::{self, overwrite_after_cutover, row_ownership};
 use crate::runtime::progress_meter::WaitOn;
@@ -39,6 +39,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     }
     let result = restricted_ddl::run(ctx, TaskKind::Create, tables, objects).await;
     let result = result.map_err(|error| add_remedies(ctx, error))?;
+    Box::pin(saved_access::record_initial(ctx)).await?;
     if plan.target.archive.is_some() {
         Box::pin(back_up_accounts(ctx)).await?;
     }

@@ -8,4 +8,5 @@ pub(super) mod mirror_objects;
 pub(super) mod port_objects;
 pub(super) mod replicate_drop_table;
 mod restricted_ddl;
+pub(super) mod saved_access;
 mod table_ddl;

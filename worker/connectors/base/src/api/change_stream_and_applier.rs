@@ -233,6 +233,9 @@ impl ApplierRequest {
 /// external writes to the target. See `WriteBlocker::watch`.
 pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 
+/// The reserved lane number whose row stores the privileges that a job must remember.
+pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
+
 /// The reserved lane number whose row stores the state of the job's spool.
 pub const SPOOL_HEAD_LANE: u32 = 0xffff;
 /// The reserved lane numbers whose rows store spooled changes. [`StoredCheckpoints`] omits them.

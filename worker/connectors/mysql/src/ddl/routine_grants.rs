@@ -95,7 +95,7 @@ pub async fn check(
         }
         let grants = read_grants(&mut session, database, &change.kind, &change.name).await?;
         if grants.is_none() {
-            lacking.insert("SELECT ON mysql.procs_priv".to_owned());
+            lacking.insert("SELECT ON mysql.*".to_owned());
         }
         if grants != Some(Vec::new()) && !own.on_database("GRANT OPTION", database) {
             lacking.insert(format!("GRANT OPTION ON {}.*", quote_ident(database)));

@@ -19,7 +19,6 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::task::{CdcStopPoint, TableSwapTask, TaskResult};
 use common::schema::TableSchema;
-use common::schema::access_control::AccessRule;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
@@ -31,7 +30,7 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 use crate::task::cutover::endpoint::block_reloaded_tables;
 use crate::task::row_scope;
-use crate::task::schema::{mirror_objects, port_objects};
+use crate::task::schema::{mirror_objects, port_objects, saved_access};
 use crate::task::verify::repair::{replaced_rows, rewrite_report};
 
 pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
@@ -94,20 +93,21 @@ async fn swap_tables<'a>(
     fault_injection::point(Fault::JoinBeforeExchange).await?;
     let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
     Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
-    let access = Box::pin(mirror_objects::read_object_access(ctx)).await?;
+    Box::pin(saved_access::save_grants(ctx)).await?;
     if let Err(error) = buffer.table_editor().swap(&swaps).await {
         // After a permanent error no table was changed, so cancel the swap.
         if error.class == ErrorClass::Permanent {
             drop(buffer);
             let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
             buffer.table_editor().abort_swap().await?;
+            Box::pin(saved_access::restore_grants(ctx)).await?;
         }
         return Err(error);
     }
     fault_injection::point(Fault::JoinAfterExchange).await?;
     if ctx.job.spec.mirrors_schema() {
         // The swap has happened, so only a retry can finish it.
-        let finished = Box::pin(finish_mirrored_swap(ctx, &joining, access)).await;
+        let finished = Box::pin(finish_mirrored_swap(ctx, &joining)).await;
         finished.map_err(|error| Error {
             class: ErrorClass::Transient,
             ..error
@@ -175,14 +175,10 @@ async fn ensure_no_foreign_rows(
 }
 
 /// Restores the write block and the dependent objects of tables on the inactive side of a cutover.
-async fn finish_mirrored_swap(
-    ctx: &TaskContext,
-    swap: &PendingSwap,
-    access: Vec<AccessRule>,
-) -> Result<()> {
+async fn finish_mirrored_swap(ctx: &TaskContext, swap: &PendingSwap) -> Result<()> {
     let tables = swap.tables.values().map(|table| table.target.clone());
     block_reloaded_tables(ctx, tables.collect()).await?;
-    mirror_objects::sync_after_reload(ctx, access).await
+    mirror_objects::sync_after_reload(ctx).await
 }
 
 fn reload_plan(job: &LoadedJob) -> Result<&Plan> {

@@ -1,0 +1,124 @@
+//! Decides which restrictions of a PostgreSQL source to repeat on the target during CDC.
+//!
+//! A privilege is revoked only if both sides once had it, so grants that only the target ever had
+//! stay. A restriction that the source lifts again is lifted on the target too.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::SchemaObject;
+use super::access_control::{AccessKind, AccessRule, PUBLIC, unquoted};
+use super::access_limits::{AccessLimits, Securable, source_grant};
+use crate::cdc::refresh_planned_objects::former_objects;
+use crate::plan::Plan;
+use crate::spec::job::JobSpec;
+
+/// An object, a role and a privilege, as SQL names them.
+type Privilege = (String, String, String);
+
+/// The access that a job has seen on both sides.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SharedAccess {
+    granted: BTreeSet<Privilege>,
+    /// Those of `granted` that the source no longer has.
+    revoked: BTreeSet<Privilege>,
+    /// The target tables whose row-level security the source enabled after planning.
+    secured: BTreeSet<String>,
+}
+
+impl SharedAccess {
+    /// Records the current privileges, and returns the statements that the target needs. The `source`
+    /// rules must be those of the job.
+    pub fn update_privileges(
+        &mut self,
+        plan: &Plan,
+        source: &[AccessRule],
+        target: &[AccessRule],
+    ) -> Vec<String> {
+        let (limits, held) = (
+            AccessLimits::from_named_rules(source),
+            job_privileges(plan, target),
+        );
+        let is_allowed = |(object, role, name): &Privilege| {
+            limits.allows(role, &Securable::named(object), name, false)
+        };
+        self.granted
+            .extend(held.iter().filter(|entry| is_allowed(entry)).cloned());
+        let mut statements = Vec::new();
+        for entry in &self.granted {
+            let (object, role, name) = entry;
+            let securable = Securable::named(object);
+            let grant = |role: &str| format!("GRANT {name} ON {object} TO {role}");
+            if is_allowed(entry) {
+                statements.extend(self.revoked.remove(entry).then(|| grant(role)));
+            } else if limits.knows(&securable) && held.contains(entry) {
+                if role == PUBLIC {
+                    statements.extend(
+                        limits
+                            .grantees(&securable, name, false)
+                            .into_iter()
+                            .map(grant),
+                    );
+                }
+                statements.push(format!("REVOKE {name} ON {object} FROM {role} CASCADE"));
+                self.revoked.insert(entry.clone());
+            }
+        }
+        statements
+    }
+
+    /// Returns the statements for the row-level security that the plan does not have, given the
+    /// source's current `objects` and the full names of its `tables`.
+    pub fn update_row_security(
+        &mut self,
+        plan: &Plan,
+        spec: &JobSpec,
+        tables: &BTreeSet<String>,
+        objects: &[SchemaObject],
+    ) -> Vec<String> {
+        let [planned, current] = [former_objects(plan), objects]
+            .map(|objects| AccessLimits::default().with_row_security(objects, spec));
+        let (lexis, mut statements) = (&plan.target.engine.facts().lexis, Vec::new());
+        for table in &plan.tables {
+            if !tables.contains(&table.source.full_name())
+                || planned.has_row_security(&table.target)
+            {
+                continue;
+            }
+            let parts = table.target.schema.iter().chain([&table.target.name]);
+            let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
+            let action = if current.has_row_security(&table.source) {
+                self.secured.insert(name.clone()).then_some("ENABLE")
+            } else {
+                self.secured.remove(&name).then_some("DISABLE")
+            };
+            statements.extend(
+                action.map(|action| format!("ALTER TABLE {name} {action} ROW LEVEL SECURITY")),
+            );
+        }
+        statements
+    }
+}
+
+/// Returns the privileges among the target's `rules` that concern a table or a planned object.
+fn job_privileges(plan: &Plan, rules: &[AccessRule]) -> BTreeSet<Privilege> {
+    // Rules qualify names and argument types, which planned objects may not.
+    let bare = |name: &str| {
+        let name = name.split('(').next().unwrap_or_default();
+        unquoted(name.rsplit(['.', ' ']).next().unwrap_or_default())
+    };
+    let planned = BTreeSet::from_iter(plan.objects.iter().map(|object| bare(&object.name)));
+    let mut held = BTreeSet::new();
+    for rule in rules {
+        if rule.kind == AccessKind::Privilege
+            && (rule.table.is_some() || planned.contains(&bare(&rule.object)))
+            && let Some(grant) = source_grant(rule)
+        {
+            let names = grant.privileges.into_iter();
+            held.extend(names.map(|name| (rule.object.clone(), rule.account.clone(), name)));
+        }
+    }
+    held
+}

@@ -1,0 +1,199 @@
+//! Keeps privileges in a row of the target's checkpoint table, where they survive a crash.
+//!
+//! A job that created its tables records the access that both sides share, in order to replicate
+//! revocations. A job that mirrors the schema saves the grants of objects before it drops them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::cdc::{Checkpoint, FollowMode};
+use common::plan::Plan;
+use common::protocol::task::TaskKind;
+use common::schema::TableSchema;
+use common::schema::access_changes::SharedAccess;
+use common::schema::access_control::{AccessKind, AccessRule, rules_for_job};
+use connector_base::api::access_control::{AccessMode, AccessRequest};
+use connector_base::api::change_stream_and_applier::SAVED_ACCESS_LANE;
+use connector_base::{Error, Inspection, Result, TargetApplier};
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::lane_session;
+
+/// The owner and privileges of each object, by its name in SQL.
+type ObjectRules = BTreeMap<String, Vec<AccessRule>>;
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct SavedAccess {
+    shared: SharedAccess,
+    replaced: ObjectRules,
+}
+
+/// The job's row, and the fenced session that writes it.
+struct AccessRow {
+    session: Box<dyn TargetApplier>,
+    stored: String,
+    access: SavedAccess,
+}
+
+fn invalid(error: &serde_json::Error) -> Error {
+    Error::permanent(Code::Internal, format!("invalid saved privileges: {error}"))
+}
+
+impl AccessRow {
+    async fn open(ctx: &TaskContext) -> Result<AccessRow> {
+        let mut session = lane_session(ctx, SAVED_ACCESS_LANE).await?;
+        let text = session.begin().await?.lanes.remove(&SAVED_ACCESS_LANE);
+        let access: SavedAccess = serde_json::from_str(text.as_deref().unwrap_or("{}"))
+            .map_err(|error| invalid(&error))?;
+        let stored = serde_json::to_string(&access).map_err(|error| invalid(&error))?;
+        Ok(AccessRow {
+            session,
+            stored,
+            access,
+        })
+    }
+
+    async fn save(mut self) -> Result<()> {
+        let text = serde_json::to_string(&self.access).map_err(|error| invalid(&error))?;
+        if text != self.stored {
+            self.session.commit(&[(SAVED_ACCESS_LANE, text)]).await?;
+        }
+        Ok(())
+    }
+}
+
+fn replicates_restrictions(ctx: &TaskContext) -> Result<bool> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    Ok(plan.follow == FollowMode::Live
+        && plan.source.engine == plan.target.engine
+        && spec.makes_tables()
+        && spec.reload.is_none()
+        && ctx.target()?.writable()?.enforces_access_limits())
+}
+
+/// An account that may not read the privileges finds none.
+fn or_unreadable(rules: Result<Vec<AccessRule>>) -> Result<Vec<AccessRule>> {
+    match rules {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            tracing::info!(%error, "cannot read owners and privileges");
+            Ok(Vec::new())
+        }
+        rules => rules,
+    }
+}
+
+async fn update_privileges(
+    ctx: &TaskContext,
+    plan: &Plan,
+    shared: &mut SharedAccess,
+) -> Result<Vec<String>> {
+    let spec = &ctx.job.spec;
+    let target = or_unreadable(ctx.target()?.access_rules(spec).await)?;
+    let source = or_unreadable(ctx.source()?.access_rules(spec).await)?;
+    let source = rules_for_job(source, plan.source.engine, Some(plan), spec);
+    Ok(shared.update_privileges(plan, &source, &target))
+}
+
+/// Records the privileges of the objects that the job has just created.
+pub async fn record_initial(ctx: &TaskContext) -> Result<()> {
+    let mut shared = SharedAccess::default();
+    if replicates_restrictions(ctx)? {
+        update_privileges(ctx, ctx.plan()?, &mut shared).await?;
+    }
+    if shared == SharedAccess::default() {
+        return Ok(());
+    }
+    let mut row = AccessRow::open(ctx).await?;
+    row.access.shared = shared;
+    row.save().await
+}
+
+/// Repeats the revocations and the new row-level security of the `source` on the target.
+pub async fn replicate_restrictions(
+    ctx: &TaskContext,
+    checkpoint: &Checkpoint,
+    source: &Inspection,
+) -> Result<()> {
+    if !replicates_restrictions(ctx)? {
+        return Ok(());
+    }
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    let mut row = AccessRow::open(ctx).await?;
+    let shared = &mut row.access.shared;
+    let tables = BTreeSet::from_iter(source.tables.iter().map(TableSchema::full_name));
+    let mut statements = shared.update_row_security(&plan, &ctx.job.spec, &tables, &source.objects);
+    statements.extend(update_privileges(ctx, &plan, shared).await?);
+    if !statements.is_empty() {
+        tracing::info!(lease = %ctx.lease, ?statements, "replicating changes of access");
+        let objects = Vec::from_iter(statements.into_iter().map(|sql| {
+            let mut object = AccessRule::new(AccessKind::Privilege, "", "", sql).to_object();
+            // The target may lack the role. A cutover's checks name what remains different.
+            object.optional = true;
+            object
+        }));
+        ctx.run_ddl_with(TaskKind::Objects, Vec::new(), objects)
+            .await?;
+    }
+    row.save().await
+}
+
+/// Reads the rules of the target's objects other than tables, whose grants a swap keeps.
+async fn read_object_rules(ctx: &TaskContext) -> Result<ObjectRules> {
+    let mut objects = ObjectRules::new();
+    for rule in or_unreadable(ctx.target()?.access_rules(&ctx.job.spec).await)? {
+        if matches!(rule.kind, AccessKind::Owner | AccessKind::Privilege)
+            && (rule.table.is_none() || rule.object.starts_with("SEQUENCE "))
+            && !rule.database_wide
+        {
+            objects.entry(rule.object.clone()).or_default().push(rule);
+        }
+    }
+    Ok(objects)
+}
+
+fn keeps_grants(ctx: &TaskContext) -> Result<bool> {
+    Ok(ctx.job.spec.mirrors_schema() && !ctx.plan()?.target.engine.facts().is_file)
+}
+
+/// Saves the owners and privileges of the inactive side before objects are dropped. Those that an
+/// interrupted attempt has saved take precedence.
+pub async fn save_grants(ctx: &TaskContext) -> Result<()> {
+    if !keeps_grants(ctx)? {
+        return Ok(());
+    }
+    let mut row = AccessRow::open(ctx).await?;
+    for (object, rules) in read_object_rules(ctx).await? {
+        row.access.replaced.entry(object).or_insert(rules);
+    }
+    row.save().await
+}
+
+/// Restores what [`save_grants`] has saved. The rules of objects that are still missing stay saved.
+pub async fn restore_grants(ctx: &TaskContext) -> Result<()> {
+    if !keeps_grants(ctx)? {
+        return Ok(());
+    }
+    let mut row = AccessRow::open(ctx).await?;
+    if row.access.replaced.is_empty() {
+        return Ok(());
+    }
+    let mut rules = Vec::new();
+    for (object, current) in read_object_rules(ctx).await? {
+        let saved = row.access.replaced.remove(&object);
+        rules.extend(saved.filter(|saved| *saved != current).unwrap_or_default());
+    }
+    if !rules.is_empty() {
+        let request = AccessRequest {
+            rules,
+            mode: AccessMode::Apply,
+            current: ctx.lease_check(),
+        };
+        let target = ctx.target()?;
+        for gap in target.writable()?.sync_access(request).await? {
+            tracing::warn!(lease = %ctx.lease, gap = %gap.what, "cannot restore a privilege on a recreated object");
+        }
+    }
+    row.save().await
+}
