@@ -478,12 +478,12 @@ async fn create_object(
         TargetObjectState::Different => drop_object(ddl, object).await?,
         TargetObjectState::Absent => {}
     }
-    let outcome = try_create(
-        ddl,
-        sql_builder::object_script(object),
-        Created::Object(object),
-    )
-    .await;
+    let mut script = sql_builder::object_script(object);
+    if script.starts_with("REFRESH ") {
+        // The query runs as the view's owner, to whom forced row-level security applies.
+        script.insert_str(0, "SET LOCAL row_security = on; ");
+    }
+    let outcome = try_create(ddl, script, Created::Object(object)).await;
     let named = |mut error: Error| {
         let what = &mut error.failure.what;
         *what = format!("{} {}: {what}", object.kind, object.name);
