@@ -135,6 +135,18 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
     )
 }
 
+/// Rewords the check of a replication job, whose source may be the user's target.
+pub fn with_side_names(mut check: Check, spec: &JobSpec) -> Check {
+    if spec.reverse.is_some() {
+        for text in [&mut check.found, &mut check.means] {
+            *text = text
+                .replace("the source", "the active side")
+                .replace("the target", "the inactive side");
+        }
+    }
+    check
+}
+
 /// Returns whether a `definitions` check found no schema change at all.
 pub fn is_unchanged(check: &Check) -> bool {
     *check == check_unapplied_changes(&[])

@@ -115,6 +115,7 @@ impl State {
                 || !refresh_planned_objects::is_fixed_by_revision(change, plan, &stream.spec)
         });
         let left = schema_changes::check_unapplied_changes(&changed);
+        let left = schema_changes::with_side_names(left, &stream.spec);
         let attempt = self.existing_job(id).cutover.iter_mut();
         for check in attempt.flat_map(|attempt| &mut attempt.found) {
             if check.name == left.name {

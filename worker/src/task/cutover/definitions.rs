@@ -102,11 +102,8 @@ async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<V
     let (plan, changed) = (ctx.plan()?, schema_check::find_schema_changes(ctx).await?);
     let changed =
         schema_changes::without_dropped_tables(changed, plan, &ctx.job.spec, &step.dropped);
-    let mut checks = vec![schema_changes::check_schema_changes(
-        &changed,
-        plan,
-        &ctx.job.spec,
-    )];
+    let check = schema_changes::check_schema_changes(&changed, plan, &ctx.job.spec);
+    let mut checks = vec![schema_changes::with_side_names(check, &ctx.job.spec)];
     if ctx.job.spec.mirrors_schema() {
         let target = ctx.target()?;
         checks.extend(target.writable()?.check_replacements(&changed).await?);
