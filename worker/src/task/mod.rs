@@ -2,6 +2,7 @@
 //! unit needs and dispatches the unit to the function for its kind.
 
 mod cdc;
+mod cell_codec;
 mod cleanup;
 mod copy;
 pub mod cutover;

@@ -14,9 +14,7 @@ use common::row::batch::RowBatch;
 use connector_base::{BatchSize, Error, MemoryReservation, Result, SourceReader};
 
 use crate::runtime::work_unit_context::TaskContext;
-
-/// The encoded length of a NULL cell. `limits::CELL_BYTES_MAX` keeps other lengths below it.
-const NULL: u32 = u32::MAX;
+use crate::task::cell_codec::{read_row, write_cells};
 
 /// A temporary file with the batches of any number of reads. It stops growing after
 /// [`limits::READ_AHEAD_BYTES_MAX`].
@@ -142,7 +140,7 @@ impl SourceReader for StoredReader {
             self.decoded = blocking(move || {
                 let mut bytes = vec![0; length];
                 file.read_exact_at(&mut bytes, batch.bytes.start)?;
-                decode(&bytes, &batch, size).ok_or_else(|| io::ErrorKind::InvalidData.into())
+                decode(&bytes, &batch, size)
             })
             .await?;
         }
@@ -161,41 +159,27 @@ impl SourceReader for StoredReader {
     }
 }
 
-/// Writes each cell after its length, and returns the number of bytes.
+/// Returns the number of bytes written.
 fn append(file: &File, batch: &RowBatch) -> io::Result<u64> {
-    let (mut writer, mut written) = (BufWriter::with_capacity(limits::BATCH_BYTES, file), 0);
-    for cell in batch.cells() {
-        let length = cell.map_or(NULL, |cell| cell.len() as u32).to_le_bytes();
-        for part in [&length[..], cell.unwrap_or_default()] {
-            writer.write_all(part)?;
-            written += part.len() as u64;
-        }
-    }
+    let mut writer = BufWriter::with_capacity(limits::BATCH_BYTES, file);
+    let written = write_cells(&mut writer, batch.cells())?;
     writer.flush()?;
     Ok(written)
 }
 
 /// Returns at least one batch, with the last rows first.
-fn decode(mut bytes: &[u8], stored: &StoredBatch, size: usize) -> Option<Vec<RowBatch>> {
+fn decode(mut bytes: &[u8], stored: &StoredBatch, size: usize) -> io::Result<Vec<RowBatch>> {
     let empty = || RowBatch::up_to(stored.columns, size);
     let (mut batches, mut batch) = (Vec::new(), empty());
     for _ in 0..stored.rows {
         if batch.is_full() {
             batches.push(std::mem::replace(&mut batch, empty()));
         }
-        if stored.columns == 0 {
-            batch.push_bare_row();
-        }
-        for _ in 0..stored.columns {
-            match u32::from_le_bytes(*bytes.split_off(..4)?.first_chunk()?) {
-                NULL => batch.push_null(),
-                length => batch.push(bytes.split_off(..length as usize)?),
-            }
-        }
+        read_row(&mut bytes, &mut batch)?;
     }
     batches.push(batch);
     batches.reverse();
-    Some(batches)
+    Ok(batches)
 }
 
 async fn blocking<T: Send + 'static>(

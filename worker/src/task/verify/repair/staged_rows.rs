@@ -1,6 +1,6 @@
 //! Reads the rows that a repair deletes or inserts, in one pass, into a temporary file.
 
-use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufWriter, Read, Seek, SeekFrom};
 
 use common::base::limits::{BATCH_BYTES, REPAIR_BYTES};
 use common::row::batch::RowBatch;
@@ -9,12 +9,10 @@ use common::verify::checksum::RowHashes;
 use connector_base::Result;
 use tempfile::SpooledTempFile;
 
+use crate::task::cell_codec::{read_row, write_cells};
 use crate::task::verify::hash_spool::{HashSpool, Record, SpoolCursor, temporary_file_error};
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_hashing::RangeReader;
-
-/// The encoded length of a NULL cell. `limits::CELL_BYTES_MAX` keeps real lengths below it.
-const NULL: u32 = u32::MAX;
 
 /// Some rows of one side.
 pub struct StagedRows {
@@ -91,7 +89,8 @@ impl StagedRows {
                 if let Ok(offset) = end
                     && filter(row)
                 {
-                    end = write_row(&mut file, cells.iter().copied()).map(|length| {
+                    end = write_cells(&mut file, cells.iter().copied()).map(|length| {
+                        let length = u128::from(length);
                         index.push([row.key, offset, length]);
                         offset + length
                     });
@@ -131,18 +130,7 @@ impl RowFile {
         self.file
             .read_exact(&mut row)
             .map_err(temporary_file_error)?;
-        let mut rest = row.as_slice();
-        while let Some((length, after)) = rest.split_first_chunk() {
-            rest = after;
-            match u32::from_le_bytes(*length) {
-                NULL => batch.push_null(),
-                length => {
-                    batch.push(&rest[..length as usize]);
-                    rest = &rest[length as usize..];
-                }
-            }
-        }
-        Ok(())
+        read_row(&mut row.as_slice(), batch).map_err(temporary_file_error)
     }
 }
 
@@ -156,20 +144,4 @@ pub async fn next_batch(locations: &mut SpoolCursor<'_>) -> Result<Option<Vec<Re
         bytes += length as usize + size_of::<Record>();
     }
     Ok((!batch.is_empty()).then_some(batch))
-}
-
-/// Returns the number of bytes written.
-fn write_row<'a>(
-    file: &mut impl Write,
-    cells: impl Iterator<Item = Option<&'a [u8]>>,
-) -> io::Result<u128> {
-    let mut bytes = 0;
-    for cell in cells {
-        let length = cell.map_or(NULL, |cell| cell.len() as u32).to_le_bytes();
-        for part in [&length[..], cell.unwrap_or_default()] {
-            file.write_all(part)?;
-            bytes += part.len() as u128;
-        }
-    }
-    Ok(bytes)
 }
