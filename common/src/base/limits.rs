@@ -93,7 +93,7 @@ pub const LOCK_GRACE_MS: u64 = 900;
 pub const PROMPT_YIELDS: u32 = 5;
 /// Size of the temporary file into which a work unit or a snapshot reads contended tables.
 pub const READ_AHEAD_BYTES_MAX: u64 = 1 << 30;
-/// Number of key ranges that a snapshot reads ahead, which its directive must list.
+/// Number of key ranges that a snapshot reads ahead, which the job's context must list.
 pub const READ_AHEAD_RANGES_MAX: usize = 4_096;
 /// Time that a writer spends resolving a partition's older transactions before it returns the work
 /// unit.

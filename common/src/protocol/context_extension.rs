@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
+use crate::plan::PartitionSpec;
 use crate::spec::job::JobSpecExtension;
 
 /// Further job data. An older coordinator sends none, which yields the default.
@@ -15,6 +16,9 @@ use crate::spec::job::JobSpecExtension;
 #[non_exhaustive]
 pub struct JobContextExtension {
     pub options: JobSpecExtension,
+    /// The partitions that a new snapshot reads first. They change without a new revision.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub protected_partitions: Vec<PartitionSpec>,
     pub rewrite_stage: RewriteStage,
     /// Set while a resync is starting, unless the user trusts the source. Workers must not cache it,
     /// because starting a resync does not change the job's revision.

@@ -49,34 +49,10 @@ pub struct OpenSnapshotRequest {
     pub sessions: u32,
     /// The source's write counters: those of the snapshot to import, or else the last ones seen.
     pub mark: Option<WriteCounters>,
-    /// The identifiers under which other workers export the snapshot. A directive appends the
-    /// [protected partitions](Self::protected_partitions), which older workers fail to import.
+    /// The identifiers under which other workers export the snapshot.
     pub exports: Vec<String>,
     /// Tables whose DDL ended an earlier snapshot, and which this one therefore reads first.
     pub protected: BTreeSet<TableNo>,
-}
-
-/// The prefix of an entry in [`OpenSnapshotRequest::exports`] that holds a partition as JSON.
-const PARTITION_MARKER: &str = "partition:";
-
-impl OpenSnapshotRequest {
-    /// Returns the identifiers of the snapshot to import.
-    pub fn export_ids(&self) -> Vec<String> {
-        let is_id = |entry: &&String| !entry.starts_with(PARTITION_MARKER);
-        self.exports.iter().filter(is_id).cloned().collect()
-    }
-
-    /// Returns the partitions of the protected tables that are small enough to be read ahead.
-    pub fn protected_partitions(&self) -> Vec<PartitionSpec> {
-        let parse =
-            |entry: &String| serde_json::from_str(entry.strip_prefix(PARTITION_MARKER)?).ok();
-        self.exports.iter().filter_map(parse).collect()
-    }
-
-    pub(crate) fn add_protected_partition(&mut self, spec: &PartitionSpec) {
-        let json = serde_json::to_string(spec).expect("a partition is plain data");
-        self.exports.push(format!("{PARTITION_MARKER}{json}"));
-    }
 }
 
 /// A snapshot that is open on one worker.

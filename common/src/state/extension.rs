@@ -57,6 +57,7 @@ impl State {
         let origin = job.source_origin(job.rewrite.is_automatic);
         JobContextExtension {
             options: job.extension.clone(),
+            protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
             source_origin: origin
                 .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),

@@ -246,7 +246,7 @@ impl SnapshotWorld {
         TaskResult::Snapshot(match task.snapshot() {
             None | Some(SnapshotTask::Hold(_)) => return self.model.task_result(task, true),
             Some(SnapshotTask::Take(_)) => self.open_snapshot(worker, now),
-            Some(SnapshotTask::Import(request)) => match request.export_ids().first() {
+            Some(SnapshotTask::Import(request)) => match request.exports.first() {
                 Some(point) => self.open_snapshot(worker, point.parse().expect("a point")),
                 None if request.mark == counters => self.open_snapshot(worker, now),
                 None => SnapshotResult::NotImported,

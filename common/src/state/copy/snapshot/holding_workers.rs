@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::base::limits;
+use crate::plan::PartitionSpec;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::snapshot_task::{OpenSnapshotRequest, OpenedSnapshot, SnapshotTask};
 use crate::protocol::task::TaskKind;
@@ -212,11 +213,14 @@ impl Job {
         self.snapshot.protected.contains(&table)
     }
 
-    /// Adds the partitions of the protected tables that a worker can store, smallest table first.
-    pub(super) fn list_protected_partitions(&self, request: &mut OpenSnapshotRequest) {
-        let Some(plan) = &self.plan else { return };
+    /// Returns the partitions of the protected tables that a worker can store, smallest table first.
+    pub(crate) fn protected_partitions(&self) -> Vec<PartitionSpec> {
+        let mut partitions = Vec::new();
+        let Some(plan) = &self.plan else {
+            return partitions;
+        };
         let with_size = |no: &TableNo| (plan.table(*no).source.bytes_estimate, *no);
-        let mut tables = Vec::from_iter(request.protected.iter().map(with_size));
+        let mut tables = Vec::from_iter(self.snapshot.protected.iter().map(with_size));
         tables.sort_unstable();
         let (mut bytes, mut ranges) = (0, 0);
         for (size, table) in tables {
@@ -226,12 +230,11 @@ impl Job {
             bytes = size.saturating_add(bytes);
             ranges += specs.iter().map(|spec| spec.ranges.len()).sum::<usize>();
             if bytes > limits::READ_AHEAD_BYTES_MAX || ranges > limits::READ_AHEAD_RANGES_MAX {
-                return;
+                break;
             }
-            for spec in &specs {
-                request.add_protected_partition(spec);
-            }
+            partitions.extend(specs);
         }
+        partitions
     }
 
     /// Returns the maximum number of sessions that all holders together may keep open.

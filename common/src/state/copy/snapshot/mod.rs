@@ -250,11 +250,7 @@ impl Job {
     /// the task's worker.
     pub(crate) fn complete_snapshot_task(&self, task: &mut SnapshotTask, slots: u32) {
         match task {
-            SnapshotTask::Take(request) => {
-                request.sessions = request.sessions.min(slots);
-                self.list_protected_partitions(request);
-            }
-            SnapshotTask::Import(request) => self.list_protected_partitions(request),
+            SnapshotTask::Take(request) => request.sessions = request.sessions.min(slots),
             SnapshotTask::Recheck { partition, spec } => *spec = self.partition_spec(*partition),
             SnapshotTask::Discard { outdated, ranges } if outdated.key.is_some() => {
                 let specs = outdated

@@ -92,7 +92,7 @@ pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<
     if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job) {
         return Ok(SnapshotResult::NotImported);
     }
-    let mut exports = Vec::from_iter(options.export_ids().into_iter().map(Some));
+    let mut exports = Vec::from_iter(options.exports.iter().cloned().map(Some));
     if exports.is_empty() {
         exports.push(None);
     }

@@ -38,9 +38,11 @@ pub async fn read_and_unlock(
     if options.protected.is_empty() {
         return Ok(snapshot);
     }
+    let contexts = &ctx.shared.contexts;
+    let (_, current) = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let mut file = ReadAheadFile::create()?;
     let (mut partitions, mut tables) = (Vec::new(), BTreeMap::<TableRef, ReadRequest>::new());
-    for spec in options.protected_partitions() {
+    for spec in current.protected_partitions {
         let (table, ranges) = (ctx.table(spec.table)?, spec.ranges.clone());
         let mut request = partition::read_request(ctx, &table, spec)?;
         request.portion = BatchSize::default();
