@@ -85,12 +85,9 @@ pub const CATALOG_DEADLINE_MS: u64 = 180_000;
 pub const LOCK_WAIT_MS: u64 = 3_000;
 /// Interval at which a worker looks for sessions that wait behind its locks.
 pub const LOCK_POLL_MS: u64 = 250;
-/// Time for which a blocking session may try to finish. With the three polls that noticing and
-/// ending the session can take, the application waits less than two seconds.
-pub const LOCK_GRACE_MS: u64 = 900;
-/// Number of times that the same work yields after [`LOCK_GRACE_MS`]. The grace then doubles each
-/// time, so that work which never fits between two lock requests still finishes.
-pub const PROMPT_YIELDS: u32 = 5;
+/// Time for which a blocking session may try to finish, counted from the last poll without a
+/// conflict. One further poll and ending the session must fit into the rest of two seconds.
+pub const LOCK_GRACE_MS: u64 = 1_000;
 /// Size of the temporary file into which a work unit or a snapshot reads contended tables.
 pub const READ_AHEAD_BYTES_MAX: u64 = 1 << 30;
 /// Number of key ranges that a snapshot reads ahead, which the job's context must list.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::short_wait;
+use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::{pause, until};
 use test_support::workload::connection::DbSession;
@@ -92,13 +92,14 @@ async fn existing_tables(lab: &TestEnv, kind: Kind) -> [Database; 2] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_throttled_read_and_a_load_yield_without_a_failed_attempt() {
-    let lab = TestEnv::new(&[Kind::Postgres, Kind::Sqlite])
+    let lab = TestEnv::new(&[Kind::Postgres, Kind::Mariadb, Kind::Sqlite])
         .await
         .expect("available");
     let postgres_lock = "BEGIN; LOCK TABLE t; COMMIT";
     for (kind, side, lock) in [
         (Kind::Postgres, 0, postgres_lock),
         (Kind::Postgres, 1, postgres_lock),
+        (Kind::Mariadb, 1, "LOCK TABLES t READ"),
         (Kind::Sqlite, 0, "BEGIN EXCLUSIVE; COMMIT"),
     ] {
         let (sides, hold) = (existing_tables(&lab, kind).await, FaultHold::new());
@@ -126,6 +127,47 @@ async fn a_throttled_read_and_a_load_yield_without_a_failed_attempt() {
             "{kind:?} {side}: {finished}"
         );
         row_diff::assert_same(&sides[0], &sides[1], &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_throttled_load_finishes_despite_repeated_locks_on_the_target() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let [source, target] = existing_tables(&lab, Kind::Postgres).await;
+    let options = [
+        "--target-mode",
+        "truncate",
+        "--verify",
+        "none",
+        "--set",
+        "throttle.max_rate.rows=100/s",
+    ];
+    let mut running = lab.clone(&source, &target, &options).spawn();
+    let application = async {
+        while running.is_running() {
+            assert_prompt(&target, "BEGIN; LOCK TABLE t; COMMIT").await;
+            pause(Duration::from_millis(500)).await;
+        }
+    };
+    let ended = tokio::time::timeout(short_wait(), Box::pin(application)).await;
+    assert!(ended.is_ok(), "{}", running.err());
+    running.finish(short_wait()).await.expect_ok();
+    row_diff::assert_same(&source, &target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_reports_waits_that_cannot_be_noticed() {
+    let lab = TestEnv::new(&[Kind::Mariadb, Kind::Sqlite])
+        .await
+        .expect("available");
+    for (kind, warnings) in [(Kind::Mariadb, 0), (Kind::Sqlite, 1)] {
+        let [source, target] = existing_tables(&lab, kind).await;
+        let checked = Sterna::new(lab.dir.path(), &["check", &source.url, &target.url])
+            .args(&["--target-mode", "append", "-o", "json"])
+            .args(&["--include-check", "lock-waits"])
+            .ok()
+            .await;
+        assert_eq!(checked.json()["warnings"], warnings, "{checked}");
     }
 }
 

@@ -12,6 +12,7 @@ mod clock_and_disk;
 pub mod ddl_dry_run;
 pub(crate) mod direction;
 mod index_and_key_name_conflicts;
+pub(crate) mod lock_waits;
 pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
 pub mod plan_preview;
@@ -31,7 +32,6 @@ use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::lock_yield::repeat_after_yield;
 use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
@@ -89,7 +89,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
         let source = &**source;
         checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, &tables).await);
-        checks.extend(repeat_after_yield(|| source.check_rows(tables.clone(), to)).await);
+        checks.extend(lock_waits::check_rows(source, &tables, to).await);
         checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
     checks.extend(others);
@@ -106,6 +106,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let objects = (&from.objects[..], &objects[..]);
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
+        checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(direction::check(from.0, to.0, spec, &tables, opposite).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);

@@ -31,15 +31,15 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
     let result = if spec.shares_tables() {
         let claimed = claim_rows(target, spec, &plan, catalog).await;
-        claimed.map(|check| (spec.has_filters() || may_block_ddl(&plan)).then_some(check))
+        claimed.map(|check| (spec.has_filters() || may_lose_snapshot(&plan)).then_some(check))
     } else {
         check_overwrite(target, spec, &plan).await
     };
     result.unwrap_or_else(|error| Some(check_not_run(NAME, CheckScope::Target, error)))
 }
 
-/// A snapshot does not yield its locks if the rows that it has copied cannot be replaced.
-fn may_block_ddl(plan: &Plan) -> bool {
+/// Returns whether DDL can end the snapshot, after which changed rows must be replaced.
+fn may_lose_snapshot(plan: &Plan) -> bool {
     plan.snapshot && !plan.source.engine.facts().is_file
 }
 
@@ -89,8 +89,9 @@ async fn claim_rows(
         "the job's rows cannot be told from others in {}",
         format_name_list(&unclaimed)
     );
-    if may_block_ddl(plan) {
-        found += "; DDL on the source may therefore wait until the copy ends";
+    if may_lose_snapshot(plan) {
+        found += "; DDL on the source during the copy can therefore fail the job, whose rows \
+                  must then be deleted by hand (CDC or a filter avoids this)";
     }
     let check = if spec.auto_resync {
         Check::failed(NAME, CheckScope::Target, Code::TargetNotEmpty, found)

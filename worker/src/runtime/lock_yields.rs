@@ -1,5 +1,6 @@
 //! Decides what becomes of a work unit that had to give up its locks. The unit is released, which
-//! uses no attempt, and this worker remembers the yield so that the next run gets further.
+//! uses no attempt, and this worker remembers the yield so that the next run gets further. A unit
+//! that keeps yielding without progress fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -11,7 +12,7 @@ use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::messages::WorkUnitOutcome;
 use common::protocol::snapshot_task::SnapshotTask;
 use common::protocol::task::TaskKind;
-use connector_base::Error;
+use common::spec::job::TargetMode;
 use connector_base::api::snapshot::snapshot_lost_error;
 use connector_base::shared::commit_and_stop_signals::wait_for_stop;
 use connector_base::shared::lock_yield::{LockOwner, LockStatus};
@@ -25,13 +26,9 @@ use super::work_unit_context::{TaskContext, UnitExit, exit_with_error};
 const PAUSE: Duration = Duration::from_millis(250);
 /// The same after a wait for a lock, whose holder is probably still there.
 const PAUSE_AFTER_WAIT: Duration = Duration::from_secs(3);
-/// Number of times that a unit withdraws a lock request before that counts as a failed attempt. With
-/// the pauses, this is about two minutes.
-const WITHDRAWALS_MAX: u32 = 30;
+/// Number of yields without progress after which each further one is a failed attempt.
+const STALLED_YIELDS_MAX: u32 = 30;
 const REMEMBERED_FOR: Duration = Duration::from_secs(24 * 3_600);
-/// CDC keeps its progress, so its restarts are reset if it ran this long before the interrupted
-/// transaction.
-const STEADY_RUN: Duration = Duration::from_secs(30);
 
 /// A work unit, or `None` for the job's successive snapshots.
 type YieldKey = (JobId, Option<WorkUnit>);
@@ -43,13 +40,32 @@ pub struct LockYields(Mutex<BTreeMap<YieldKey, YieldHistory>>);
 #[derive(Default)]
 struct YieldHistory {
     last: Option<Instant>,
-    /// The yields that interrupted progress, except the first one for each known table.
-    restarts: u32,
-    /// The consecutive yields of a lock that had only been requested.
-    withdrawals: u32,
+    /// The consecutive yields without progress.
+    stalled_yields: u32,
+    /// The most rows that one run has processed.
+    rows_reached: u64,
+    /// The position that CDC had applied at the last yield.
+    applied: Option<String>,
     tables: BTreeSet<String>,
     /// Whether no snapshot has been opened since the last yield.
     is_latest: bool,
+}
+
+impl YieldHistory {
+    /// Records a yield, and returns whether the work has stalled. The first yield for a table counts
+    /// as progress, because the next run reads that table ahead.
+    fn record(&mut self, table: Option<String>, rows: u64, applied: Option<String>) -> bool {
+        let is_new_table = table.is_some_and(|table| self.tables.insert(table));
+        let has_applied = applied.is_some() && applied != self.applied;
+        self.stalled_yields += 1;
+        if is_new_table || has_applied || rows > self.rows_reached {
+            self.stalled_yields = 0;
+        }
+        self.rows_reached = self.rows_reached.max(rows);
+        self.applied = applied.or(self.applied.take());
+        (self.last, self.is_latest) = (Some(Instant::now()), true);
+        self.stalled_yields > STALLED_YIELDS_MAX
+    }
 }
 
 impl LockYields {
@@ -69,34 +85,23 @@ impl LockYields {
         lock_unpoisoned(&self.0).keys().any(|(id, _)| *id == job)
     }
 
-    fn restarts(&self, key: YieldKey) -> u32 {
+    /// Returns the most rows that a run of the lease's work unit has processed before it yielded.
+    pub fn rows_reached(&self, lease: Lease) -> u64 {
         let yields = lock_unpoisoned(&self.0);
-        yields.get(&key).map_or(0, |history| history.restarts)
+        let history = yields.get(&(lease.job, Some(lease.unit)));
+        history.map_or(0, |history| history.rows_reached)
     }
 
-    fn is_starved(&self, key: YieldKey) -> bool {
-        let yields = lock_unpoisoned(&self.0);
-        yields
-            .get(&key)
-            .is_some_and(|history| history.withdrawals > WITHDRAWALS_MAX)
-    }
-
-    fn record(&self, key: YieldKey, status: &LockStatus, ran_steadily: bool) {
+    /// See [`YieldHistory::record`].
+    fn record(&self, key: YieldKey, table: Option<String>, ctx: &TaskContext) -> bool {
+        let progress = ctx.meter.progress(ctx.lease);
+        let applied = progress.follow.map(|follow| follow.position);
         let mut yields = lock_unpoisoned(&self.0);
-        let history = yields.entry(key).or_default();
-        let table = status.table.clone();
-        let is_new_table = table.is_some_and(|table| history.tables.insert(table));
-        if ran_steadily {
-            history.restarts = 0;
-        }
-        history.withdrawals = if status.is_waiting && !ran_steadily {
-            history.withdrawals + 1
-        } else {
-            0
-        };
-        history.restarts += u32::from(!status.is_waiting && !is_new_table);
-        (history.last, history.is_latest) = (Some(Instant::now()), true);
         yields.retain(|_, history| history.last.is_some_and(|at| at.elapsed() < REMEMBERED_FOR));
+        yields
+            .entry(key)
+            .or_default()
+            .record(table, progress.rows, applied)
     }
 }
 
@@ -122,10 +127,9 @@ pub async fn run_yielding(
             return work.await;
         }
         (_, Some(owner)) if is_hold => Arc::clone(owner),
-        (Some(task), _) if builds_new_table(ctx, task) => LockOwner::new(u32::MAX),
-        _ => LockOwner::new(yields.restarts(key)),
+        (Some(task), _) if builds_new_table(ctx, task) => LockOwner::for_new_table(),
+        _ => Arc::new(LockOwner::default()),
     };
-    let started = Instant::now();
     let exit = match task {
         Some(_) => Arc::clone(&owner).run(work).await,
         // A partition must roll back, which it does when its reader or its session has ended.
@@ -152,17 +156,14 @@ pub async fn run_yielding(
         let failed = exit.filter(|_| !(is_transient && follows_yield));
         return failed.unwrap_or(released);
     };
-    let is_endless = task.is_some_and(TaskKind::is_endless);
-    let has_advanced = status.active_since > Some(started + STEADY_RUN);
-    yields.record(key, &status, is_endless && has_advanced);
     tracing::warn!(lease = %ctx.lease, table = status.table, "yielding a lock for which another session waits");
+    if yields.record(key, status.table.clone(), ctx) {
+        return exit_stalled(task, &status);
+    }
     if is_hold {
         return status.table.map_or(released, report_contended_table);
     }
     pause(ctx, status.is_waiting).await;
-    if yields.is_starved(key) {
-        return lock_unavailable(task);
-    }
     released
 }
 
@@ -176,23 +177,42 @@ fn newly_invalidated_table(ctx: &TaskContext, failure: &Failure) -> Option<Strin
     (failure.code == Code::SnapshotLost && ctx.plan().ok()?.snapshot && !is_known).then_some(table)
 }
 
-/// No application depends on a table that the job is still building, so a query that happens to read
-/// the table does not restart hours of work.
 fn builds_new_table(ctx: &TaskContext, task: &TaskKind) -> bool {
     let builds = matches!(
         task,
         TaskKind::Key { .. } | TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. }
     );
-    builds && ctx.job.spec.makes_tables()
+    let spec = &ctx.job.spec;
+    let is_new = spec.target_mode == TargetMode::RequireEmpty || spec.reload.is_some();
+    builds && is_new && spec.makes_tables()
 }
 
-fn lock_unavailable(task: Option<&TaskKind>) -> UnitExit {
+fn exit_stalled(task: Option<&TaskKind>, status: &LockStatus) -> UnitExit {
     let code = match task.map(TaskKind::connections) {
-        Some((_, 0)) => Code::SourceFailed,
+        None | Some((_, 0)) => Code::SourceFailed,
         _ => Code::TargetRejected,
     };
-    let what = "cannot get a lock that another session holds; end that session's transaction";
-    exit_with_error(Error::transient(code, what))
+    let (cause, fix) = if status.is_waiting {
+        (
+            "another session holds a lock that the job needs",
+            "end that session's transaction, then resume the job",
+        )
+    } else {
+        (
+            "other sessions on the source or the target keep requesting a lock that the job holds",
+            "suspend the statements that need the lock (on SQLite, use WAL mode), then resume the job",
+        )
+    };
+    let table = status
+        .table
+        .as_ref()
+        .map(|name| format!(" on table {name}"));
+    let table = table.unwrap_or_default();
+    let what = format!("no progress after {STALLED_YIELDS_MAX} lock conflicts{table}: {cause}");
+    UnitExit::Report(WorkUnitOutcome::Failed {
+        class: ErrorClass::Transient,
+        failure: Failure::new(code, what).fix(fix),
+    })
 }
 
 /// Ends a Hold task so that the leader protects the table in the next snapshot.
@@ -209,4 +229,18 @@ async fn pause(ctx: &TaskContext, was_waiting: bool) {
     }
     let pause = if was_waiting { PAUSE_AFTER_WAIT } else { PAUSE };
     let _ = timeout(pause, wait_for_stop(&mut ctx.signal.clone())).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_yields_without_progress_are_limited() {
+        let mut history = YieldHistory::default();
+        assert!((1..=100).all(|rows| !history.record(None, rows, None)));
+        assert!((0..STALLED_YIELDS_MAX).all(|_| !history.record(None, 100, None)));
+        assert!(history.record(None, 100, None));
+        assert!(!history.record(Some("t".to_owned()), 0, None));
+    }
 }

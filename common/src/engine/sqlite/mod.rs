@@ -287,7 +287,7 @@ impl Dialect for SqliteDialect {
     }
 
     fn snapshot_cost(&self) -> &'static str {
-        "until the copy ends, the WAL cannot be reset; without journal_mode = WAL, writers are blocked after \
-         the first concurrent write"
+        "until the copy ends, the WAL cannot be reset; without journal_mode = WAL, writers wait for up to \
+         two seconds, and the first write makes the job copy the file to TMPDIR"
     }
 }

@@ -55,7 +55,7 @@ use self::catalog::roles_and_grants::AccountScope;
 use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::connection::session::{MysqlHost, SessionUse};
-use self::connection::{capacity, load_probe, lock_holders, quote};
+use self::connection::{capacity, load_probe, lock_holders, lock_probe, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
 use self::load::{
     discard_partitions, metadata_tables, partition_writer, prepared_transaction_recovery,
@@ -248,6 +248,10 @@ impl Connector for MysqlConnector {
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
         lock_holders::describe_blockers(&self.host, waiting).await
+    }
+
+    async fn lock_visibility_fixes(&self) -> Result<Vec<String>> {
+        lock_probe::visibility_fixes(&self.host).await
     }
 
     async fn spare_connections(&self) -> Result<Option<i64>> {

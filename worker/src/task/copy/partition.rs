@@ -287,6 +287,7 @@ async fn load_batches(
     load_time: &mut Duration,
 ) -> Result<Option<TableEnd>> {
     let mut signal = ctx.signal.clone();
+    let throttled_rows = ctx.shared.lock_yields.rows_reached(ctx.lease);
     loop {
         let next = async {
             tokio::select! {
@@ -309,10 +310,13 @@ async fn load_batches(
         let (batch, worked) = (next.batch, next.work_time + *load_time);
         let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
         ctx.shared.metrics.add_rows(RowStage::Read, rows, bytes);
+        // Rows that were rolled back by a yield are not throttled again, so each run gets further.
+        let is_repeated = ctx.meter.progress(ctx.lease).rows < throttled_rows;
         tokio::select! {
             biased;
             () = wait_for_stop(&mut signal) => return Ok(None),
             () = ctx.throttle.pause_expired() => return Ok(None),
+            () = std::future::ready(()), if is_repeated => {}
             () = ctx.wait_for_throttle(worked, &common::throttle::MonitoredSide::ALL, (rows, bytes)) => {}
         }
         let started = Instant::now();

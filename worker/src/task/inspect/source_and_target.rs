@@ -18,7 +18,6 @@ use common::schema::{
 };
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
-use connector_base::shared::lock_yield::repeat_after_yield;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
 
@@ -346,7 +345,7 @@ impl InspectedPair {
     /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
     pub async fn check_rows(&self, source: &dyn Connector) -> Vec<Check> {
         let to = self.target.engine;
-        repeat_after_yield(|| source.check_rows(self.tables.clone(), to)).await
+        preflight::lock_waits::check_rows(source, &self.tables, to).await
     }
 
     /// Samples the keys of the selected tables and returns the catalog from which the plan is

@@ -11,6 +11,7 @@ use connector_base::{Error, MemoryReservation, ReadRequest, Result};
 use super::throttled_range_reader::RangeScan;
 use crate::connector;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::read_ahead;
 use crate::task::copy::transforming_reader::resolve_salts;
 
 pub async fn run(ctx: &TaskContext, table: &TablePlan, range: PartitionSpec) -> Result<TaskResult> {
@@ -35,7 +36,7 @@ pub async fn run(ctx: &TaskContext, table: &TablePlan, range: PartitionSpec) -> 
     let request = ReadRequest {
         // The reader of a dynamically typed table would stop at the first value of another type.
         form: decoders.map_or(table.form, |_| CellForm::Native),
-        portion: ctx.throttle.batch_size.clone(),
+        portion: read_ahead::batch_size(ctx),
         room: reservation.clone(),
         ..ReadRequest::source(table, range.columns, range.ranges)
     };

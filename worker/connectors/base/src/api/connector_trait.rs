@@ -264,6 +264,12 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
+    /// Returns the grants and settings that this account lacks to see the sessions that wait for its
+    /// row locks or DDL.
+    async fn lock_visibility_fixes(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Returns the number of further connections that this account can open without using the
     /// reserve for applications. It is negative if the reserve is in use, and `None` without a server.
     async fn spare_connections(&self) -> Result<Option<i64>> {

@@ -58,11 +58,6 @@ pub trait Snapshot: Send + Sync {
         Ok(())
     }
 
-    /// The alternative to [`Snapshot::unlock_protected`] that keeps the locks until the snapshot ends.
-    async fn keep_protected(&mut self) -> Result<()> {
-        Ok(())
-    }
-
     /// Uses each idle session once; fails if no session is left.
     async fn keep_alive(&self) -> Result<()>;
 }

@@ -2,9 +2,11 @@
 //!
 //! An unprivileged account sees neither locks nor other accounts' sessions. However, a pending
 //! exclusive metadata lock makes every new query of its table wait, so a query that refuses to wait
-//! reveals it. Each session therefore records the tables that its statements name.
+//! reveals it. Each session therefore records the tables that its statements name. Waits for
+//! writes and running DDL, such as that of `LOCK TABLES … READ`, show only in the process list.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::base::limits;
@@ -12,17 +14,18 @@ use connector_base::shared::connection::server_instance_pin::{number_column, tex
 use connector_base::shared::lock_yield::{ActiveSession, LockEndpoint, LockProbe};
 use connector_base::{Result, Role};
 
+use super::server_variables::{current_account, global_variable};
 use super::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
-use super::table_tracking::full_name;
-use crate::error::{LOCK_WAIT_TIMEOUT, MysqlError};
+use super::table_tracking::{full_name, mentions_table};
+use crate::error::LOCK_WAIT_TIMEOUT;
 
 /// ER_QUERY_TIMEOUT. MySQL's shortest `lock_wait_timeout` is a second, so a hint ends the wait.
 const QUERY_TIMEOUT: u16 = 3024;
-const TABLES_PER_QUERY: usize = 128;
-/// Further tables are probed by the following polls.
-const QUERIES_PER_POLL: usize = 4;
+const TABLES_PER_QUERY: usize = 64;
 
 /// Columns of `SHOW PROCESSLIST`.
+const USER: usize = 1;
+const DATABASE: usize = 3;
 const COMMAND: usize = 4;
 const STATE: usize = 6;
 const STATEMENT: usize = 7;
@@ -42,7 +45,7 @@ impl LockEndpoint for MysqlHost {
         Ok(Box::new(MysqlLockProbe {
             session: self.open(Role::Source, SessionUse::Read).await?,
             sees_row_locks: true,
-            next_query: 0,
+            has_waiters: false,
         }))
     }
 }
@@ -51,7 +54,8 @@ struct MysqlLockProbe {
     session: MysqlSession,
     /// False once the server has denied access to InnoDB's lock waits.
     sees_row_locks: bool,
-    next_query: usize,
+    /// Whether the last poll saw waiting sessions, whose whole statements are needed.
+    has_waiters: bool,
 }
 
 fn waits_for_lock(process: &TextRow) -> bool {
@@ -65,11 +69,23 @@ fn runs_ddl(process: &TextRow) -> bool {
     verbs.iter().any(|verb| statement.starts_with(verb))
 }
 
+fn names_any_table(process: &TextRow, tables: &BTreeSet<String>) -> bool {
+    let sql = text_column(process, STATEMENT);
+    let database = text_column(process, DATABASE);
+    tables
+        .iter()
+        .any(|table| mentions_table(&sql, &database, table))
+}
+
 #[async_trait]
 impl LockProbe for MysqlLockProbe {
     async fn inspect(&mut self, sessions: &mut [ActiveSession]) -> Result<()> {
         let queries = [
-            "SHOW PROCESSLIST",
+            if self.has_waiters {
+                "SHOW FULL PROCESSLIST"
+            } else {
+                "SHOW PROCESSLIST"
+            },
             "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_running', \
              'Innodb_row_lock_current_waits')",
         ]
@@ -85,36 +101,35 @@ impl LockProbe for MysqlLockProbe {
         let is_query = |row: &&&TextRow| text_column(row, COMMAND) == "Query";
         let visible = others.values().filter(is_query).count() as u64;
         let own = Vec::from_iter(sessions.iter().map(|session| others.remove(&session.id)));
+        others.retain(|_, process| waits_for_lock(process));
+        self.has_waiters = !others.is_empty();
         // Any statement that is hidden from this account may be waiting.
-        let may_block =
-            counter("Threads_running") > visible || others.into_values().any(waits_for_lock);
-        let (mut held, mut altered) = (BTreeSet::new(), BTreeSet::new());
-        for (session, process) in sessions.iter_mut().zip(own) {
-            let Some(process) = process else { continue };
-            session.status.is_waiting = waits_for_lock(process);
-            if runs_ddl(process) {
-                session.status.is_blocking = session.status.is_waiting && may_block;
-                altered.extend(session.tables.iter().cloned());
-            } else if may_block && !session.status.is_waiting {
-                held.extend(session.tables.iter().cloned());
-            }
-        }
-        // A probe would find Sterna's own DDL.
-        let held = Vec::from_iter(held.difference(&altered).cloned());
-        let contended = self.contended_tables(&held).await?;
+        let may_block = counter("Threads_running") > visible || !others.is_empty();
         let mut row_lock_waits = Vec::new();
         if self.sees_row_locks && counter("Innodb_row_lock_current_waits") > 0 {
             row_lock_waits = self.row_lock_waits().await?;
             row_lock_waits.retain(|(waiter, _)| sessions.iter().all(|own| own.id != *waiter));
         }
-        for session in sessions.iter_mut().filter(|it| !it.status.is_waiting) {
-            let table = contended.intersection(&session.tables).next();
-            let holds_row = row_lock_waits.iter().any(|(_, id)| *id == session.id);
-            session.status.is_blocking = table.is_some() || holds_row;
-            session.status.table =
-                table.and_then(|table| full_name(table, &self.session.host().database));
+        let (mut holders, mut altered) = (Vec::new(), BTreeSet::new());
+        for (session, process) in sessions.iter_mut().zip(own) {
+            let Some(process) = process else { continue };
+            session.status.is_waiting = waits_for_lock(process);
+            session.status.is_blocking = row_lock_waits.iter().any(|(_, id)| *id == session.id);
+            let tables = Arc::clone(&session.tables);
+            let mut waiters = others.values().filter(|it| names_any_table(it, &tables));
+            if runs_ddl(process) {
+                // A session of the same account may be another worker's DDL.
+                let has_waiter = waiters.any(|it| it.get(USER) != process.get(USER));
+                session.status.is_blocking |=
+                    has_waiter || (session.status.is_waiting && may_block);
+                altered.extend(session.tables.iter().cloned());
+            } else if may_block && !session.status.is_waiting {
+                session.status.is_blocking |= session.is_writing && waiters.next().is_some();
+                holders.push(session);
+            }
         }
-        Ok(())
+        // A probe of the altered tables would find Sterna's own DDL.
+        self.mark_blocking(holders, altered).await
     }
 
     async fn cancel(&mut self, session: u64) -> Result<()> {
@@ -129,44 +144,70 @@ impl LockProbe for MysqlLockProbe {
 }
 
 impl MysqlLockProbe {
-    /// Returns the tables for which an exclusive metadata lock is pending.
-    async fn contended_tables(&mut self, tables: &[String]) -> Result<BTreeSet<String>> {
-        let mut groups = Vec::from_iter(tables.chunks(TABLES_PER_QUERY));
-        let first = self.next_query.checked_rem(groups.len()).unwrap_or(0);
-        groups.rotate_left(first);
-        groups.truncate(QUERIES_PER_POLL);
-        let mut contended = BTreeSet::new();
-        while let Some(group) = groups.pop() {
-            match self.open_tables(group).await {
-                Err(failed) if failed.number == 0 => return Err(failed.into()),
-                Err(_) if group.len() > 1 => groups.extend(group.chunks(group.len().div_ceil(8))),
-                Err(failed) if [LOCK_WAIT_TIMEOUT, QUERY_TIMEOUT].contains(&failed.number) => {
-                    contended.extend(group.iter().cloned());
-                }
-                _ => {}
+    /// Marks the sessions that hold a table for which an exclusive metadata lock is pending.
+    async fn mark_blocking(
+        &mut self,
+        mut holders: Vec<&mut ActiveSession>,
+        mut skipped: BTreeSet<String>,
+    ) -> Result<()> {
+        loop {
+            let mut tables = BTreeSet::new();
+            for session in holders.iter().filter(|it| !it.status.is_blocking) {
+                tables.extend(session.tables.difference(&skipped).cloned());
             }
+            let tables = Vec::from_iter(tables);
+            let Some((start, _)) = self.open_tables(&tables, TABLES_PER_QUERY).await? else {
+                return Ok(());
+            };
+            let mut end = tables.len().min(start + TABLES_PER_QUERY);
+            if let Some((at, error)) = self.open_tables(&tables[start..end], 1).await? {
+                end = start + at + 1;
+                let table = &tables[start + at];
+                let is_contended = [LOCK_WAIT_TIMEOUT, QUERY_TIMEOUT].contains(&error);
+                for session in &mut holders {
+                    if is_contended && session.tables.contains(table) {
+                        session.status.is_blocking = true;
+                        session.status.table = full_name(table, &self.session.host().database);
+                    }
+                }
+            }
+            skipped.extend(tables.into_iter().take(end));
         }
-        if contended.is_empty() {
-            self.next_query = first + QUERIES_PER_POLL;
-        }
-        Ok(contended)
     }
 
-    /// Opens the tables without reading a row or waiting for a lock.
-    async fn open_tables(&mut self, tables: &[String]) -> std::result::Result<(), MysqlError> {
+    /// Opens the tables in one round trip, without reading a row or waiting for a lock. If a query
+    /// fails, returns the index of its first table and the server's error number.
+    async fn open_tables(
+        &mut self,
+        tables: &[String],
+        per_query: usize,
+    ) -> Result<Option<(usize, u16)>> {
         let select = if self.session.info.mariadb {
             "/* sterna */ SET STATEMENT lock_wait_timeout = 0 FOR SELECT"
         } else {
             "SELECT /*+ MAX_EXECUTION_TIME(50) */"
         };
-        let tables = tables.join(" WHERE FALSE UNION ALL SELECT 1 FROM ");
-        let sql = format!("{select} 1 FROM {tables} WHERE FALSE");
-        self.session.run(&sql).await.map(drop)
+        let queries = Vec::from_iter(tables.chunks(per_query).map(|group| {
+            let group = group.join(" WHERE FALSE UNION ALL SELECT 1 FROM ");
+            format!("{select} 1 FROM {group} WHERE FALSE")
+        }));
+        let (mut outputs, deadline_ms) = (Vec::new(), limits::STATEMENT_DEADLINE_MS);
+        let result = self
+            .session
+            .collect_outputs(&queries, deadline_ms, &mut outputs)
+            .await;
+        match result {
+            Ok(()) => Ok(None),
+            Err(failed) if failed.number == 0 || outputs.len() == queries.len() => {
+                Err(failed.into())
+            }
+            Err(failed) => Ok(Some((outputs.len() * per_query, failed.number))),
+        }
     }
 
     /// Returns the waiting and the blocking session of each row lock wait that the account can see.
     async fn row_lock_waits(&mut self) -> Result<Vec<(u64, u64)>> {
-        let sql = if self.session.info.mariadb || self.session.info.is_mysql_57() {
+        let sql = if has_innodb_lock_waits(&self.session) {
             "SELECT r.trx_mysql_thread_id, b.trx_mysql_thread_id FROM \
              information_schema.innodb_lock_waits w JOIN information_schema.innodb_trx r ON r.trx_id \
              = w.requesting_trx_id JOIN information_schema.innodb_trx b ON b.trx_id = \
@@ -186,4 +227,37 @@ impl MysqlLockProbe {
             }
         }
     }
+}
+
+fn has_innodb_lock_waits(session: &MysqlSession) -> bool {
+    session.info.mariadb || session.info.is_mysql_57()
+}
+
+/// Implements `Connector::lock_visibility_fixes`.
+pub async fn visibility_fixes(host: &MysqlHost) -> Result<Vec<String>> {
+    let mut session = host.open(Role::Target, SessionUse::Read).await?;
+    let (account, mut fixes) = (current_account(&mut session).await?, Vec::new());
+    let mut required = vec![("information_schema.innodb_trx", "PROCESS ON *.*")];
+    if !has_innodb_lock_waits(&session) {
+        let tables = "performance_schema.data_lock_waits, performance_schema.threads";
+        required.push((tables, "SELECT ON performance_schema.*"));
+        if global_variable(&mut session, "performance_schema")
+            .await?
+            .as_deref()
+            == Some("OFF")
+        {
+            fixes.push("-- restart the server with performance_schema = ON".to_owned());
+        }
+    }
+    for (tables, privilege) in required {
+        match session
+            .run(&format!("SELECT 1 FROM {tables} LIMIT 1"))
+            .await
+        {
+            Err(failed) if failed.number == 0 => return Err(failed.into()),
+            Err(_) => fixes.push(format!("GRANT {privilege} TO {account}")),
+            Ok(_) => {}
+        }
+    }
+    Ok(fixes)
 }

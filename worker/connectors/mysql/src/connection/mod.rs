@@ -8,7 +8,7 @@ pub(crate) mod galera;
 mod handshake;
 pub(crate) mod load_probe;
 pub(crate) mod lock_holders;
-mod lock_probe;
+pub(crate) mod lock_probe;
 pub(crate) mod open_transactions;
 pub(crate) mod packet_framing;
 pub(crate) mod privileges;

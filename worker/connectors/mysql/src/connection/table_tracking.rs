@@ -7,6 +7,10 @@ use connector_base::shared::lock_yield::SessionWatch;
 pub fn watch_statement(watch: &SessionWatch, sql: &str) {
     watch.set_active();
     named_tables(sql).for_each(|name| watch.add_table(name));
+    let writes = ["LOAD DATA ", "INSERT INTO ", "UPDATE `", "DELETE "];
+    if writes.iter().any(|verb| sql.contains(verb)) {
+        watch.set_writing();
+    }
 }
 
 /// A match inside a literal only causes a needless probe, because it is a well-formed name.
@@ -45,6 +49,19 @@ pub fn full_name(quoted: &str, default_database: &str) -> Option<String> {
     })
 }
 
+/// Returns whether another program's statement contains the name of the table `quoted`.
+pub fn mentions_table(sql: &str, default_database: &str, quoted: &str) -> bool {
+    let Some(name) = full_name(quoted, default_database) else {
+        return false;
+    };
+    let (sql, is_word) = (sql.replace('`', ""), |c: char| {
+        c.is_alphanumeric() || c == '_'
+    });
+    sql.match_indices(name.as_str()).any(|(at, _)| {
+        !sql[..at].ends_with(is_word) && !sql[at + name.len()..].starts_with(is_word)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -54,5 +71,9 @@ mod tests {
         let sql = "SELECT `t`.`c` FROM `d`.`a``b` JOIN `e`.`f` ON 'FROM `x`; ' = 'INTO `y`.`z'";
         let names = Vec::from_iter(named_tables(sql).filter_map(|name| full_name(name, "d")));
         assert_eq!(names, ["a`b", "e.f"]);
+        assert!(mentions_table("UPDATE t SET v = 1", "d", "`d`.`t`"));
+        assert!(mentions_table("TRUNCATE `d`.t", "e", "`d`.`t`"));
+        assert!(!mentions_table("TRUNCATE t", "e", "`d`.`t`"));
+        assert!(!mentions_table("truncate t2", "d", "`d`.`t`"));
     }
 }

@@ -461,12 +461,6 @@ impl Snapshot for MysqlSnapshot {
         Ok(())
     }
 
-    async fn keep_protected(&mut self) -> Result<()> {
-        // Other sessions would wait behind the DDL that the locking session blocks.
-        self.successors = None;
-        Ok(())
-    }
-
     async fn keep_alive(&self) -> Result<()> {
         for mut slot in self.pool.borrow_idle() {
             if let Some(link) = slot.link.take() {

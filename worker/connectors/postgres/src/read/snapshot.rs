@@ -4,7 +4,7 @@
 //!
 //! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table.
 //! Locking every table for the whole copy would queue the application behind any DDL statement, so
-//! each read checks its table instead. Protected tables are normally locked until they have been read.
+//! each read checks its table instead. Protected tables are locked until they have been read.
 //! The holding session reads those, because another session would wait behind blocked DDL.
 //!
 //! An older standby can export a snapshot without its transactions in progress. An importing session
@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use common::protocol::snapshot_task::TableCount;
-use common::schema::{TableRef, TableSchema};
+use common::schema::TableSchema;
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
@@ -53,8 +53,6 @@ pub struct PostgresSnapshot {
     /// The identifier for imports, or `None` if the holding session must read.
     id: Option<String>,
     holder: Arc<SnapshotPool<PgSession>>,
-    /// The tables that the holding session has locked.
-    protected: Vec<TableRef>,
     version: ServerVersion,
 }
 
@@ -81,7 +79,6 @@ pub async fn open_snapshot(
         id,
         version: session.server.version_num,
         holder: SnapshotPool::new(vec![session], PgSession::is_alive),
-        protected: request.protected.iter().map(TableSchema::place).collect(),
     })
 }
 
@@ -134,25 +131,6 @@ fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
 }
 
 impl PostgresSnapshot {
-    /// Returns the snapshot to import for reads, or `None` if the holding session must read.
-    fn import_id(&self, requests: &[ReadRequest]) -> Option<&str> {
-        let is_locked = |request: &ReadRequest| self.protected.contains(&request.table.place());
-        self.id
-            .as_deref()
-            .filter(|_| !requests.iter().any(is_locked))
-    }
-
-    /// Leaves the subtransaction that locked the protected tables, and exports the snapshot.
-    async fn export_after(&mut self, rollback: &str) -> Result<()> {
-        let mut session = self.holder.borrow().await?;
-        session
-            .run(&format!("{rollback}; RELEASE unlocked"))
-            .await?;
-        self.id = export_if_safe(&mut session).await?;
-        session.run("SAVEPOINT held").await?;
-        Ok(())
-    }
-
     async fn holding_session(&self) -> Result<BorrowedSession<PgSession>> {
         let mut session = self.holder.borrow().await?;
         // The previous read may have changed a setting, or aborted the transaction.
@@ -290,7 +268,7 @@ impl Snapshot for PostgresSnapshot {
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let host = &self.host;
-        let Some(id) = self.import_id(std::slice::from_ref(&request)) else {
+        let Some(id) = &self.id else {
             let mut session = self.holding_session().await?;
             self.check_table(&mut session, &request).await?;
             return Ok(Box::new(
@@ -320,7 +298,7 @@ impl Snapshot for PostgresSnapshot {
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
         let mut counts = Vec::with_capacity(requests.len());
-        let mut imported = match self.import_id(requests) {
+        let mut imported = match &self.id {
             Some(id) => Some(self.imported_session(id).await?),
             None => None,
         };
@@ -353,12 +331,13 @@ impl Snapshot for PostgresSnapshot {
     }
 
     async fn unlock_protected(&mut self) -> Result<()> {
-        self.protected.clear();
-        self.export_after("ROLLBACK TO unlocked").await
-    }
-
-    async fn keep_protected(&mut self) -> Result<()> {
-        self.export_after(RELEASE_READ_LOCKS).await
+        let mut session = self.holder.borrow().await?;
+        session
+            .run("ROLLBACK TO unlocked; RELEASE unlocked")
+            .await?;
+        self.id = export_if_safe(&mut session).await?;
+        session.run("SAVEPOINT held").await?;
+        Ok(())
     }
 
     async fn keep_alive(&self) -> Result<()> {

@@ -9,7 +9,7 @@
 //! `database_file`, which keeps its descriptors open.
 
 use std::path::{Path, PathBuf};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::base::error_code::Code;
@@ -116,7 +116,7 @@ pub struct SqliteSession {
     row_buffer: usize,
     /// Present if the connection enters the pool when the session ends.
     ticket: Option<Box<ReuseTicket>>,
-    _watch: SessionWatch,
+    watch: Arc<SessionWatch>,
 }
 
 impl SqliteSession {
@@ -150,7 +150,7 @@ impl SqliteSession {
                         context,
                         row_buffer,
                         ticket: None,
-                        _watch: watch_reader(path, access),
+                        watch: watch_reader(path, access),
                     });
                 }
                 // Another connection is opening, closing or recovering the WAL.
@@ -179,7 +179,7 @@ impl SqliteSession {
             return Ok(SqliteSession {
                 interrupt: conn.get_interrupt_handle(),
                 owner: ConnectionOwner::Idle(Mutex::new(conn)),
-                _watch: watch_reader(&path, access),
+                watch: watch_reader(&path, access),
                 context: SqliteErrorContext { role, path },
                 row_buffer,
                 ticket: Some(ticket),
@@ -228,9 +228,14 @@ impl SqliteSession {
     ) -> Result<oneshot::Receiver<T>> {
         let mut conn = self.take_connection().await?;
         let (sender, receiver) = oneshot::channel();
+        let watch = Arc::clone(&self.watch);
+        watch.set_active();
         self.owner = ConnectionOwner::Busy(tokio::task::spawn_blocking(move || {
             // The caller may have stopped waiting.
             let _ = sender.send(work(&mut conn));
+            if conn.is_autocommit() {
+                watch.set_idle();
+            }
             conn
         }));
         Ok(receiver)
@@ -461,13 +466,11 @@ impl SqliteRowStream {
     }
 }
 
-fn watch_reader(path: &Path, access: OpenMode) -> SessionWatch {
+fn watch_reader(path: &Path, access: OpenMode) -> Arc<SessionWatch> {
     if access != OpenMode::Read {
-        return SessionWatch::default();
+        return Arc::default();
     }
-    let watch = SessionWatch::new(&SqliteLockProbe(path.to_owned()), 0);
-    watch.set_active();
-    watch
+    Arc::new(SessionWatch::new(&SqliteLockProbe(path.to_owned()), 0))
 }
 
 fn connect(path: &Path, access: OpenMode) -> rusqlite::Result<Connection> {

@@ -231,7 +231,7 @@ impl SqliteCheckContext<'_> {
             let mode = if has_log {
                 "in WAL mode, so the copy does not block writers"
             } else {
-                "not in WAL mode, so writers are blocked while a table is being read"
+                "not in WAL mode, so writers need a busy timeout of two seconds"
             };
             return Ok(self.passed(name, format!("the database is {mode}")));
         }

@@ -48,7 +48,7 @@ pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<Sql
             sessions: request.sessions,
         });
     }
-    // Without space for a copy, the snapshot holds the lock.
+    // Without space for a copy, the snapshot holds the lock until it has to yield.
     if !is_wal && let Ok(copy) = copy_file(path).await {
         first.close().await;
         let mut sessions = Vec::new();
@@ -67,7 +67,7 @@ pub async fn open_snapshot(path: &Path, request: &SnapshotRequest) -> Result<Sql
     Ok(SqliteSnapshot::Held(SnapshotPool::new(sessions, |_| true)))
 }
 
-/// Copies a database without a WAL. The caller must hold a read transaction.
+/// Copies a database without a WAL to a file with mode 0600. The caller must hold a read transaction.
 async fn copy_file(path: &Path) -> io::Result<NamedTempFile> {
     let file = database_file::open(path)?;
     let (mut copy, mut offset) = (NamedTempFile::new()?, 0);

@@ -1,19 +1,14 @@
 //! Reads the tables that cost an earlier snapshot as soon as a new one is open, and then unlocks
 //! them. Later reads and counts of these tables use the stored results, so DDL neither waits for the
-//! snapshot nor invalidates it.
-//!
-//! A snapshot that the job could not replace keeps its locks instead.
+//! snapshot nor invalidates it. Tables that do not fit into the file are read like any other.
 
 use std::collections::BTreeMap;
 
 use async_trait::async_trait;
-use common::plan::Plan;
 use common::protocol::snapshot_task::{OpenSnapshotRequest, TableCount};
 use common::schema::{KeyRange, TableRef};
-use common::spec::job::JobSpec;
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::Snapshot;
-use connector_base::shared::lock_yield::LockOwner;
 use connector_base::{BatchSize, ReadRequest, Result, SourceReader};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -31,10 +26,6 @@ pub async fn read_and_unlock(
     options: &OpenSnapshotRequest,
     mut snapshot: Box<dyn Snapshot>,
 ) -> Result<Box<dyn Snapshot>> {
-    if ctx.job.spec.shares_tables() && cannot_replace_rows(&*ctx.whole_plan().await?, &ctx.job.spec)
-    {
-        keep_locks("appended rows cannot be copied again");
-    }
     if options.protected.is_empty() {
         return Ok(snapshot);
     }
@@ -60,30 +51,12 @@ pub async fn read_and_unlock(
     }
     let (names, requests): (Vec<_>, Vec<_>) = tables.into_iter().unzip();
     let counts = snapshot.count(&requests).await?;
-    if names.len() == options.protected.len() {
-        snapshot.unlock_protected().await?;
-    } else {
-        keep_locks("a table that ended an earlier snapshot is too large to be read ahead");
-        snapshot.keep_protected().await?;
-    }
+    snapshot.unlock_protected().await?;
     Ok(Box::new(SnapshotWithTables {
         snapshot,
         partitions,
         counts: names.into_iter().zip(counts).collect(),
     }))
-}
-
-fn cannot_replace_rows(plan: &Plan, spec: &JobSpec) -> bool {
-    plan.tables
-        .iter()
-        .any(|table| plan.scope(spec, table).target.is_unknown())
-}
-
-fn keep_locks(reason: &str) {
-    tracing::warn!("DDL on the source may wait until the copy ends, because {reason}");
-    if let Some(owner) = LockOwner::current() {
-        owner.keep_locks();
-    }
 }
 
 #[async_trait]

@@ -60,6 +60,8 @@ pub struct ActiveSession {
     pub id: u64,
     /// The names that were passed to [`SessionWatch::add_table`].
     pub tables: Arc<BTreeSet<String>>,
+    /// Whether [`SessionWatch::set_writing`] was called.
+    pub is_writing: bool,
     pub status: LockStatus,
 }
 
@@ -73,28 +75,24 @@ pub struct LockStatus {
     pub is_waiting: bool,
     /// The full name of the contended table, if the engine knows it.
     pub table: Option<String>,
-    /// The start of the session's statement or transaction, which the monitor fills in.
-    pub active_since: Option<Instant>,
 }
 
 /// Work that can give up its sessions and start again.
+#[derive(Default)]
 pub struct LockOwner {
-    /// Time for which a session that is making progress may block another.
-    grace: Mutex<Duration>,
+    /// Whether only lock requests yield, and granted locks do not.
+    builds_new_table: bool,
     yielded: watch::Sender<Option<LockStatus>>,
     waited_at: Mutex<Option<Instant>>,
 }
 
 impl LockOwner {
-    /// Creates the owner of work that has already been interrupted `restarts` times.
-    pub fn new(restarts: u32) -> Arc<LockOwner> {
-        let doublings = restarts.saturating_sub(limits::PROMPT_YIELDS - 1);
+    /// Creates the owner of an index build on a table that did not exist before the job. No
+    /// application depends on that table, so a monitoring query does not restart hours of work.
+    pub fn for_new_table() -> Arc<LockOwner> {
         Arc::new(LockOwner {
-            grace: Mutex::new(
-                Duration::from_millis(limits::LOCK_GRACE_MS) * 2u32.saturating_pow(doublings),
-            ),
-            yielded: watch::Sender::new(None),
-            waited_at: Mutex::new(None),
+            builds_new_table: true,
+            ..LockOwner::default()
         })
     }
 
@@ -120,15 +118,6 @@ impl LockOwner {
         }
     }
 
-    /// Exempts the locks that the owner's sessions hold, because the job cannot finish without them.
-    pub fn keep_locks(&self) {
-        *lock(&self.grace) = Duration::MAX;
-    }
-
-    fn grace(&self) -> Duration {
-        *lock(&self.grace)
-    }
-
     /// Makes the owner yield because of DDL that has already run on `table`.
     pub fn yield_for_table(&self, table: String) {
         self.yielded.send_replace(Some(LockStatus {
@@ -149,17 +138,6 @@ impl LockOwner {
     }
 }
 
-/// Runs read-only work outside a job, and repeats it whenever it has to yield.
-pub async fn repeat_after_yield<'a, T>(work: impl Fn() -> BoxFuture<'a, T>) -> T {
-    let mut restarts = 0;
-    loop {
-        if let Some(result) = LockOwner::new(restarts).run(work()).await {
-            return result;
-        }
-        restarts += 1;
-    }
-}
-
 /// Reports one session's activity to the monitor. The default does nothing.
 #[derive(Default)]
 pub struct SessionWatch(Option<Arc<WatchedSession>>);
@@ -176,8 +154,8 @@ struct WatchedSession {
 struct Activity {
     /// The time since which the session may hold locks.
     since: Option<Instant>,
-    blocking_since: Option<Instant>,
     tables: Arc<BTreeSet<String>>,
+    is_writing: bool,
     /// The work that last used a session of another owner, as reads do with a snapshot's.
     borrower: Weak<LockOwner>,
 }
@@ -214,6 +192,13 @@ impl SessionWatch {
         let tables = &mut lock(&session.activity).tables;
         if !tables.contains(name) {
             Arc::make_mut(tables).insert(name.to_owned());
+        }
+    }
+
+    /// Records that the session's locks may also conflict with read locks.
+    pub fn set_writing(&self) {
+        if let Some(session) = &self.0 {
+            lock(&session.activity).is_writing = true;
         }
     }
 

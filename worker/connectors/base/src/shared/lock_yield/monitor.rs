@@ -13,6 +13,7 @@ use super::{ActiveSession, LockProbe, LockStatus, WatchedSession, lock};
 use crate::api::error::Result;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(limits::LOCK_POLL_MS);
+const GRACE: Duration = Duration::from_millis(limits::LOCK_GRACE_MS);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(1);
 
 static MONITORS: Mutex<BTreeMap<String, Weak<Monitor>>> = Mutex::new(BTreeMap::new());
@@ -48,7 +49,7 @@ impl Monitor {
 }
 
 async fn run(sessions: Sessions) {
-    let mut probe = None;
+    let (mut probe, mut uncontended_at) = (None, Instant::now());
     loop {
         sleep(POLL_INTERVAL).await;
         // These references keep the monitor running until it has ended the sessions of an owner
@@ -58,7 +59,7 @@ async fn run(sessions: Sessions) {
             let since = lock(&session.activity).since;
             since.is_some_and(|since| since.elapsed() >= POLL_INTERVAL)
         });
-        match poll(probe.take(), active).await {
+        match poll(probe.take(), active, &mut uncontended_at).await {
             Ok(kept) => probe = kept,
             Err(error) => {
                 tracing::debug!(%error, "cannot look for sessions that wait for Sterna's locks");
@@ -69,11 +70,17 @@ async fn run(sessions: Sessions) {
 }
 
 /// Inspects the sessions once, and returns the probe if it is still needed.
+///
+/// `uncontended_at` is the start of the last poll in which no session was blocking. All sessions
+/// share it, because one statement may wait for several of them in turn.
 async fn poll(
     probe: Option<Box<dyn LockProbe>>,
     sessions: Vec<Arc<WatchedSession>>,
+    uncontended_at: &mut Instant,
 ) -> Result<Option<Box<dyn LockProbe>>> {
+    let started = Instant::now();
     let Some(newest) = sessions.last() else {
+        *uncontended_at = started;
         return Ok(None);
     };
     let mut probe = match probe {
@@ -81,15 +88,21 @@ async fn poll(
         None if newest.endpoint.is_full() => return Ok(None),
         None => newest.endpoint.open_probe().await?,
     };
-    let mut inspected = Vec::from_iter(sessions.iter().map(|session| ActiveSession {
-        id: session.id,
-        tables: Arc::clone(&lock(&session.activity).tables),
-        status: LockStatus::default(),
+    let mut inspected = Vec::from_iter(sessions.iter().map(|session| {
+        let activity = lock(&session.activity);
+        ActiveSession {
+            id: session.id,
+            tables: Arc::clone(&activity.tables),
+            is_writing: activity.is_writing,
+            status: LockStatus::default(),
+        }
     }));
     probe.inspect(&mut inspected).await?;
-    let is_contended = inspected.iter().any(|session| session.status.is_blocking);
-    for (session, found) in sessions.iter().zip(inspected) {
-        let interrupted = match session.record(found.status) {
+    let mut is_contended = false;
+    for (session, ActiveSession { mut status, .. }) in sessions.iter().zip(inspected) {
+        status.is_blocking &= status.is_waiting || !session.owner.builds_new_table;
+        is_contended |= status.is_blocking;
+        let interrupted = match session.record(status, *uncontended_at) {
             Some(Interruption::Cancel) => probe.cancel(session.id).await,
             Some(Interruption::Terminate) => probe.terminate(session.id).await,
             None => Ok(()),
@@ -97,6 +110,9 @@ async fn poll(
         if let Err(error) = interrupted {
             tracing::debug!(%error, "cannot interrupt a session, which may have ended");
         }
+    }
+    if !is_contended {
+        *uncontended_at = started;
     }
     Ok((is_contended || !newest.endpoint.is_full()).then_some(probe))
 }
@@ -109,30 +125,23 @@ enum Interruption {
 impl WatchedSession {
     /// Records the result of a poll, and tells the borrower or the owner if it must yield. A borrower
     /// yields earlier, which usually saves the owner's snapshot.
-    fn record(&self, mut status: LockStatus) -> Option<Interruption> {
-        let mut activity = lock(&self.activity);
-        status.active_since = activity.since;
+    fn record(&self, status: LockStatus, uncontended_at: Instant) -> Option<Interruption> {
+        let activity = lock(&self.activity);
         let borrower = activity.borrower.upgrade();
         let user = borrower.as_ref().unwrap_or(&self.owner);
         if status.is_waiting {
             *lock(&user.waited_at) = Some(Instant::now());
         }
-        if !status.is_blocking || activity.since.is_none() {
-            activity.blocking_since = None;
-            return None;
-        }
-        let since = *activity.blocking_since.get_or_insert_with(Instant::now);
-        let grace = if status.is_waiting {
-            Duration::from_millis(limits::LOCK_GRACE_MS)
-        } else {
-            self.owner.grace().max(user.grace())
-        };
-        if since.elapsed() >= grace {
+        let since = activity
+            .since
+            .filter(|_| status.is_blocking)?
+            .max(uncontended_at);
+        if since.elapsed() >= GRACE {
             user.yielded.send_replace(Some(status.clone()));
             self.owner.yielded.send_replace(Some(status));
             return Some(Interruption::Terminate);
         }
-        let borrower = borrower.filter(|_| since.elapsed() >= grace / 2)?;
+        let borrower = borrower.filter(|_| since.elapsed() >= GRACE / 2)?;
         let earlier = borrower.yielded.send_replace(Some(status));
         earlier.is_none().then_some(Interruption::Cancel)
     }

@@ -226,7 +226,7 @@ impl MysqlSession {
     }
 
     /// Like [`MysqlSession::run_statements`], but keeps the outputs that precede an error.
-    async fn collect_outputs(
+    pub(super) async fn collect_outputs(
         &mut self,
         statements: &[String],
         deadline_ms: u64,

@@ -1,0 +1,66 @@
+//! Warns about lock waits that a job could not notice. Only `sterna check` reports them.
+
+use std::sync::Arc;
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{Engine, TableSchema};
+use common::spec::job::{JobSpec, TargetMode};
+use connector_base::Connector;
+use connector_base::shared::lock_yield::LockOwner;
+use connector_base::shared::preflight::check_result_builders::with_fixes;
+
+const NAME: &str = "lock-waits";
+/// A snapshot, a work unit and the lock monitor each need a connection.
+const CONNECTIONS_MIN: i64 = 3;
+const SCAN_ATTEMPTS: u32 = 3;
+
+/// Ignores connection errors, which other checks report.
+pub async fn check(
+    source: &dyn Connector,
+    (target, engine): (&dyn Connector, Engine),
+    spec: &JobSpec,
+) -> Vec<Check> {
+    let mut checks = Vec::new();
+    for (connector, side) in [(source, CheckScope::Source), (target, CheckScope::Target)] {
+        // The measurement itself uses one connection.
+        if matches!(connector.spare_connections().await, Ok(Some(spare)) if spare + 1 < CONNECTIONS_MIN)
+        {
+            let found = "no connection may be left for noticing sessions that wait for the job";
+            checks.push(warning(side, found).fix("-- raise the connection limit"));
+        }
+    }
+    let uses_existing_tables = spec.target_mode != TargetMode::RequireEmpty;
+    if !uses_existing_tables || spec.target.is_archive() {
+        return checks;
+    }
+    if engine.facts().is_file {
+        let found = "the file has one write lock, and a process that waits for it is not visible";
+        let fix =
+            "-- if an application writes to the target, lower --partition-size and do not throttle";
+        checks.push(warning(CheckScope::Target, found).fix(fix));
+    }
+    let fixes = target.lock_visibility_fixes().await.unwrap_or_default();
+    if !fixes.is_empty() {
+        let found = "the account cannot see all sessions that wait for the job's row locks or DDL";
+        checks.push(with_fixes(warning(CheckScope::Target, found), fixes));
+    }
+    checks
+}
+
+fn warning(side: CheckScope, found: &str) -> Check {
+    Check::warning(NAME, side, Code::CheckFound, found)
+        .means("an application may wait until the job's transaction ends")
+}
+
+/// Runs [`Connector::check_rows`] outside a job, and repeats the scan if it has to yield.
+pub async fn check_rows(source: &dyn Connector, tables: &[TableSchema], to: Engine) -> Vec<Check> {
+    for _ in 0..SCAN_ATTEMPTS {
+        let scan = source.check_rows(tables.to_vec(), to);
+        if let Some(checks) = Arc::new(LockOwner::default()).run(scan).await {
+            return checks;
+        }
+    }
+    let found = "other sessions kept requesting locks on the tables that were being scanned";
+    vec![warning(CheckScope::Source, found).means("the rows were not checked")]
+}
