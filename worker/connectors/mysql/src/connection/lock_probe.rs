@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use common::base::limits;
@@ -14,6 +15,7 @@ use connector_base::shared::connection::server_instance_pin::{number_column, tex
 use connector_base::shared::lock_yield::{ActiveSession, LockEndpoint, LockProbe};
 use connector_base::{Result, Role};
 
+use super::quote::quote_ident;
 use super::server_variables::{current_account, global_variable};
 use super::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 use super::table_tracking::{full_name, mentions_table};
@@ -22,6 +24,11 @@ use crate::error::LOCK_WAIT_TIMEOUT;
 /// ER_QUERY_TIMEOUT. MySQL's shortest `lock_wait_timeout` is a second, so a hint ends the wait.
 const QUERY_TIMEOUT: u16 = 3024;
 const TABLES_PER_QUERY: usize = 64;
+/// Opening more tables at every poll would flush the server's table cache: 3,000 tables take 275 ms,
+/// but 1,200 only 15 ms.
+const ALWAYS_PROBED_MAX: usize = 512;
+/// More tables are probed for this long after any DDL statement has begun, and at this interval.
+const FULL_PROBE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Columns of `SHOW PROCESSLIST`.
 const USER: usize = 1;
@@ -46,6 +53,8 @@ impl LockEndpoint for MysqlHost {
             session: self.open(Role::Source, SessionUse::Read).await?,
             sees_row_locks: true,
             has_waiters: false,
+            ddl_count: (0, Instant::now()),
+            fully_probed_at: Instant::now(),
         }))
     }
 }
@@ -56,6 +65,9 @@ struct MysqlLockProbe {
     sees_row_locks: bool,
     /// Whether the last poll saw waiting sessions, whose whole statements are needed.
     has_waiters: bool,
+    /// The number of DDL statements that the server has begun, and when DDL was last noticed.
+    ddl_count: (u64, Instant),
+    fully_probed_at: Instant,
 }
 
 fn waits_for_lock(process: &TextRow) -> bool {
@@ -128,8 +140,12 @@ impl LockProbe for MysqlLockProbe {
                 holders.push(session);
             }
         }
+        let held = holders.iter().flat_map(|session| session.tables.iter());
+        let held = BTreeSet::from_iter(held.cloned());
+        let mut skipped = self.quiet_tables(held).await?;
         // A probe of the altered tables would find Sterna's own DDL.
-        self.mark_blocking(holders, altered).await
+        skipped.append(&mut altered);
+        self.mark_blocking(holders, skipped).await
     }
 
     async fn cancel(&mut self, session: u64) -> Result<()> {
@@ -144,6 +160,42 @@ impl LockProbe for MysqlLockProbe {
 }
 
 impl MysqlLockProbe {
+    /// Returns the tables that this poll need not probe. A statement requests its locks when it
+    /// begins, or later for a table that it has open.
+    async fn quiet_tables(&mut self, mut held: BTreeSet<String>) -> Result<BTreeSet<String>> {
+        if held.len() <= ALWAYS_PROBED_MAX {
+            return Ok(BTreeSet::new());
+        }
+        let queries = [
+            "SHOW GLOBAL STATUS WHERE Variable_name RLIKE \
+             '^Com_(alter|backup|create|drop|flush|lock|optimize|rename|repair|truncate)' AND \
+             Variable_name NOT LIKE '%temporary%'",
+            "SHOW OPEN TABLES WHERE In_use > 0",
+        ]
+        .map(str::to_owned);
+        let deadline_ms = limits::STATEMENT_DEADLINE_MS;
+        let outputs = self.session.run_statements(&queries, deadline_ms).await?;
+        let count: u64 = outputs[0]
+            .rows
+            .iter()
+            .map(|row| number_column(row, 1))
+            .sum();
+        if count != self.ddl_count.0 {
+            self.ddl_count = (count, Instant::now());
+        }
+        if self.ddl_count.1.elapsed() < FULL_PROBE_PERIOD
+            || self.fully_probed_at.elapsed() > FULL_PROBE_PERIOD
+        {
+            self.fully_probed_at = Instant::now();
+            held.clear();
+        }
+        for row in &outputs[1].rows {
+            let [database, table] = [0, 1].map(|at| quote_ident(&text_column(row, at)));
+            held.remove(&format!("{database}.{table}"));
+        }
+        Ok(held)
+    }
+
     /// Marks the sessions that hold a table for which an exclusive metadata lock is pending.
     async fn mark_blocking(
         &mut self,
@@ -166,6 +218,7 @@ impl MysqlLockProbe {
                 let is_contended = [LOCK_WAIT_TIMEOUT, QUERY_TIMEOUT].contains(&error);
                 for session in &mut holders {
                     if is_contended && session.tables.contains(table) {
+                        self.ddl_count.1 = Instant::now();
                         session.status.is_blocking = true;
                         session.status.table = full_name(table, &self.session.host().database);
                     }
