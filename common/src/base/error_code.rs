@@ -250,7 +250,7 @@ codes! {
     NoLeader = "ST8001", 20, "the cluster has no leader because it has no quorum",
         "workers pause automatically; no data was lost",
         "start the missing coordinators";
-    StateDirFull = "ST8002", 75, "the state directory is out of disk space",
+    StateDirFull = "ST8002", 75, "the state directory is out of disk space, or rows cannot be saved",
         "the last step was not recorded and will be repeated; no data was lost",
         "free or add disk space, then run the same command to resume";
     StateDirDamaged = "ST8003", 1, "the state directory cannot be read",

@@ -1,11 +1,14 @@
 //! Decides whether a resync, adoption or repair would delete an unusually large share of a table.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::DifferenceCounts;
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits::{DELETED_PERCENT_MAX, DELETED_ROWS_MAX};
 use crate::plan::TablePlan;
+use crate::schema::table_hierarchy;
 use crate::spec::job::{JobPurpose, JobSpec};
 
 /// The number of tables that a refusal names.
@@ -34,7 +37,8 @@ impl PlannedChanges {
         self.inserted += other.inserted;
     }
 
-    fn describe_excess(self, spec: &JobSpec, table: &TablePlan) -> Option<String> {
+    /// Returns the number of rows that the table loses, and that it has.
+    fn share(self, spec: &JobSpec, table: &TablePlan) -> (u64, u64) {
         let mut deleted = self.deleted;
         // Without a key, an update appears as a deletion and an insertion.
         if table.change_key().is_empty() {
@@ -45,20 +49,42 @@ impl PlannedChanges {
         if matches!(spec.purpose, JobPurpose::Repair(_)) && !table.has_filter() {
             rows = rows.max(table.source.rows_estimate);
         }
-        (deleted > DELETED_ROWS_MAX && deleted > rows.saturating_mul(DELETED_PERCENT_MAX) / 100)
-            .then(|| format!("{deleted} of {rows} rows of {}", table.target.full_name()))
+        (deleted, rows)
     }
 }
 
-/// Fails if the changes to any of `tables` exceed the limit.
+/// Fails if the changes to any of `tables` exceed the limit. A partitioned table counts the rows of
+/// its table partitions.
 pub fn check<'a>(
     spec: &JobSpec,
     tables: impl IntoIterator<Item = (&'a TablePlan, PlannedChanges)>,
 ) -> Result<(), Failure> {
-    let mut excess: Vec<String> = tables
-        .into_iter()
-        .filter_map(|(table, changes)| changes.describe_excess(spec, table))
-        .collect();
+    let tables = Vec::from_iter(tables);
+    let parents = spec.source.engine().map_or_else(BTreeMap::new, |engine| {
+        table_hierarchy::partition_parent_names(engine, tables.iter().map(|(it, _)| &it.source))
+    });
+    let mut totals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
+    for (table, changes) in &tables {
+        let (own, (deleted, rows)) = (table.source.full_name(), changes.share(spec, table));
+        for name in std::iter::successors(Some(&own), |name| parents.get(*name)).take(tables.len())
+        {
+            let total = totals.entry(name.clone()).or_default();
+            *total = (
+                total.0.saturating_add(deleted),
+                total.1.saturating_add(rows),
+            );
+        }
+    }
+    let mut excess = Vec::new();
+    for (table, _) in &tables {
+        let (deleted, rows) = totals[&table.source.full_name()];
+        if deleted > DELETED_ROWS_MAX && deleted > rows.saturating_mul(DELETED_PERCENT_MAX) / 100 {
+            excess.push(format!(
+                "{deleted} of {rows} rows of {}",
+                table.target.full_name()
+            ));
+        }
+    }
     if excess.is_empty() {
         return Ok(());
     }

@@ -222,3 +222,21 @@ async fn resync_of_an_altered_table() {
     assert_eq!(read_saved_rows(&directory).len(), 150);
     row_diff::assert_same(&source, &target, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_partitions_share_the_deletion_limit() {
+    let (lab, source, target) = databases(Kind::Postgres, Kind::Postgres).await;
+    let partitioned = [
+        "CREATE TABLE p (id int PRIMARY KEY) PARTITION BY RANGE (id)",
+        "CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO (75)",
+        "CREATE TABLE p2 PARTITION OF p DEFAULT",
+        "INSERT INTO p SELECT generate_series(1, 150)",
+    ];
+    source.exec(&partitioned).await;
+    lab.copy(&source, &target, &[]).await;
+    source.exec(&["DELETE FROM p"]).await;
+    let adopt = |flag| lab.clone(&source, &target, &[flag]);
+    let refused = adopt("--resync").run().await;
+    assert_refused(&refused, ["ST3009", "150 of 150"], &target).await;
+    adopt("--cancel").run().await;
+}

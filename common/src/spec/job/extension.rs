@@ -70,8 +70,13 @@ impl RewriteOverrides {
 impl JobSpec {
     /// Returns whether this job migrates from the target of `other` to the source of `other`.
     pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
+        let numeric = |end: &Endpoint| {
+            end.url
+                .replace("localhost", "127.0.0.1")
+                .replace("[::1]", "127.0.0.1")
+        };
         let is_same = |one: &Endpoint, two: &Endpoint| {
-            names_same_database(&one.url, &two.url) && shares_host(&one.url, &two.url)
+            names_same_database(&one.url, &two.url) && shares_host(&numeric(one), &numeric(two))
         };
         self.purpose.is_migration()
             && is_same(&self.source, &other.target)

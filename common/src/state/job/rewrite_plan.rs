@@ -9,7 +9,7 @@ use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::protocol::context_extension::RewriteStage;
 use crate::protocol::task::{TaskKind, TaskResult};
-use crate::spec::job::JobPurpose;
+use crate::spec::job::{JobPurpose, RewritePreview};
 use crate::state::{Job, Phase};
 use crate::verify::deletion_limit::{self, PlannedChanges};
 
@@ -173,9 +173,9 @@ impl Job {
     ) -> Result<(), Failure> {
         match &self.plan {
             Some(plan) if !self.extension.overrides.allow_mass_delete => {
-                let tables = totals
-                    .into_iter()
-                    .map(|(no, changes)| (plan.table(no), changes));
+                let totals = BTreeMap::from_iter(totals);
+                let changes = (0..).map(|no| totals.get(&TableNo(no)).copied().unwrap_or_default());
+                let tables = plan.tables.iter().zip(changes);
                 deletion_limit::check(&self.spec, tables)
             }
             _ => Ok(()),
@@ -197,6 +197,17 @@ impl Job {
             PlannedChanges::new(verdict.at_target.rows, &counts)
         });
         let refusal = self.check_deletions((0..).map(TableNo).zip(totals)).err();
-        Vec::from_iter(refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)))
+        let mut notes = Vec::from_iter(
+            refusal.map(|it| format!("{}; this requires --allow-mass-delete", it.what)),
+        );
+        if matches!(self.extension.preview, Some(RewritePreview::Resync(_))) {
+            let altered = self.changed.iter().filter(|it| it.kind == "column");
+            let altered = BTreeSet::from_iter(altered.map(|it| &it.object));
+            notes.extend(altered.into_iter().map(|table| format!(
+                "the columns of {table} differ; if the source has altered the table, the resync needs a \
+                 reload, which drops the columns that only the target has"
+            )));
+        }
+        notes
     }
 }

@@ -32,6 +32,7 @@ pub async fn before_swap(
         return Ok(None);
     }
     let (existing, mut note) = (saved_rows::TargetTables::read(ctx).await?, None);
+    let mut changes = Vec::new();
     for (live, staging) in tables {
         let Some(stored) = existing.find(live) else {
             continue;
@@ -40,18 +41,16 @@ pub async fn before_swap(
         let (old_rows, old_hashes) = sorted_hashes(&old).await?;
         let (new_rows, new_hashes) = sorted_hashes(&new).await?;
         let found = MismatchList::from_row_hashes(&new_hashes, &old_hashes).await?;
-        if !overrides.allow_mass_delete {
-            let counts = DifferenceCounts {
-                extra: if has_key {
-                    found.counts.extra
-                } else {
-                    old_rows.saturating_sub(new_rows)
-                },
-                ..DifferenceCounts::default()
-            };
-            let changes = PlannedChanges::new(old_rows, &counts);
-            deletion_limit::check(&ctx.job.spec, [(*live, changes)]).map_err(Error::refused)?;
-        }
+        let counts = DifferenceCounts {
+            extra: if has_key {
+                found.counts.extra
+            } else {
+                old_rows.saturating_sub(new_rows)
+            },
+            ..DifferenceCounts::default()
+        };
+        changes.push((*live, PlannedChanges::new(old_rows, &counts)));
+        check_limit(ctx, &changes[changes.len() - 1..])?;
         if !overrides.no_save_rows {
             let staging = StagedRows::read_differing(&old, MonitoredSide::Target, &found);
             let mut rows = Box::pin(staging).await?;
@@ -59,7 +58,15 @@ pub async fn before_swap(
             note = Box::pin(saving).await?.or(note);
         }
     }
-    Ok(note)
+    // Table partitions also count together.
+    check_limit(ctx, &changes).map(|()| note)
+}
+
+fn check_limit(ctx: &TaskContext, changes: &[(&TablePlan, PlannedChanges)]) -> Result<()> {
+    if ctx.job.extension.options.overrides.allow_mass_delete {
+        return Ok(());
+    }
+    deletion_limit::check(&ctx.job.spec, changes.iter().copied()).map_err(Error::refused)
 }
 
 /// Returns readers of both tables that hash the columns of the `stored` live table, and whether the

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use common::base::error_code::{Code, Failure};
 use common::plan::{TablePlan, naming};
-use common::schema::{CanonicalType, Column, TableSchema};
+use common::schema::{CanonicalType, CellForm, Column, TableSchema};
 use common::verify::DifferenceCounts;
 use common::verify::checksum::CellEncoding;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
@@ -114,6 +114,7 @@ pub async fn save(
 ) -> Result<PathBuf> {
     let (ctx, table) = (range.ctx, &range.table);
     let (name, encoding) = (table.target.full_name(), range.hasher().words());
+    let is_stored_form = table.form == CellForm::Native && encoding == CellEncoding::Plain;
     let further = &range.target_only_columns;
     let formats = table.rows().copied_columns().chain(further);
     let columns: Vec<(&Column, &Column)> = table.written().chain(further).zip(formats).collect();
@@ -130,7 +131,12 @@ pub async fn save(
             for cells in split_rows(&batch) {
                 let mut row = Map::new();
                 for ((column, format), cell) in columns.iter().zip(cells.iter()) {
-                    let value = cell.map(|cell| to_json(&format.canonical, encoding, cell));
+                    let value = cell.map(|cell| {
+                        let decoded = is_stored_form
+                            .then(|| decode_stored(column, cell))
+                            .flatten();
+                        decoded.unwrap_or_else(|| to_json(&format.canonical, encoding, cell))
+                    });
                     row.insert(column.name.clone(), value.unwrap_or_default());
                 }
                 let line = json!({"table": name, "action": action, "row": row}).to_string() + "\n";
@@ -160,6 +166,34 @@ pub fn note(ctx: &TaskContext) -> String {
         host_name(),
         ctx.shared.saved_rows.pattern(&ctx.job.uid).display()
     )
+}
+
+/// Decodes what is read as it is stored: an enum or a set as a number, and text in the column's
+/// character set. Returns `None` for any other value.
+fn decode_stored(column: &Column, cell: &[u8]) -> Option<Value> {
+    let number = || std::str::from_utf8(cell).ok()?.parse::<u64>().ok();
+    Some(match (&column.canonical, column.charset.as_deref()) {
+        (CanonicalType::Enum { values }, _) => match number()?.checked_sub(1) {
+            Some(index) => values.get(index as usize)?.as_str().into(),
+            None => "".into(),
+        },
+        (CanonicalType::Set { values }, _) => {
+            let bits = number()?;
+            let members = (0..u64::BITS)
+                .zip(values)
+                .filter(|(bit, _)| (bits >> *bit) & 1 == 1);
+            Vec::from_iter(members.map(|(_, label)| label.as_str()))
+                .join(",")
+                .into()
+        }
+        (_, None | Some("ascii" | "utf8" | "utf8mb3" | "utf8mb4")) => return None,
+        (_, Some("latin1")) => encoding_rs::WINDOWS_1252
+            .decode_without_bom_handling(cell)
+            .0
+            .into_owned()
+            .into(),
+        _ => bytes_to_json(cell),
+    })
 }
 
 /// Converts a value to a string, or to `{"base64": …}` if it is not text.
@@ -217,4 +251,27 @@ fn save_error(range: &RangeReader<'_>, error: &io::Error) -> Error {
         .fixes
         .extend(job.spec.override_advice("to discard the rows", flags));
     Error::refused(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_values_are_saved_as_the_application_sees_them() {
+        let labels = || ["0", "1", "2"].map(str::to_owned).to_vec();
+        for (canonical, cell, expected) in [
+            (CanonicalType::Enum { values: labels() }, &b"2"[..], "1"),
+            (CanonicalType::Set { values: labels() }, &b"5"[..], "0,2"),
+            (
+                CanonicalType::Text { max_chars: None },
+                &b"\xfc\x80"[..],
+                "ü€",
+            ),
+        ] {
+            let mut column = Column::new("c", "", canonical);
+            column.charset = Some("latin1".to_owned());
+            assert_eq!(decode_stored(&column, cell), Some(json!(expected)));
+        }
+    }
 }
