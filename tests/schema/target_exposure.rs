@@ -127,6 +127,18 @@ async fn restores_and_other_engines_withhold_default_privileges() {
         assert!(checked.stdout.contains(word), "{checked}");
     }
 
+    server.sql(
+        "shop",
+        "CREATE POLICY listed ON profile AS RESTRICTIVE USING (EXISTS (TABLE secret))",
+    );
+    let partial = open_database(&server, "partial");
+    let copied = sterna(&["clone", &source, &partial, "--table", "profile"])
+        .run()
+        .await;
+    copied.expect_ok();
+    assert!(copied.to_string().contains("row-security-lost"), "{copied}");
+    assert_eq!(server.sql("partial", "SET ROLE anon; TABLE profile"), "");
+
     let path = dir.file("shop.db");
     let file = format!("sqlite:{path}");
     let copied = sterna(&["clone", &source, &file, "--table", "profile"])

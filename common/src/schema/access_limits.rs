@@ -188,6 +188,30 @@ pub fn row_security_removals(
     removals
 }
 
+/// Returns the table of a policy whose `mode` is `PERMISSIVE` or `RESTRICTIVE`.
+fn policy_table<'a>(object: &'a SchemaObject, mode: &str) -> Option<&'a str> {
+    let create = object
+        .statements
+        .first()
+        .filter(|_| altered_kind(object) == "policy")?;
+    let syntax = Engine::Postgres.syntax();
+    create.get(
+        syntax.find(create, " ON ")? + " ON ".len()
+            ..syntax.find(create, &format!(" AS {mode} FOR "))?,
+    )
+}
+
+/// Returns the table whose rows the object reveals, if it is a permissive policy.
+pub fn revealed_table(object: &SchemaObject) -> Option<&str> {
+    policy_table(object, "PERMISSIVE")
+}
+
+/// Returns the table whose rows the object hides, if it is a restrictive policy. Without it, the
+/// table's permissive policies would reveal too much.
+pub fn restricted_table(object: &SchemaObject) -> Option<&str> {
+    policy_table(object, "RESTRICTIVE")
+}
+
 fn enables_row_security(object: &SchemaObject) -> bool {
     let mut statements = object.statements.iter();
     statements.any(|sql| sql.ends_with(" ENABLE ROW LEVEL SECURITY"))

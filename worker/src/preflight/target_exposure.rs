@@ -4,7 +4,9 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::PUBLIC;
-use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::access_limits::{
+    AccessLimits, Securable, is_security_definer, restricted_table,
+};
 use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
@@ -55,6 +57,13 @@ pub(super) async fn check(
         Some("the target has none, so every account that can read these tables sees all rows")
     } else if policies(migrated) < policies(objects) {
         Some("the job's rules or exclusions omit policies, so roles will see other rows or none")
+    } else if migrated
+        .iter()
+        .any(|object| object.optional && restricted_table(object).is_some())
+    {
+        Some(
+            "a restrictive policy reads a table outside the job; if the target lacks that table, roles will see no rows",
+        )
     } else if !spec.makes_tables() {
         Some("an existing target table that lacks it gets it only at completion or cutover")
     } else {

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::error_code::{Code, Failure};
 use crate::engine::{RenameOutcome, type_name_parser};
 use crate::plan::naming;
+use crate::schema::access_limits::{restricted_table, revealed_table};
 use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, PartitionRole, SchemaObject, TableSchema,
     object_dependencies,
@@ -227,7 +228,7 @@ pub fn transform_objects(
             rule.is_some_and(renames)
         })
         .collect();
-    let mut excluded = BTreeSet::new();
+    let (mut excluded, mut closed) = (BTreeSet::new(), BTreeSet::new());
     let mut retained = Vec::new();
     for mut object in objects {
         if spec.excluding(&object).is_some() {
@@ -243,6 +244,7 @@ pub fn transform_objects(
         if !spec.target.is_archive() {
             object.needs.clear();
         }
+        closed.extend(about.and(restricted_table(&object)).map(str::to_owned));
         match about {
             None => retained.push(object),
             Some(table) => notes.push(format!(
@@ -253,6 +255,15 @@ pub fn transform_objects(
                 table.full_name()
             )),
         }
+    }
+    let is_unsafe = |object: &mut SchemaObject| {
+        revealed_table(object).is_some_and(|table| closed.contains(table))
+    };
+    for policy in retained.extract_if(.., is_unsafe) {
+        let title = policy.title();
+        notes.push(format!(
+            "{title} is not migrated: a restrictive policy of its table is omitted"
+        ));
     }
     rename_object_schemas(retained, spec, notes)
 }

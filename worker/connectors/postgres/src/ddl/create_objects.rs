@@ -8,6 +8,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
+use common::schema::access_limits::{restricted_table, revealed_table};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
@@ -229,14 +230,18 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
             .iter()
             .filter(|object| object.stage == ObjectStage::AfterData),
     );
-    let mut all = Vec::from_iter(all);
-    // A permissive policy reveals rows, so it follows the restrictive ones.
-    all.sort_by_key(|object| {
-        let mut statements = object.statements.iter();
-        object.kind == "policy" && statements.any(|sql| sql.contains(" AS PERMISSIVE FOR "))
-    });
-    let items = all.into_iter().map(CreateItem::Object).collect();
-    let left = create_with_retries(ddl, None, items, &existing).await?;
+    // A permissive policy reveals rows, so it needs all restrictive ones of its table.
+    let (mut permissive, others): (Vec<_>, Vec<_>) =
+        all.partition(|object| revealed_table(object).is_some());
+    let items = others.into_iter().map(CreateItem::Object).collect();
+    let mut left = create_with_retries(ddl, None, items, &existing).await?;
+    for (item, _) in &left {
+        if let CreateItem::Object(missing) = item {
+            permissive.retain(|policy| revealed_table(policy) != restricted_table(missing));
+        }
+    }
+    let items = permissive.into_iter().map(CreateItem::Object).collect();
+    left.extend(create_with_retries(ddl, None, items, &existing).await?);
     let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
     match left.into_iter().find(is_needed) {
         Some((_, error)) => Err(error),
