@@ -1,6 +1,6 @@
 //! The checks of both databases, the hooks and reverse replication with which a cutover begins.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::cutover::{
@@ -11,7 +11,7 @@ use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
-use connector_base::shared::preflight::check_result_builders::with_fixes;
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
@@ -45,6 +45,9 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
+    if step.is_first && needs_reverse(ctx, step) {
+        found.extend(Box::pin(check_extra_columns(&old, &new)).await?);
+    }
     found.extend(Box::pin(probe::check(ctx, step, false)).await?);
     reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
     match preflight::blocking_error(&found) {
@@ -227,6 +230,51 @@ async fn check_reverse_replication(
         named.push(reverse_replication_plan::check_reverse_plan(planned));
     }
     Ok(named)
+}
+
+/// Fails if the new side's tables have columns for which reverse replication has no place.
+async fn check_extra_columns(
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Option<Check>> {
+    let by_place = |tables: Vec<TableSchema>| {
+        BTreeMap::from_iter(tables.into_iter().map(|table| (table.place(), table)))
+    };
+    let has = |table: &TableSchema, name: &str| {
+        table
+            .columns
+            .iter()
+            .any(|column| column.name.eq_ignore_ascii_case(name))
+    };
+    let existing = by_place(new.connector.writable()?.definitions().await?);
+    let mut extra = Vec::new();
+    for (source, target) in old.work.tables.iter().zip(&new.work.tables) {
+        let columns = existing
+            .get(&target.place())
+            .into_iter()
+            .flat_map(TableSchema::copied_columns);
+        let unplanned = columns.filter(|column| !has(target, &column.name));
+        extra.extend(unplanned.map(|column| (source.place(), column.name.clone())));
+    }
+    if !extra.is_empty() {
+        // Both sides may have gained a column since planning.
+        let current = by_place(old.connector.writable()?.definitions().await?);
+        extra.retain(|(table, name)| current.get(table).is_some_and(|table| !has(table, name)));
+    }
+    let names = Vec::from_iter(extra.iter().map(|(table, name)| format!("{table}.{name}")));
+    let found = format!(
+        "only the target has the columns {}",
+        format_name_list(&names)
+    );
+    let check = Check::failed(
+        "way-back-columns",
+        new.work.end,
+        Code::CutoverRefused,
+        found,
+    )
+    .means("reverse replication could not store their values on the source")
+    .fix("-- give both sides the same columns");
+    Ok((!names.is_empty()).then_some(check))
 }
 
 /// Builds the plan for reverse replication from the current schemas of both sides.
