@@ -71,6 +71,12 @@ pub struct TableChanges {
     /// Whether later changes of the target transaction may free unique values that these rows need.
     /// The caller must not change these rows again before it commits.
     pub is_partial: bool,
+    /// Whether partial updates must not take effect before the commit, because later ones still
+    /// identify other rows by the keys that these rows take.
+    pub is_postponed: bool,
+    /// In non-strict mode, the old key for each new key under which the target may already have the
+    /// same row. The new keys are among the deletes.
+    pub old_keys: BTreeMap<OwnedRow, OwnedRow>,
     /// Whether the table's secondary indexes may not have been built yet.
     pub lacks_indexes: bool,
 }
@@ -82,6 +88,8 @@ impl From<NetChanges> for TableChanges {
             updates: RowBatch::new(net.inserts.columns()),
             net,
             is_partial: false,
+            is_postponed: false,
+            old_keys: BTreeMap::new(),
             lacks_indexes: false,
         }
     }
@@ -580,6 +588,24 @@ impl NetChangeBuilder {
     /// Moves the updates into `changes`, in the order in which their rows first changed. Returns for
     /// each entry whether the target row with its key is updated.
     fn take_updates(&mut self, changes: &mut TableChanges) -> Vec<bool> {
+        let key_row = |entry: &KeyEntry| -> OwnedRow {
+            entry
+                .key
+                .iter()
+                .map(|cell| Some(Box::from(&cell[..])))
+                .collect()
+        };
+        for (index, entry) in self.entries.iter().enumerate() {
+            if let Some(origin) = entry.origin
+                && origin != index
+                && !self.strict
+                && !entry.was_deleted
+            {
+                changes
+                    .old_keys
+                    .insert(key_row(entry), key_row(&self.entries[origin]));
+            }
+        }
         let mut by_origin: Vec<Option<OwnedRow>> = vec![None; self.entries.len()];
         for entry in &mut self.entries {
             if let (Some(origin), KeyState::Row(row)) = (entry.origin, &mut entry.state) {

@@ -260,6 +260,8 @@ pub trait Dialect: Sync {
     }
 
     /// Returns whether CDC delivers each changed row once per transaction, in no particular order.
+    /// Keys change only in consecutive batches of updates, all but the last of which are full. These
+    /// updates take effect together, so that rows may exchange keys.
     fn logs_net_changes(&self) -> bool {
         false
     }

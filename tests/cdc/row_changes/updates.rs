@@ -1,6 +1,6 @@
 //! Updates keep the values of columns that only the target has, even where UPDATE cannot apply them.
 
-use test_support::processes::sterna_command::short_wait;
+use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
@@ -55,8 +55,6 @@ async fn keeps_target_only_columns(kind: Kind) {
     }
     let new_key = match kind {
         Kind::Postgres => "DEFAULT",
-        // SQLite's change table records a new key as a delete and an insert.
-        Kind::Sqlite => "id",
         _ => "9",
     };
     let steps = [
@@ -103,6 +101,79 @@ async fn keeps_target_only_columns(kind: Kind) {
     job.signal("INT");
     job.finish(short_wait()).await;
     lab.follow(&source, &target, &["--complete"]).ok().await;
+}
+
+/// Rows take each other's keys: first three, and then more than fit into the apply buffer.
+#[tokio::test(flavor = "multi_thread")]
+async fn exchanged_keys_keep_target_only_columns() {
+    let lab = TestEnv::new(&[Kind::Postgres, Kind::Sqlite])
+        .await
+        .expect("available");
+    for (kind, key, body, prepare) in [
+        (
+            Kind::Sqlite,
+            "",
+            "hex(zeroblob(25000))",
+            "PRAGMA journal_mode = WAL",
+        ),
+        (
+            Kind::Postgres,
+            "DEFERRABLE",
+            "repeat('x', 50000)",
+            "ALTER TABLE t REPLICA IDENTITY FULL",
+        ),
+    ] {
+        let source = lab.database(kind, "exchange").await;
+        let target = lab.database(kind, "exchange_copy").await;
+        let create = format!("CREATE TABLE t (id integer PRIMARY KEY {key}, born int, body text");
+        let fill = "WITH RECURSIVE g(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM g WHERE n < 400) \
+                    INSERT INTO t SELECT n, n, '' FROM g";
+        source.exec(&[&format!("{create})"), prepare, fill]).await;
+        target.exec(&[format!("{create}, own int)")]).await;
+        let check = Sterna::new(lab.dir.path(), &["check", &source.url, &target.url]);
+        let checked = check
+            .args(&["--follow", "--target-mode", "truncate"])
+            .run()
+            .await;
+        let output = checked.to_string();
+        assert!(output.contains("target-only-columns"), "{output}");
+        let mut job = lab
+            .follow(&source, &target, &["--target-mode", "truncate"])
+            .spawn();
+        job.wait_output("in sync", short_wait()).await;
+        target.exec(&["UPDATE t SET own = born"]).await;
+        source
+            .exec(&[
+                "BEGIN",
+                "UPDATE t SET id = -id WHERE id <= 3",
+                "UPDATE t SET id = -id % 3 + 1 WHERE id < 0",
+                "DELETE FROM t WHERE id = 4",
+                "UPDATE t SET id = 4 WHERE id = 5",
+                "INSERT INTO t VALUES (5, 0, '')",
+                "COMMIT",
+            ])
+            .await;
+        let kept = "FROM t WHERE coalesce(own, 0) = born";
+        wait_for(
+            &target,
+            &format!("SELECT count(*) = 5 {kept} AND id <> born"),
+        )
+        .await;
+        let shift = format!("UPDATE t SET id = 1 - id, body = {body}");
+        source
+            .exec(&["BEGIN", "UPDATE t SET id = -id", &shift, "COMMIT"])
+            .await;
+        wait_for(
+            &target,
+            &format!("SELECT count(*) = 400 AND max(id) = 401 {kept}"),
+        )
+        .await;
+        job.signal("INT");
+        job.finish(short_wait()).await;
+        lab.follow(&source, &target, &["--target-mode", "truncate", "--cancel"])
+            .run()
+            .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

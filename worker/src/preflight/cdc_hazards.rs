@@ -127,14 +127,7 @@ async fn check_target_only_columns(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Option<Check> {
-    let splits_key_changes = |table: &TablePlan| {
-        let dialect = plan.source.engine.dialect();
-        dialect.logs_net_changes()
-            || table.source.member.is_some()
-            || dialect.is_partitioned(&table.source)
-            || dialect.has_deferrable_key(&table.source)
-    };
-    if !keeps_tables(spec) || !plan.tables.iter().any(splits_key_changes) {
+    if !keeps_tables(spec) {
         return None;
     }
     let existing = target.writable().ok()?.definitions().await.ok()?;
@@ -146,16 +139,19 @@ async fn check_target_only_columns(
         )
     };
     let existing = BTreeMap::from_iter(existing.iter().map(|table| (name(table), table)));
-    let names = list_tables(plan, |table| {
+    let is_wider = |table: &TablePlan| {
         let is_unwritten = |column: &Column| {
             !table
                 .written()
                 .any(|it| it.name.eq_ignore_ascii_case(&column.name))
         };
         let found = existing.get(&name(&table.target));
-        splits_key_changes(table)
-            && found.is_some_and(|found| found.copied_columns().any(is_unwritten))
-    })?;
+        found.is_some_and(|found| found.copied_columns().any(is_unwritten))
+    };
+    let names = list_tables(plan, is_wider)?;
+    let partitioned = list_tables(plan, |table| {
+        is_wider(table) && table.source.member.is_some()
+    });
     let found = format!("the target has additional columns in {names}");
     let check = Check::warning(
         "target-only-columns",
@@ -163,11 +159,13 @@ async fn check_target_only_columns(
         Code::TargetDiffers,
         found,
     );
-    let impact = "a row whose key or partition changes may arrive as a new row, with the defaults \
-         of these columns";
-    Some(
-        check
-            .means(impact)
-            .fix("-- fill these columns after the cutover, unless keys never change"),
-    )
+    let mut impact = "a row may get the defaults of these columns if its key (without a key, any \
+         value) changes before CDC has caught up"
+        .to_owned();
+    let mut fix = "-- fill these columns once the job is in sync";
+    if let Some(names) = partitioned {
+        impact.push_str(&format!(", or if it moves to another partition of {names}"));
+        fix = "-- fill these columns after the cutover, unless rows never change their partition";
+    }
+    Some(check.means(impact).fix(fix))
 }

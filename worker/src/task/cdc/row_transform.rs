@@ -70,7 +70,7 @@ pub struct ReplicatedTable {
     relies_on_filter: bool,
     /// Whether a change has not shown if its old row passed the filter.
     lacks_old_rows: bool,
-    is_archived: bool,
+    pub is_archived: bool,
 }
 
 /// One transformed row change, with its before and after images.
@@ -117,8 +117,7 @@ impl ReplicatedTable {
             is_archived: ctx.job.spec.target.is_archive(),
             is_unordered: dialect.logs_net_changes()
                 && !plan.source.change_key().is_empty()
-                && !plan.change_key().is_empty()
-                && !ctx.job.spec.target.is_archive(),
+                && !plan.change_key().is_empty(),
             has_deferrable_key: dialect.has_deferrable_key(&plan.source),
             key: key.ok_or_else(missing)?,
             columns: names.len(),

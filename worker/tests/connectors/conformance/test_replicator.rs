@@ -7,7 +7,7 @@ use std::time::Duration;
 use common::base::id::{PartitionNo, TableNo, TaskNo};
 use common::cdc::net_changes::NetChanges;
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition};
-use common::plan::TablePlan;
+use common::plan::Plan;
 use common::protocol::lease::Epoch;
 use common::row::batch::RowBatch;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, StoredCheckpoints};
@@ -170,7 +170,7 @@ impl TestReplicator {
             ChangeEvent::Rows(batch) => self.pending.push(batch),
             ChangeEvent::Commit { position, .. } => {
                 for changes in
-                    compute_net_changes(&pair.case.plan.tables, self.take_unapplied(pair), strict)
+                    compute_net_changes(&pair.case.plan, self.take_unapplied(pair), strict)
                 {
                     self.applier.apply(changes).await?;
                 }
@@ -223,11 +223,7 @@ fn batch_of<'a>(columns: usize, rows: impl Iterator<Item = &'a Row>) -> RowBatch
 }
 
 /// Computes the net changes of complete transactions for each table.
-pub fn compute_net_changes(
-    plans: &[TablePlan],
-    batches: Vec<ChangeBatch>,
-    strict: bool,
-) -> Vec<NetChanges> {
+pub fn compute_net_changes(job: &Plan, batches: Vec<ChangeBatch>, strict: bool) -> Vec<NetChanges> {
     let mut tables: BTreeMap<TableNo, Vec<(ChangeOp, Vec<Row>)>> = BTreeMap::new();
     for batch in batches {
         let mut rows = batch_rows(&batch.rows).into_iter();
@@ -238,7 +234,7 @@ pub fn compute_net_changes(
         assert_eq!(rows.next(), None);
     }
     let net = tables.into_iter().map(|(table, ops)| {
-        let plan = &plans[table.0 as usize];
+        let plan = job.table(table);
         let names: Vec<&str> = plan
             .source
             .copied_columns()
@@ -251,7 +247,8 @@ pub fn compute_net_changes(
         if key.is_empty() {
             net_without_key(table, names.len(), ops, strict)
         } else {
-            net_by_key(table, names.len(), &key, ops, strict)
+            let is_unordered = job.source.engine.dialect().logs_net_changes();
+            net_by_key(table, names.len(), &key, ops, strict, is_unordered)
         }
     });
     net.collect()
@@ -297,6 +294,7 @@ fn net_by_key(
     key: &[usize],
     ops: Vec<(ChangeOp, Vec<Row>)>,
     strict: bool,
+    is_unordered: bool,
 ) -> NetChanges {
     // For each key: whether the row existed before, and its final value.
     let mut keys: BTreeMap<Row, (bool, Option<Row>)> = BTreeMap::new();
@@ -305,7 +303,13 @@ fn net_by_key(
         let mut rows = rows.into_iter();
         if op != ChangeOp::Insert {
             let old = rows.next().expect("an old row");
-            keys.entry(key_of(&old)).or_insert((true, None)).1 = None;
+            let (existed, now) = keys.entry(key_of(&old)).or_insert((true, None));
+            if is_unordered && op == ChangeOp::Update {
+                // Another row may have taken this key already.
+                *existed = true;
+            } else {
+                *now = None;
+            }
         }
         if op != ChangeOp::Delete {
             let new = rows.next().expect("a new row");

@@ -34,8 +34,14 @@ impl RowSpool {
     }
 
     pub fn push(&mut self, table: TableNo, row: &OwnedRow) -> Result<()> {
-        let cells = encode(row);
+        self.push_with(table, row, &OwnedRow::new())
+    }
+
+    /// Adds `row` followed by the cells of `extra`, which play no part in finding it.
+    pub fn push_with(&mut self, table: TableNo, row: &OwnedRow, extra: &OwnedRow) -> Result<()> {
+        let mut cells = encode(row);
         let hash = Sha256::digest(&cells);
+        cells.extend(encode(extra));
         let sql = "INSERT INTO spool VALUES (?1, ?2, ?3)";
         self.rows += self.run(|db| {
             db.prepare_cached(sql)?
@@ -46,15 +52,25 @@ impl RowSpool {
 
     /// Removes one copy of `row`. Returns false if there is none.
     pub fn remove(&mut self, table: TableNo, row: &OwnedRow) -> Result<bool> {
+        Ok(self.take(table, row)?.is_some())
+    }
+
+    /// Removes one copy of `row`, if there is any, and returns its extra cells.
+    pub fn take(&mut self, table: TableNo, row: &OwnedRow) -> Result<Option<OwnedRow>> {
         if self.rows == 0 {
-            return Ok(false);
+            return Ok(None);
         }
         let hash = Sha256::digest(encode(row));
-        let sql = "DELETE FROM spool WHERE rowid = (SELECT rowid FROM spool WHERE table_no = ?1 AND hash = ?2)";
-        let removed =
-            self.run(|db| db.prepare_cached(sql)?.execute(params![table.0, &hash[..]]))?;
-        self.rows -= removed;
-        Ok(removed > 0)
+        let sql = "DELETE FROM spool WHERE rowid = (SELECT rowid FROM spool WHERE table_no = ?1 \
+                   AND hash = ?2) RETURNING cells";
+        let removed: Option<Vec<u8>> = self.run(|db| {
+            let mut statement = db.prepare_cached(sql)?;
+            statement
+                .query_row(params![table.0, &hash[..]], |row| row.get(0))
+                .optional()
+        })?;
+        self.rows -= usize::from(removed.is_some());
+        Ok(removed.map(|cells| decode(&cells).split_off(row.len())))
     }
 
     /// Removes every row of `table`.

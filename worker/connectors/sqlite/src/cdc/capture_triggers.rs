@@ -4,7 +4,8 @@
 //!
 //! For a table with a key, the value columns start with the key, and the current row is fetched
 //! when the entry is read. For a keyless table, `c0` is the rowid and the full old or new row
-//! follows.
+//! follows. An update of a key, or of a keyless table, is a delete and an insert with consecutive
+//! IDs; see [`MOVED_AT`].
 
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -30,6 +31,10 @@ pub const OP_DELETE: i64 = 3;
 /// Operation code for an existing row that conflicted with a new row and that `REPLACE` may have
 /// deleted.
 pub const OP_CONFLICT: i64 = 4;
+
+/// The time of a delete entry whose row continues in the next entry. Unlike a further operation
+/// code, it leaves the change table readable for earlier versions.
+pub const MOVED_AT: &str = "0";
 
 /// An expression for the Unix time in milliseconds that works in every SQLite version.
 const NOW_MS_SQL: &str = "CAST((julianday('now') - 2440587.5) * 86400000 AS INTEGER)";
@@ -106,13 +111,14 @@ impl TableCapture {
     ) -> Result<Vec<String>> {
         let rivals = unique_conflicts(session, &self.table).await?;
         let table = quote(&self.table.name);
-        let put = |op: i64, row: &str| self.log_change_sql(job, no, op, row);
+        let put = |op: i64, row: &str| self.log_change_sql(job, no, op, NOW_MS_SQL, row);
         let same = self.same_key_sql();
         let mut bodies = vec![
             ("i", "AFTER INSERT", String::new(), put(OP_INSERT, "NEW")),
             ("d", "AFTER DELETE", String::new(), put(OP_DELETE, "OLD")),
         ];
-        let moved = format!("{} {}", put(OP_DELETE, "OLD"), put(OP_INSERT, "NEW"));
+        let old = self.log_change_sql(job, no, OP_DELETE, MOVED_AT, "OLD");
+        let moved = format!("{old} {}", put(OP_INSERT, "NEW"));
         if self.is_keyless() {
             bodies.push(("u", "AFTER UPDATE", String::new(), moved));
         } else {
@@ -163,9 +169,9 @@ impl TableCapture {
         self.logged_columns().iter().map(cell).collect()
     }
 
-    fn log_change_sql(&self, job: i64, no: u32, op: i64, row: &str) -> String {
+    fn log_change_sql(&self, job: i64, no: u32, op: i64, at: &str, row: &str) -> String {
         let (head, cells) = (self.insert_prefix(), self.value_list(row));
-        format!("{head} VALUES ({job}, {no}, {op}, {NOW_MS_SQL}{cells});")
+        format!("{head} VALUES ({job}, {no}, {op}, {at}{cells});")
     }
 
     fn log_conflicts_sql(&self, job: i64, no: u32, condition: &str) -> String {

@@ -11,7 +11,7 @@ use common::plan::TablePlan;
 use connector_base::{ReadRequest, Result};
 
 use super::capture_triggers::{
-    CHANGES_TABLE, OP_CONFLICT, OP_DELETE, OP_INSERT, OP_UPDATE, TableCapture,
+    CHANGES_TABLE, MOVED_AT, OP_CONFLICT, OP_DELETE, OP_INSERT, OP_UPDATE, TableCapture,
 };
 use super::net_change_reader::{ChangeIdRange, PendingChangeBatch, SinkClosed, TransactionSink};
 use crate::catalog::rowid::rowid_name;
@@ -20,10 +20,6 @@ use crate::read::row_decoder::{SqliteRowDecoder, subquery_alias};
 
 /// Receives each change of a keyless table with its ID, and decides where transactions end.
 pub trait KeylessChangeHandler: Send {
-    /// Whether a delete and the next insert form an update if they have the same rowid and time.
-    /// They might also be two transactions, with a snapshot between them.
-    const PAIRS_UPDATES: bool = false;
-
     fn on_change(
         &mut self,
         id: u64,
@@ -35,8 +31,6 @@ pub trait KeylessChangeHandler: Send {
 pub struct SingleTransaction<'a, 'b>(pub &'a mut TransactionSink<'b>);
 
 impl KeylessChangeHandler for SingleTransaction<'_, '_> {
-    const PAIRS_UPDATES: bool = true;
-
     async fn on_change(
         &mut self,
         _id: u64,
@@ -73,12 +67,7 @@ pub async fn emit_keyless<H: KeylessChangeHandler>(
         cells.push(format!("l.c0 AS {}", subquery_alias(&rowid)));
     }
     let (filter, arguments) = span.filter(table);
-    let pairs_upto = if H::PAIRS_UPDATES { span.upto } else { 0 };
-    let op = format!(
-        "CASE WHEN l.op = {OP_DELETE} AND l.id < {pairs_upto} AND EXISTS (SELECT 1 FROM \
-         {CHANGES_TABLE} AS n WHERE n.id = l.id + 1 AND (n.job, n.tbl, n.op, n.at, n.c0) = (l.job, \
-         l.tbl, {OP_INSERT}, l.at, l.c0)) THEN {OP_UPDATE} ELSE l.op END"
-    );
+    let op = format!("CASE WHEN l.at = {MOVED_AT} THEN {OP_UPDATE} ELSE l.op END");
     let sql = format!(
         "SELECT {}, o.\"sterna_op\", o.\"sterna_id\" FROM (SELECT l.id AS \"sterna_id\", \
          {op} AS \"sterna_op\", {} FROM {CHANGES_TABLE} AS l WHERE {filter} ORDER BY l.id) AS o \

@@ -29,13 +29,13 @@ use super::cascade_tracker::{self, CascadeTracker};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
 pub use super::checkpoint::open_for_spooling;
-use super::deferrable_keys::HeldRows;
+use super::deferrable_keys::{HeldRows, Released};
 use super::keyless_snapshot_filter::KeylessSnapshots;
 use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
-use super::{cascade_recopy, deferrable_keys, foreign_rows, orphan_row_cleanup, table_errors};
+use super::{cascade_recopy, foreign_rows, orphan_row_cleanup, table_errors};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
@@ -84,7 +84,7 @@ pub struct ApplyBuffer<'a> {
     committed: Option<CommitCost>,
     /// The net changes of each changed table since the last flush.
     nets: BTreeMap<TableNo, NetChangeBuilder>,
-    /// Rows with a deferrable key that are held back until the source transaction commits.
+    /// Rows that are held back because another row may still have their new key.
     deferred: HeldRows,
     /// Bytes buffered since the last flush.
     bytes: usize,
@@ -294,16 +294,8 @@ impl<'a> ApplyBuffer<'a> {
         if !batch.unknown.is_empty() {
             self.ensure_snapshot(source.followable()?).await?;
         }
-        let is_unordered = self
-            .session
-            .tables
-            .get(&no)
-            .is_some_and(|it| it.is_unordered);
-        if is_unordered && batch.rows.is_full() && self.partial_table != Some(no) {
-            // Rows of earlier transactions may change again, so they must not be postponed.
-            Box::pin(self.flush()).await?;
-            self.partial_table = Some(no);
-        }
+        let is_last = !batch.rows.is_full();
+        self.prepare_unordered(&batch).await?;
         let Some(table) = self.session.tables.get_mut(&no) else {
             let message = format!("received changes for {no}, which is not in the plan");
             return Err(Error::permanent(Code::Internal, message));
@@ -318,9 +310,7 @@ impl<'a> ApplyBuffer<'a> {
             .keyless
             .remove_copied_rows(source, &table.plan, batch, &mut pending.truncated)
             .and_then(|batch| table.row_changes(&batch, &mut pending.counts))
-            .and_then(|images| {
-                deferrable_keys::reorder(table, images, old_is_key, &mut self.deferred)
-            });
+            .and_then(|images| self.deferred.reorder(table, images, old_is_key));
         let images = images.map_err(|error| self.session.table_error(no, error))?;
         self.checkpoints.pending.touched.insert(no);
         let mut images = images.into_iter();
@@ -335,8 +325,55 @@ impl<'a> ApplyBuffer<'a> {
                 Box::pin(self.add_with_cascades(source, no, Some(image), None, checked)).await?;
             }
         }
+        if is_last && self.deferred.unordered_table.is_some() {
+            Box::pin(self.release_held_rows()).await?;
+        }
         if self.bytes >= limits::APPLY_BUFFER_BYTES {
             self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Records whether `batch` has the updates, or only some of the changes, of an unordered table.
+    async fn prepare_unordered(&mut self, batch: &ChangeBatch) -> Result<()> {
+        let table = self.session.tables.get(&batch.table);
+        let no = table.filter(|it| it.is_unordered).map(|it| it.no);
+        let updated = no.filter(|_| batch.ops.iter().all(|op| *op == ChangeOp::Update));
+        if std::mem::replace(&mut self.deferred.unordered_table, updated) != updated {
+            Box::pin(self.release_held_rows()).await?;
+        }
+        let is_partial = batch.rows.is_full() && !self.checkpoints.is_for_archive();
+        if no.is_some() && is_partial && self.partial_table != no {
+            // Rows of earlier transactions may change again, so they must not be postponed.
+            Box::pin(self.flush()).await?;
+            self.partial_table = no;
+        }
+        Ok(())
+    }
+
+    async fn release_held_rows(&mut self) -> Result<()> {
+        while let Some((no, released)) = self.deferred.release()? {
+            match released {
+                Released::Row(image) => self.add_change(no, image).await?,
+                Released::Updates(updates) => {
+                    self.rows += updates.len() as u64;
+                    let net = self.accumulator(no, true).await?;
+                    let (before, added) = (net.bytes(), net.add_updates(updates));
+                    let after = net.bytes();
+                    self.bytes += after - before;
+                    added.map_err(|contradiction| self.mismatch_error(no, &contradiction))?;
+                }
+                Released::Part(part) => {
+                    let strict = self.accumulator(no, true).await?.is_strict();
+                    self.flush().await?;
+                    let table = &self.session.tables[&no];
+                    let batch = vec![self.deferred.postpone(table, part, strict)?];
+                    self.write_batch(batch, BatchSummary::default()).await?;
+                }
+            }
+            if self.bytes >= limits::APPLY_BUFFER_BYTES {
+                self.flush().await?;
+            }
         }
         Ok(())
     }
@@ -496,22 +533,10 @@ impl<'a> ApplyBuffer<'a> {
 
     /// Ends the source transaction, which committed at `position` with the timestamp `logged_at`.
     pub async fn end_transaction(&mut self, position: Position, logged_at: Millis) -> Result<()> {
+        if !self.deferred.is_empty() {
+            Box::pin(self.release_held_rows()).await?;
+        }
         self.partial_table = None;
-        while let Some((no, updates)) = self.deferred.next_updates() {
-            self.rows += updates.len() as u64;
-            let net = Box::pin(self.accumulator(no, true)).await?;
-            let before = net.bytes();
-            let added = net.add_updates(updates);
-            let after = net.bytes();
-            self.bytes += after - before;
-            added.map_err(|contradiction| self.mismatch_error(no, &contradiction))?;
-        }
-        while let Some((no, insert)) = deferrable_keys::next_insert(&mut self.deferred)? {
-            Box::pin(self.add_change(no, insert)).await?;
-            if self.bytes >= limits::APPLY_BUFFER_BYTES {
-                Box::pin(self.flush()).await?;
-            }
-        }
         let committed_at = self.checkpoints.commit_time(logged_at);
         if self.keeps_transactions {
             self.flush().await?;

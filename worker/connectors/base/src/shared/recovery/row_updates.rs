@@ -105,7 +105,9 @@ pub async fn apply(
     let (mut ready, mut reinserted) = (Vec::new(), Vec::new());
     for changes in batch {
         let in_table = |error| BatchError::in_table(changes.net.table, error);
-        if changes.updates.is_empty() || target.updates_in_place(&changes).map_err(in_table)? {
+        if changes.updates.is_empty()
+            || (!changes.is_postponed && target.updates_in_place(&changes).map_err(in_table)?)
+        {
             ready.push(changes);
         } else {
             reinserted.push(changes);
@@ -151,7 +153,8 @@ fn has_second_attempt(changes: &TableChanges) -> bool {
     !changes.updates.is_empty() || (changes.is_partial && !changes.net.inserts.is_empty())
 }
 
-/// Turns the non-strict updates of rows that the target lacks into inserts.
+/// Turns the non-strict updates of rows that the target lacks into inserts. A row that was
+/// copied after its key changed is updated under the new key instead.
 async fn insert_missing_rows(
     target: &mut dyn UpdateTarget,
     batch: &mut [TableChanges],
@@ -160,24 +163,54 @@ async fn insert_missing_rows(
     for (at, changes) in batch.iter().enumerate() {
         if !changes.net.strict && !changes.updates.is_empty() {
             positions.push(at);
-            keys.push((changes.net.table, split_rows(&changes.updated_keys)));
+            let mut wanted = split_rows(&changes.updated_keys);
+            wanted.extend(changes.old_keys.keys().map(borrow_cells));
+            keys.push((changes.net.table, wanted));
         }
     }
     let found = target.find_rows(&keys, false).await?;
     for (at, found) in positions.into_iter().zip(found) {
         let existing = BTreeSet::from_iter(found.into_iter().map(|(index, _)| index));
-        let changes = &mut batch[at];
-        let (keys, rows) = take_updates(changes);
-        for (index, (key, row)) in split_rows(&keys).iter().zip(split_rows(&rows)).enumerate() {
-            if existing.contains(&index) {
-                changes.updated_keys.push_cells(key);
-                changes.updates.push_cells(&row);
-            } else {
-                changes.net.inserts.push_cells(&row);
-            }
-        }
+        match_existing_rows(&mut batch[at], &existing);
     }
     Ok(())
+}
+
+fn borrow_cells(row: &OwnedRow) -> RowCells<'_> {
+    row.iter().map(|cell| cell.as_deref()).collect()
+}
+
+/// `existing` has indexes into the updated keys, followed by the new keys of `changes.old_keys`.
+fn match_existing_rows(changes: &mut TableChanges, existing: &BTreeSet<usize>) {
+    let (keys, rows) = take_updates(changes);
+    let old_keys = std::mem::take(&mut changes.old_keys);
+    let deletes = std::mem::replace(&mut changes.net.deletes, RowBatch::new(keys.columns()));
+    let (mut deleted, mut copied) = (BTreeSet::from_iter(split_rows(&deletes)), BTreeMap::new());
+    for (index, (new, old)) in (keys.rows()..).zip(&old_keys) {
+        if deleted.remove(&borrow_cells(new)) && existing.contains(&index) {
+            copied.insert(borrow_cells(old), borrow_cells(new));
+        }
+    }
+    for (index, (key, row)) in split_rows(&keys)
+        .into_iter()
+        .zip(split_rows(&rows))
+        .enumerate()
+    {
+        let found = if existing.contains(&index) {
+            Some(key)
+        } else {
+            copied.remove(&key)
+        };
+        if let Some(key) = found {
+            changes.updated_keys.push_cells(&key);
+            changes.updates.push_cells(&row);
+        } else {
+            changes.net.inserts.push_cells(&row);
+        }
+    }
+    for key in deleted.iter().chain(copied.values()) {
+        changes.net.deletes.push_cells(key);
+    }
 }
 
 fn take_updates(changes: &mut TableChanges) -> (RowBatch, RowBatch) {
