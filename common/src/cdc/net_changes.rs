@@ -461,10 +461,11 @@ impl NetChangeBuilder {
         mut new: OwnedRow,
         unchanged: &[u32],
     ) -> Result<(), InconsistentChange> {
-        let (from, to) = (self.key_of(old), self.key_of(&new));
-        let moves = from != to;
+        let to = self.key_of(&new);
+        let is_same = |index: &usize| old.get(*index) == new.get(*index);
+        let moves = !self.key_columns.iter().all(is_same) && self.key_of(old) != to;
         if moves && !unchanged.is_empty() {
-            return self.add_partial_key_update(old, from, new, unchanged);
+            return self.add_partial_key_update(old, self.key_of(old), new, unchanged);
         }
         if moves {
             return self.change_key(old, new);

@@ -553,17 +553,21 @@ impl<'a> CdcTask<'a> {
             }
             within = !matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
             self.buffer_event(buffer, event).await?;
-            next = if within {
-                Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
-            } else if buffer.is_full() || self.is_done(buffer) {
+            next = if !within && (buffer.is_full() || self.is_done(buffer)) {
                 None
+            } else if let Some(event) = reading.try_recv() {
+                // The background commit may be waiting for this thread.
+                tokio::task::coop::consume_budget().await;
+                Some(event)
+            } else if within {
+                Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
             } else if buffer.is_committing() {
                 next_event_during_commit(buffer, reading).await?
             } else {
                 let committed_at = buffer.pending().committed_at;
                 let behind = buffer.has_work() && self.progress.is_behind(committed_at);
                 let deadline = behind.then(|| gathering + buffer.linger());
-                next_ready_event(reading, deadline).await
+                linger_for_event(reading, deadline).await
             };
         }
         Ok(end)
@@ -708,15 +712,12 @@ async fn next_event_during_commit(
     }
 }
 
-/// Returns the next event after a transaction, if one is ready. A lagging task waits until
-/// `deadline`, because a large batch costs the target little more than a small one.
-async fn next_ready_event(
+/// Returns the next event if it arrives soon. Only a lagging task has a `deadline` and
+/// waits, because a large batch costs the target little more than a small one.
+async fn linger_for_event(
     reading: &mut BackgroundReader,
     deadline: Option<Instant>,
 ) -> Option<ChangeEvent> {
-    if let Some(event) = reading.try_recv() {
-        return Some(event);
-    }
     let left = deadline?.checked_duration_since(Instant::now())?;
     let gap = Duration::from_millis(limits::FOLLOW_LINGER_MS);
     timeout(left.min(gap), reading.recv()).await.ok().flatten()

@@ -74,7 +74,7 @@ impl PipelineSession for PgSession {
         sql: &str,
         deadline_ms: u64,
     ) -> StatementResult<Vec<StatementCounts>> {
-        let outputs = self.run_statements(&[sql.to_owned()], deadline_ms).await?;
+        let outputs = self.run_joined(&[sql], sql, deadline_ms).await?;
         let counts = outputs.iter().map(|output| StatementCounts {
             rows: output.affected,
             warnings: 0,

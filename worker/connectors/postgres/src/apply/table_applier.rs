@@ -19,7 +19,7 @@ use super::row_conditions::{RowMatcher, cell_literal};
 use crate::catalog::table_queries::query_as;
 use crate::connection::copy_format::column_codec::CopyCodec;
 use crate::connection::copy_format::text_copy::CopyField;
-use crate::connection::quote::{ident, idents, quote_literal};
+use crate::connection::quote::{ident, idents, push_plain_literal, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession};
 use crate::load::copy_in::CopyInSpec;
 
@@ -201,11 +201,17 @@ impl TableApplier {
         rows: &[RowCells<'_>],
         sql: &mut String,
     ) -> Result<()> {
+        let cells = rows.iter().flatten();
+        sql.reserve(cells.map(|cell| cell.map_or(0, <[u8]>::len) + 6).sum());
         for (no, row) in rows.iter().enumerate() {
             sql.push_str(if no > 0 { ",(" } else { "(" });
             for (at, (field, cell)) in fields.iter().zip(row).enumerate() {
                 sql.push_str(if at > 0 { "," } else { "" });
-                sql.push_str(&cell_literal(self.display_name(), field, *cell)?);
+                // The target is idle meanwhile, so most values are copied only once.
+                let is_text = matches!(field.shape, CopyCodec::Escaped | CopyCodec::Text);
+                if !cell.is_some_and(|cell| is_text && push_plain_literal(cell, sql)) {
+                    sql.push_str(&cell_literal(self.display_name(), field, *cell)?);
+                }
             }
             sql.push(')');
         }

@@ -28,6 +28,20 @@ pub fn quote_literal(value: &str) -> String {
     }
 }
 
+/// Appends `value` as a string literal if it is text that needs no escapes. Returns whether it did.
+pub(crate) fn push_plain_literal(value: &[u8], sql: &mut String) -> bool {
+    let (None, Ok(text)) = (
+        memchr::memchr3(b'\'', b'\\', 0, value),
+        std::str::from_utf8(value),
+    ) else {
+        return false;
+    };
+    sql.push('\'');
+    sql.push_str(text);
+    sql.push('\'');
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -171,11 +171,22 @@ impl PgSession {
         statements: &[String],
         deadline_ms: u64,
     ) -> Result<Vec<StatementOutput>, PgError> {
-        let sql = statements.join("; ");
-        let sql = adapt_statements(&sql, self.server.version_num);
+        let parts = Vec::from_iter(statements.iter().map(String::as_str));
+        self.run_joined(&parts, &parts.join("; "), deadline_ms)
+            .await
+    }
+
+    /// Like [`PgSession::run_statements`], for `statements` that are already joined into `sql`.
+    pub(crate) async fn run_joined(
+        &mut self,
+        statements: &[&str],
+        sql: &str,
+        deadline_ms: u64,
+    ) -> Result<Vec<StatementOutput>, PgError> {
+        let sql = adapt_statements(sql, self.server.version_num);
         let was_open = self.in_transaction;
         self.track_transaction(&sql);
-        let track = |open, statement: &String| leaves_transaction_open(statement, open);
+        let track = |open, statement: &&str| leaves_transaction_open(statement, open);
         self.in_transaction = statements.iter().fold(was_open, track);
         if was_open
             && statements
