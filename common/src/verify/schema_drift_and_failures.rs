@@ -400,12 +400,15 @@ pub fn row_differences_failure(table: &str, compared: &CompareResult, spec: &Job
         (false, true) => format!("{urls} -t {selection} --target-mode append"),
         (false, false) => format!("{urls} -t {selection}"),
     };
-    let repair = format!(
-        "or run sterna verify {scope} --plan repair.json, apply that plan with `sterna repair`"
+    let mut repair = format!(
+        "run sterna verify {scope} --plan repair.json, apply that plan with `sterna repair`"
     );
-    Failure::new(Code::Differences, what)
-        .remedy(spec.reload_remedy(table))
-        .remedy(Remedy::on_target(repair).then(Action::Resume))
+    let mut failure = Failure::new(Code::Differences, what);
+    if !spec.shares_tables() {
+        failure = failure.remedy(spec.reload_remedy(table));
+        repair.insert_str(0, "or ");
+    }
+    failure.remedy(Remedy::on_target(repair).then(Action::Resume))
 }
 
 fn describe_key(row: &RowDifference) -> String {

@@ -135,6 +135,11 @@ impl JobSpec {
                 let effect = "resumes the job unless a table would have to be reloaded";
                 remedies.insert(0, Remedy::apply_drift().effect(effect));
             }
+            if can_resync && failure.code == Code::SchemaDrift {
+                let alter =
+                    Remedy::on_target("if a column was widened, widen it on the target too");
+                remedies.push(alter.then(Action::Resync));
+            }
             if recreates {
                 format!(
                     "warning: --target-mode recreate also drops rows from other sources; to keep them, {RESTART_APPEND}"
