@@ -112,7 +112,8 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
     if !range.pinned {
         // An older coordinator does not merge the parts that are rejected as a result.
         let keeps_rows = ctx.job.extension.rewrite_stage == RewriteStage::Approved
-            && !saved_rows::target_only_columns(range).await?.is_empty();
+            && (!range.scope.target.is_all()
+                || !saved_rows::target_only_columns(range).await?.is_empty());
         writer = writer.for_changing_source(part.displaces, keeps_rows);
     }
     // An earlier owner may still be writing, so it is fenced even if nothing differs.

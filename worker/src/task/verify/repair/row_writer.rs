@@ -48,7 +48,7 @@ pub struct RepairWriter<'a> {
     strict: bool,
     displaces: bool,
     /// Whether a row that the source has must never be deleted in one transaction and inserted in
-    /// another, which would lose its target-only values.
+    /// another. That would lose its target-only values, or the row if another writer's row rejects it.
     pub keeps_rows: bool,
     /// Time spent in the open transaction. `written` holds its rows and bytes.
     work_time: Duration,
@@ -161,13 +161,24 @@ impl<'a> RepairWriter<'a> {
             }
         }
         let (mut applier, started) = (Box::pin(self.take_applier()).await?, Instant::now());
-        applier.apply_changes(vec![changes], None).await?;
+        let applied = applier.apply_changes(vec![changes], None).await;
+        applied.map_err(|error| self.advise(error.into()))?;
         self.applier = Some(applier);
         self.work_time += started.elapsed();
         if operation == RepairOperation::Update || (self.written.0 >= REPAIR_ROWS && !is_partial) {
             self.commit().await?;
         }
         Ok(())
+    }
+
+    /// Replaces the advice to correct a conflicting row, which may belong to another writer.
+    fn advise(&self, mut error: Error) -> Error {
+        if error.failure.code == Code::ReplayMismatch && !self.scope.is_all() {
+            let fix = "if a row outside the job's scope has this key or unique value, change the \
+                 value on the source; then resume the job or repeat the repair";
+            error.failure.fixes = vec![fix.to_owned()];
+        }
+        error
     }
 
     fn keys_of(&self, batch: &RowBatch) -> RowBatch {
