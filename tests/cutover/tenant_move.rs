@@ -285,6 +285,28 @@ async fn a_tenant_moves_and_returns_on_sqlite() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_tenant_that_has_moved_on_cannot_fail_back() {
+    let (dir, onward_dir) = (TestDir::new(), TestDir::new());
+    let pair = orders_pair(Engine::Sqlite, false, &dir).await;
+    let first = start_move(&pair, 1, "require-empty").await;
+    first.switch("cutover").await;
+    let third = format!("sqlite:{}", onward_dir.file("third.db"));
+    let urls = (pair.target.url.as_str(), third.as_str());
+    let settings = format!("reverse = false\n{}", tenant_filter(1));
+    let onward =
+        CutoverFixture::start_with(onward_dir, urls, &settings, &[], &["-t", "orders"]).await;
+    onward.switch("cutover").await;
+    let refused = first.run(&["reverse", "--dry-run"]).await;
+    assert!(
+        refused.code == EXIT_ABORTED && refused.stdout.contains("moved-again"),
+        "{refused}"
+    );
+    onward.complete().await;
+    first.complete().await;
+    pair.tear_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_moving_tenants_writes_are_late() {
     let (dir, hold) = (TestDir::new(), FaultHold::new());
     let pair = orders_pair(Engine::PostgresPrepared, false, &dir).await;

@@ -66,6 +66,38 @@ impl BlockScope {
     pub fn predicate(&self, table: &TableSchema) -> Option<&RowPredicate> {
         self.shared.get(&table.place())?.as_ref()
     }
+
+    /// Returns queries that return a row if another job's `INSERT` triggers cover one of the job's rows.
+    /// `find_trigger` returns a table's name in SQL and its trigger's definition, whose condition lies
+    /// between the two `marks`. A trigger without them covers all rows.
+    pub fn overlap_queries(
+        &self,
+        tables: &[TableSchema],
+        marks: [&str; 2],
+        find_trigger: impl Fn(&TableSchema) -> Option<(String, String)>,
+    ) -> Vec<String> {
+        const TABLES_PER_QUERY: usize = 50;
+        let probes = Vec::from_iter(tables.iter().filter_map(|table| {
+            let (name, definition) = find_trigger(table)?;
+            let other = definition
+                .split_once(marks[0])
+                .and_then(|(_, rest)| rest.rsplit_once(marks[1]));
+            let other = other.map_or("TRUE", |(condition, _)| condition);
+            let own = self
+                .predicate(table)
+                .map_or("TRUE".to_owned(), |own| own.sql(None));
+            Some(format!(
+                "EXISTS (SELECT 1 FROM {name} AS NEW WHERE {own} AND {other})"
+            ))
+        }));
+        let query = |some: &[String]| {
+            format!(
+                "SELECT 'found' FROM (SELECT 1) t WHERE {}",
+                some.join(" OR ")
+            )
+        };
+        probes.chunks(TABLES_PER_QUERY).map(query).collect()
+    }
 }
 
 /// Returns the condition under which a row trigger rejects an `INSERT`, `UPDATE` or `DELETE`.

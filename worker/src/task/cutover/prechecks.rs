@@ -11,6 +11,7 @@ use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
+use connector_base::api::write_block::WriteBlockListing;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
@@ -45,6 +46,9 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
+    if !step.is_first {
+        found.extend(Box::pin(check_later_moves(&old)).await?);
+    }
     if step.is_first && needs_reverse(ctx, step) {
         found.extend(Box::pin(check_extra_columns(&old, &new)).await?);
     }
@@ -64,6 +68,35 @@ pub fn needs_reverse(ctx: &TaskContext, step: &CutoverTask) -> bool {
 /// Returns whether the job that replicates to the new side finds new tables by itself.
 fn detects_new_tables(step: &CutoverTask) -> bool {
     step.is_first || step.mirrored
+}
+
+/// Fails if another job has since moved some of the job's rows away from the active side.
+async fn check_later_moves(old: &CutoverEndpoint) -> Result<Option<Check>> {
+    let (blocker, name, end) = (old.connector.guardable()?, "moved-again", old.work.end);
+    let WriteBlockListing::Known(mut blocks) = blocker.gates(Role::Source).await? else {
+        return Ok(None);
+    };
+    blocks.retain(|block| !block.is_open && block.job != old.work.job.0);
+    let mut unknown = None;
+    for block in blocks {
+        match blocker.overlaps(&old.work, &block.job).await {
+            Ok(false) => {}
+            Ok(true) => {
+                let found = format!(
+                    "another job ({}) has moved rows of this job to a third database",
+                    block.job
+                );
+                let check = Check::failed(name, end, Code::CutoverRefused, found)
+                    .means("two databases would accept writes to these rows");
+                return Ok(Some(check.fix("-- fail that job back first")));
+            }
+            Err(error) => unknown = Some(error.failure),
+        }
+    }
+    Ok(unknown.map(|why| {
+        Check::warning(name, end, why.code, why.what)
+            .means("another job may have moved rows of this job to a third database")
+    }))
 }
 
 /// Checks the effects on the writers of rows that the job does not own.

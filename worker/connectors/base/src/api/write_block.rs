@@ -121,6 +121,12 @@ pub trait WriteBlocker: Send + Sync {
         Ok(())
     }
 
+    /// Returns whether the triggers of the `other` job cover any existing row of this job.
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let _ = (work, other);
+        Ok(false)
+    }
+
     /// Describes the values that the sequences and auto-increment columns of the tables generate.
     async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
         Ok(KeyGenerator::for_auto_increment(&work.tables, 1, 1))

@@ -19,6 +19,7 @@ mod sequences;
 mod target_write_detection;
 mod trigger_ddl;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -44,7 +45,7 @@ use tokio::time::{Instant, sleep};
 use self::blocked_tables::{BlockedTables, tables_to_block};
 use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
-use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::host_state::CONTROL_TABLE;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
@@ -640,6 +641,38 @@ impl WriteBlocker for MysqlConnector {
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
         list_write_blocks(&self.host, role).await
+    }
+
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let mut session = open_session(&self.host, work).await?;
+        let prefix = text_literal(&format!("{BLOCK_TRIGGER_PREFIX}{other}"));
+        let sql = format!(
+            "SELECT event_object_schema, event_object_table, action_statement FROM information_schema.triggers \
+             WHERE event_manipulation = 'INSERT' AND LOCATE({prefix}, trigger_name) = 1"
+        );
+        let mut triggers = BTreeMap::new();
+        for row in session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?
+        {
+            if let [Some(database), Some(table), Some(body)] = row.as_slice() {
+                triggers.insert((database.clone(), table.clone()), body.clone());
+            }
+        }
+        let marks = [" IS NULL THEN IF ", " THEN SELECT closed "];
+        let queries = self
+            .block_scope
+            .overlap_queries(&work.tables, marks, |table| {
+                let database = database_of(&self.host.database, table);
+                let trigger = triggers.get(&(database.to_owned(), table.name.clone()))?;
+                Some((table_name(database, table), trigger.clone()))
+            });
+        for sql in queries {
+            if session.query_row(&sql).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {

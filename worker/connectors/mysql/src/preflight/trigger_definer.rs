@@ -11,7 +11,7 @@ use connector_base::{CheckRequest, Role};
 pub fn warning(side: CheckScope) -> Check {
     let found = "a switch away from this side leaves triggers that run as Sterna's account on tables that stay in use";
     let check = Check::warning("write-stop-account", side, Code::CheckFound, found)
-        .means("all writes to these tables fail if the account is dropped or loses its privileges")
+        .means("all writes to these tables fail if the account is dropped or loses its privileges, or if a column that the triggers read is renamed")
         .fix("-- end the job with `sterna complete --lift`; until then, disable the account only with ALTER USER ... ACCOUNT LOCK");
     if side == CheckScope::Target {
         return check;

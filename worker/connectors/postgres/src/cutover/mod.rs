@@ -551,6 +551,34 @@ impl WriteBlocker for Postgres {
         list_write_blocks(&self.host, role).await
     }
 
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let mut session = open_session(&self.host, work).await?;
+        let prefix = quote_literal(&format!("{BLOCK_TRIGGER_PREFIX}{other}"));
+        // The bit 4 of `tgtype` stands for INSERT.
+        let sql = format!(
+            "SELECT name, pg_get_triggerdef(g.oid) FROM unnest({}) u(name) JOIN pg_catalog.pg_trigger g ON \
+             tgrelid = to_regclass(name)::oid WHERE strpos(tgname, {prefix}) = 1 AND (tgtype & 4) <> 0",
+            table_names_array(&self.host, &work.tables)
+        );
+        let rows = session.rows(&sql).await?.into_iter();
+        let triggers =
+            BTreeMap::from_iter(rows.filter_map(|mut row| row[0].take().zip(row[1].take())));
+        let marks = [" ROW WHEN ", " EXECUTE "];
+        let queries = self
+            .block_scope
+            .overlap_queries(&work.tables, marks, |table| {
+                let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
+                let trigger = triggers.get(&name)?.clone();
+                Some((name, trigger))
+            });
+        for sql in queries {
+            if session.scalar(&sql).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
         install_write_block(&self.host, work, &self.block_scope, closed).await
     }

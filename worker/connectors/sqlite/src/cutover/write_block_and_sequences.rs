@@ -4,7 +4,7 @@
 //! SQLite has a single writer, so updating that row waits for the current writer, and no later
 //! writer can use an older snapshot.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -531,6 +531,29 @@ impl WriteBlocker for SqliteConnector {
         let gates = list_write_blocks(&mut session).await;
         session.close().await;
         gates.map(WriteBlockListing::Known)
+    }
+
+    async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {
+        let mut session = open_session(&self.path, work).await?;
+        let pattern = format!("{BLOCK_TRIGGER_PREFIX}{other}_*_i");
+        let sql = "SELECT lower(tbl_name), sql FROM sqlite_master WHERE name GLOB ?";
+        let mut triggers = BTreeMap::<String, String>::new();
+        for row in session.query(sql, args([&pattern])).await? {
+            triggers.insert(cell(&row, 0)?, cell(&row, 1)?);
+        }
+        let marks = [" WHEN ", " AND (SELECT closed "];
+        let queries = self
+            .block_scope
+            .overlap_queries(&work.tables, marks, |table| {
+                let trigger = triggers.get(&table.name.to_ascii_lowercase())?;
+                Some((quote(&table.name), trigger.clone()))
+            });
+        for sql in queries {
+            if session.query_row(&sql, args([])).await?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     async fn install(&self, work: &WriteBlockRequest, closed: bool) -> Result<Duration> {
