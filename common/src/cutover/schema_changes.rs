@@ -53,11 +53,17 @@ pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobS
 }
 
 /// Returns whether the job creates the source's keys on the target. It does not if another tool
-/// copied the rows, or if the tables were created by an application on a different engine.
+/// copied the rows, or if the tables were created by an application on a different engine. A new
+/// key would also constrain the other tenants of a shared table.
 pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
     let user_managed = fills && plan.source.engine != plan.target.engine;
-    plan.surveyed && spec.migrates_objects() && !user_managed
+    plan.surveyed && spec.migrates_objects() && !user_managed && !joins_other_tenants(spec)
+}
+
+/// Returns whether the job moves some rows into tables that other tenants use.
+pub fn joins_other_tenants(spec: &JobSpec) -> bool {
+    spec.shares_tables() && spec.has_filters()
 }
 
 /// Returns whether the job drops the foreign keys of a table that is gone from the source. Other

@@ -10,6 +10,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{DriftMode, TableSuspension, UnreplicatedTables};
+use common::cutover::schema_changes::joins_other_tenants;
 use common::plan::mapping::flavors_differ;
 use common::plan::{Plan, TablePlan};
 use common::schema::{
@@ -230,9 +231,11 @@ async fn try_adopt_definition(
             // The target still has the dropped unique key and would reject rows.
             _ if freed && (applies_drift || lost_change_key(&before, &table)) => Ok(None),
             // New indexes are created when the job ends.
-            true => altered(indexes_and_constraints::with_keys(before, table)),
-            // The difference comes from a later statement in the change log.
-            false => Ok(Some(SchemaChangeOutcome::Skipped)),
+            true if !joins_other_tenants(&ctx.job.spec) => {
+                altered(indexes_and_constraints::with_keys(before, table))
+            }
+            // The difference comes from a later statement in the change log, or is only reported.
+            _ => Ok(Some(SchemaChangeOutcome::Skipped)),
         };
     }
     // Values written to new columns before the table's snapshot would be neither copied nor
