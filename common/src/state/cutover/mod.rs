@@ -223,6 +223,9 @@ impl State {
         id: JobId,
         lift: bool,
     ) -> Result<Applied, Rejected> {
+        let has_stopped = self
+            .stream_of(id)
+            .is_some_and(|(_, stream)| stream.failure.is_some());
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
             return Err(wrong_state("a cutover of the job is in progress"));
@@ -233,6 +236,12 @@ impl State {
             return Ok(Applied::Done);
         }
         job.complete = true;
+        // The target lacks the source's later writes, whatever the last switch has verified.
+        if has_stopped && job.authority.is_source() {
+            for totals in &mut job.totals {
+                totals.verified = false;
+            }
+        }
         job.add_cutover_cleanup(lift);
         self.log(Some(id), EventKind::CompletionAsked);
         Ok(Applied::Done)
