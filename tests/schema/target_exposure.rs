@@ -22,7 +22,7 @@ const SOURCE: &str = "CREATE ROLE anon; CREATE ROLE staff; CREATE ROLE app IN RO
     REVOKE ALL ON FUNCTION leak FROM PUBLIC; GRANT EXECUTE ON FUNCTION leak TO batch; \
     ALTER TABLE \"Logs\".log ENABLE ROW LEVEL SECURITY; \
     GRANT SELECT ON profile TO anon; GRANT USAGE ON SCHEMA \"Logs\" TO staff; \
-    GRANT SELECT ON secret, secret_id_seq, secret_no_seq, logins, \"Logs\".log TO staff";
+    GRANT SELECT ON secret, secret_id_seq, secret_no_seq, ids, \"Logs\".log TO staff";
 
 /// Creates a database whose new objects are open to `anon` and `app`, and returns its URL.
 fn open_database(server: &PgServer, name: &str) -> String {
@@ -174,7 +174,10 @@ async fn objects_of_extensions_have_the_access_of_the_source() {
          REVOKE ALL ON FUNCTION normal_rand FROM PUBLIC; GRANT ALL ON FUNCTION normal_rand TO batch",
     );
     let (source, target) = (admin_url(&server, "shop"), open_database(&server, "copy"));
+    // This view would bypass row-level security under another owner, so the target withholds it.
+    server.sql("shop", "GRANT SELECT ON logins TO anon");
     clone(&dir, &source, &target).ok().await;
+    server.sql("shop", "REVOKE SELECT ON logins FROM anon");
     assert_eq!(access(&server, "copy"), access(&server, "shop"));
     server.sql("copy", "SET ROLE pg_monitor; TABLE pg_buffercache LIMIT 1");
 }

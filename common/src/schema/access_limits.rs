@@ -45,6 +45,8 @@ pub struct AccessLimits {
     members: BTreeMap<String, Vec<String>>,
     /// The unquoted source names of the tables with row-level security.
     secured_tables: BTreeSet<String>,
+    /// The views whose rows depend on their owner, because of forced row-level security.
+    filtered_views: BTreeSet<String>,
     /// Whether the job gives the objects their owners later.
     awaits_owners: bool,
 }
@@ -114,6 +116,46 @@ impl AccessLimits {
         self
     }
 
+    /// Records the views among `objects` that read a table with forced row-level security as their
+    /// owner, also through other views.
+    pub fn with_filtered_views(mut self, objects: &[SchemaObject]) -> AccessLimits {
+        let mentions = |object: &SchemaObject, text: &str| {
+            object.statements.iter().any(|sql| sql.contains(text))
+        };
+        let mut unvisited = Vec::from_iter(
+            objects
+                .iter()
+                .filter(|object| mentions(object, " FORCE ROW LEVEL SECURITY")),
+        );
+        while let Some(read) = unvisited.pop() {
+            let name = read.name.rsplit('.').next().unwrap_or_default();
+            let reads = |sql: &String| {
+                sql.contains(name)
+                    && Engine::Postgres
+                        .syntax()
+                        .tokens(sql)
+                        .any(|token| token.text == name)
+            };
+            for view in objects
+                .iter()
+                .filter(|object| object.kind.ends_with("view"))
+            {
+                let is_invoker = || {
+                    ["'true'", "'on'", "true", "on"]
+                        .iter()
+                        .any(|on| mentions(view, &format!("security_invoker={on}")))
+                };
+                if view.statements.iter().any(reads)
+                    && !is_invoker()
+                    && self.filtered_views.insert(view.name.clone())
+                {
+                    unvisited.push(view);
+                }
+            }
+        }
+        self
+    }
+
     /// Returns whether a source table has row-level security.
     pub fn has_row_security(&self, table: &TableSchema) -> bool {
         self.secured_tables.contains(&unquoted(&table.full_name()))
@@ -125,9 +167,11 @@ impl AccessLimits {
     }
 
     /// Returns whether no role may use the object yet, because it would run as Sterna's role
-    /// instead of its future owner.
+    /// instead of its owner on the source.
     pub fn withholds_all(&self, object: &SchemaObject) -> bool {
-        self.awaits_owners && (object.kind.ends_with("view") || is_security_definer(object))
+        self.filtered_views.contains(&object.name)
+            || (self.awaits_owners
+                && (object.kind.ends_with("view") || is_security_definer(object)))
     }
 
     /// Returns the quoted roles that were granted `privilege` on the whole object, and its owner.

@@ -71,7 +71,9 @@ async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimit
         let source = ctx.source()?.inspect(Role::Source, spec).await?;
         return Ok(limits.with_row_security(&source.objects, spec));
     }
-    Ok(limits.with_row_security(&work.objects, spec))
+    Ok(limits
+        .with_row_security(&work.objects, spec)
+        .with_filtered_views(&work.objects))
 }
 
 async fn read_privileges(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimits> {
