@@ -152,13 +152,13 @@ codes! {
         "committed rows remain on the target; nothing else was changed",
         "check that the URL points to a writable primary, then run the same command to resume";
     TargetRejected = "ST3003", 1, "the target rejected a statement",
-        "the current partition was rolled back; committed rows remain on the target",
+        "the current transaction was rolled back; committed rows remain on the target",
         "fix the reported cause, then run the same command to resume";
     NotTransactional = "ST3004", 8, "a target table uses a non-transactional storage engine",
         "nothing was changed",
         "convert the target table to InnoDB";
     TargetFull = "ST3005", 1, "the target is out of disk space",
-        "the current partition was rolled back; committed rows remain on the target",
+        "the current transaction was rolled back; committed rows remain on the target",
         "free or add disk space on the target, then run the same command to resume";
     TargetDiffers = "ST3006", 8, "the columns of a target table do not match the plan",
         "nothing was changed",
@@ -179,13 +179,13 @@ codes! {
         "the target may be missing rows that were copied; the source is unchanged",
         "point the URL at the original server and resume; or confirm that the target's rows can be overwritten" then Resync;
     ValueChanged = "ST4001", 1, "the target would have altered a value",
-        "the current partition was rolled back; committed rows remain on the target",
+        "the current transaction was rolled back; committed rows remain on the target",
         "correct the reported value on the source, or exclude the table with -x";
     NotRepresentable = "ST4002", 1, "a value cannot be represented in the target column's type",
-        "the current partition was rolled back; committed rows remain on the target",
+        "the current transaction was rolled back; committed rows remain on the target",
         "correct the reported value on the source, or exclude the table with -x";
     RuleFailed = "ST4003", 1, "a transformation rule failed on a row",
-        "the current partition was rolled back; committed rows remain on the target",
+        "the current transaction was rolled back; committed rows remain on the target",
         "change the expression to handle the reported row, or correct the row on the source";
     ReplayMismatch = "ST4004", 1, "a replicated change conflicts with the rows on the target",
         "the change was rolled back; the target keeps all changes up to the last checkpoint",

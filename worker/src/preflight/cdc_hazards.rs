@@ -1,6 +1,6 @@
 //! Warns about changes that CDC cannot apply faithfully, because the change log says too little.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
@@ -42,7 +42,13 @@ pub async fn check(
     let mut checks = Vec::from_iter(check_shared_keys(spec, &plan));
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
-        checks.extend(check_target_only_columns(target, spec, &plan).await);
+        if keeps_tables(spec)
+            && let Ok(target) = target.writable()
+        {
+            let existing = target.definitions().await.unwrap_or_default();
+            checks.extend(check_target_only_columns(&existing, spec, &plan));
+            checks.extend(check_target_only_children(&existing, spec, &plan));
+        }
     }
     checks
 }
@@ -122,22 +128,58 @@ async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Ch
     (!fixes.is_empty()).then(|| with_fixes(check.means(impact), fixes))
 }
 
-async fn check_target_only_columns(
-    target: &dyn Connector,
+/// Returns the schema and name of a target table.
+fn qualified(spec: &JobSpec, schema: Option<&String>, name: &str) -> (Option<String>, String) {
+    let default = || naming::default_schema(&spec.target);
+    (schema.cloned().or_else(default), name.to_owned())
+}
+
+fn check_target_only_children(
+    existing: &[TableSchema],
     spec: &JobSpec,
     plan: &Plan,
 ) -> Option<Check> {
-    if !keeps_tables(spec) {
+    let name = |table: &TableSchema| qualified(spec, table.schema.as_ref(), &table.name);
+    let written = BTreeSet::from_iter(plan.tables.iter().map(|table| name(&table.target)));
+    let children = existing.iter().filter(|table| {
+        !written.contains(&name(table))
+            && table.foreign_keys.iter().any(|key| {
+                written.contains(&qualified(
+                    spec,
+                    key.references_schema.as_ref(),
+                    &key.references_table,
+                ))
+            })
+    });
+    let names = Vec::from_iter(children.map(TableSchema::full_name));
+    if names.is_empty() {
         return None;
     }
-    let existing = target.writable().ok()?.definitions().await.ok()?;
-    let default = naming::default_schema(&spec.target);
-    let name = |table: &TableSchema| {
-        (
-            table.schema.as_ref().or(default.as_ref()).cloned(),
-            table.name.clone(),
-        )
-    };
+    let found = format!(
+        "other target tables reference the job's tables: {}",
+        format_name_list(&names)
+    );
+    let check = Check::warning(
+        "target-only-children",
+        CheckScope::Target,
+        Code::TargetDiffers,
+        found,
+    );
+    let impact = "replicated deletes and key changes neither cascade to these tables nor are \
+         checked against them, and can leave orphaned rows";
+    Some(
+        check
+            .means(impact)
+            .fix("-- do not reference replicated rows until the cutover"),
+    )
+}
+
+fn check_target_only_columns(
+    existing: &[TableSchema],
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Option<Check> {
+    let name = |table: &TableSchema| qualified(spec, table.schema.as_ref(), &table.name);
     let existing = BTreeMap::from_iter(existing.iter().map(|table| (name(table), table)));
     let is_wider = |table: &TablePlan| {
         let is_unwritten = |column: &Column| {
@@ -159,8 +201,8 @@ async fn check_target_only_columns(
         Code::TargetDiffers,
         found,
     );
-    let mut impact = "a row may get the defaults of these columns if its key (without a key, any \
-         value) changes before CDC has caught up"
+    let mut impact = "a reload drops these columns, and a row may get their defaults if a key or \
+         unique value (without a key, any value) changes before CDC has caught up"
         .to_owned();
     let mut fix = "-- fill these columns once the job is in sync";
     if let Some(names) = partitioned {

@@ -35,6 +35,15 @@ pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Er
         return error;
     }
     let table = plan.source.full_name();
+    if job.shares_tables()
+        && matches!(
+            error.failure.code,
+            Code::TargetRejected | Code::ReplayMismatch
+        )
+    {
+        let note = "; the table is shared, and the job never replaces a row outside its scope";
+        error.failure.what.push_str(note);
+    }
     if error.failure.fixes.is_empty() {
         error.failure.add_remedies([error.failure.code.remedy()]);
     }
