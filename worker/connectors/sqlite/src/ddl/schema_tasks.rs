@@ -366,13 +366,17 @@ async fn object_type(session: &mut SqliteSession, name: &str) -> Result<Option<S
     }
 }
 
-/// Checks that an existing table can receive the rows: its columns must match, and it must be
-/// possible to disable its triggers.
+/// Checks that an existing table can receive the rows: it must have their columns and require no
+/// others, and it must be possible to disable its triggers.
 async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
-    let sql = "SELECT name FROM pragma_table_xinfo(?) WHERE hidden = 0";
-    let mut existing = Vec::new();
+    let sql = "SELECT name, (\"notnull\" OR pk) AND dflt_value IS NULL FROM pragma_table_xinfo(?) WHERE hidden = 0";
+    let (mut existing, mut required) = (Vec::new(), Vec::new());
     for row in session.query(sql, args([&table.name])).await? {
-        existing.push(crate::connection::session::cell::<String>(&row, 0)?.to_ascii_lowercase());
+        let name = crate::connection::session::cell::<String>(&row, 0)?.to_ascii_lowercase();
+        if crate::connection::session::cell::<i64>(&row, 1)? != 0 {
+            required.push(name.clone());
+        }
+        existing.push(name);
     }
     let mut expected: Vec<String> = table
         .copied_columns()
@@ -381,7 +385,9 @@ async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) 
         .collect();
     existing.sort();
     expected.sort();
-    if existing != expected {
+    if expected.iter().any(|name| !existing.contains(name))
+        || required.iter().any(|name| !expected.contains(name))
+    {
         let what = format!(
             "target table {} has the columns ({}), but the job writes the columns ({})",
             table.name,
