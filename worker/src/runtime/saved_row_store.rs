@@ -74,6 +74,15 @@ impl SavedRowStore {
         self.directory().join(format!("{FILE_PREFIX}{job}-*.jsonl"))
     }
 
+    pub fn has_files_of(&self, job: &JobUid) -> bool {
+        let prefix = format!("{FILE_PREFIX}{job}-");
+        let mut files = fs::read_dir(self.directory())
+            .into_iter()
+            .flatten()
+            .flatten();
+        files.any(|file| file.file_name().to_string_lossy().starts_with(&prefix))
+    }
+
     /// Fails unless the directory is writable or can be created. Leaves nothing behind.
     pub fn probe(&self) -> io::Result<()> {
         limit_mib()?;

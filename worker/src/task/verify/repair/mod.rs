@@ -63,7 +63,8 @@ pub async fn run(
     if !options.dry_run && selected.counts.differing() > 0 {
         writer.fence().await?;
         let saves = saved_rows::is_required(ctx, &selected.counts);
-        note = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await?;
+        let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
+        note = saved_rows::with_note(ctx, outcome)?;
         (left, _) = compare_range(&range).await?;
     }
     let result = TaskResult::Repaired(Box::new(RepairResult {

@@ -31,7 +31,7 @@ pub async fn before_swap(
     if tables.is_empty() || (overrides.allow_mass_delete && overrides.no_save_rows) {
         return Ok(None);
     }
-    let (existing, mut note) = (saved_rows::TargetTables::read(ctx).await?, None);
+    let existing = saved_rows::TargetTables::read(ctx).await?;
     let mut changes = Vec::new();
     for (live, staging) in tables {
         let Some(stored) = existing.find(live) else {
@@ -55,11 +55,12 @@ pub async fn before_swap(
             let staging = StagedRows::read_differing(&old, MonitoredSide::Target, &found);
             let mut rows = Box::pin(staging).await?;
             let saving = save_lost(&old, &mut rows, &found, &new_hashes, SavedRowKind::Planned);
-            note = Box::pin(saving).await?.or(note);
+            Box::pin(saving).await?;
         }
     }
     // Table partitions also count together.
-    check_limit(ctx, &changes).map(|()| note)
+    check_limit(ctx, &changes)?;
+    saved_rows::with_note(ctx, Ok(()))
 }
 
 fn check_limit(ctx: &TaskContext, changes: &[(&TablePlan, PlannedChanges)]) -> Result<()> {
@@ -109,7 +110,7 @@ pub(super) async fn rewrite_incomparable(
     writer: RepairWriter<'_>,
     mismatches: &MismatchList,
     source_rows: Option<StagedRows>,
-) -> Result<Option<String>> {
+) -> Result<()> {
     let mut exact = range.clone();
     exact.target_only_columns = saved_rows::target_only_columns(range).await?;
     exact.target_hashing = all_columns(&exact, range.hasher().key_places().to_vec());
@@ -141,11 +142,11 @@ pub(super) async fn rewrite_incomparable(
         &new_hashes,
         SavedRowKind::Confirmed,
     );
-    let note = Box::pin(saving).await?;
+    Box::pin(saving).await?;
     if let Err(error) = std::fs::remove_file(&provisional) {
         tracing::warn!(%error, file = %provisional.display(), "cannot remove provisionally saved rows");
     }
-    result.map(|_| note)
+    result
 }
 
 fn all_columns(range: &RangeReader<'_>, key: Vec<usize>) -> TargetHashing {
@@ -167,11 +168,11 @@ async fn save_lost(
     found: &MismatchList,
     new_hashes: &HashSpool,
     kind: SavedRowKind,
-) -> Result<Option<String>> {
+) -> Result<()> {
     if found.counts.extra + found.counts.different == 0 {
-        return Ok(None);
+        return Ok(());
     }
     let rows = Box::pin(RowLocations::find(found, &old.index, new_hashes, true)).await?;
     Box::pin(saved_rows::save(range, &mut old.file, &rows.lost(), kind)).await?;
-    Ok(Some(saved_rows::note(range.ctx)))
+    Ok(())
 }

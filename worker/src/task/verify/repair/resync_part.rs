@@ -85,9 +85,12 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         _ if is_comparing => return Ok(rewrite::comparison_report(at_target, counts, None)),
         _ if saves && range.table.has_incomparable_column() => {
             let run = replaced_rows::rewrite_incomparable(range, writer, &mismatches, source_rows);
-            Box::pin(run).await?
+            saved_rows::with_note(ctx, Box::pin(run).await)?
         }
-        _ => Box::pin(rewrite::run(range, writer, &mismatches, source_rows, saves)).await?,
+        _ => {
+            let run = rewrite::run(range, writer, &mismatches, source_rows, saves);
+            saved_rows::with_note(ctx, Box::pin(run).await)?
+        }
     };
     let rows = RewrittenRows {
         inserted: counts.missing,

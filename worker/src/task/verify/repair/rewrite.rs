@@ -44,7 +44,7 @@ pub fn comparison_report(
     )
 }
 
-/// Adds the note that [`run`] returned to a part's result. See [`RewriteStage::Approved`].
+/// Adds the note about saved rows to a part's result. See [`RewriteStage::Approved`].
 pub fn rewrite_report(ctx: &TaskContext, note: Option<String>, result: TaskResult) -> TaskResult {
     match note.filter(|_| ctx.job.extension.rewrite_stage != RewriteStage::Unplanned) {
         Some(note) => TaskResult::Batch(vec![TaskResult::Noted(vec![note]), result]),
@@ -52,15 +52,14 @@ pub fn rewrite_report(ctx: &TaskContext, note: Option<String>, result: TaskResul
     }
 }
 
-/// Rewrites `mismatches`, from `source_rows` if those are staged already. If it `saves` the old
-/// rows, returns a note that says where.
+/// Rewrites `mismatches`, from `source_rows` if those are staged already.
 pub async fn run(
     range: &mut RangeReader<'_>,
     mut writer: RepairWriter<'_>,
     mismatches: &MismatchList,
     source_rows: Option<StagedRows>,
     saves: bool,
-) -> Result<Option<String>> {
+) -> Result<()> {
     if saves {
         range.target_only_columns = saved_rows::target_only_columns(range).await?;
     }
@@ -81,7 +80,6 @@ pub async fn run(
         mismatches, &old.index, &new.index, has_key,
     ))
     .await?;
-    let mut note = None;
     if saves {
         let lost = rows.lost();
         Box::pin(saved_rows::save(
@@ -91,7 +89,6 @@ pub async fn run(
             SavedRowKind::Planned,
         ))
         .await?;
-        note = Some(saved_rows::note(range.ctx));
         range.target_only_columns.clear();
     }
     writer
@@ -108,8 +105,7 @@ pub async fn run(
     writer
         .write_all(RepairOperation::Insert, &mut new.file, &rows.inserted)
         .await?;
-    writer.commit().await?;
-    Ok(note)
+    writer.commit().await
 }
 
 /// Updates rows in place. Returns those that the target rejects, as it does while a row of another

@@ -154,8 +154,26 @@ pub async fn save(
     Ok(path)
 }
 
+/// Adds the note to the outcome of a rewrite if the job has saved rows, also in an earlier attempt.
+pub fn with_note(ctx: &TaskContext, outcome: Result<()>) -> Result<Option<String>> {
+    let note = ctx
+        .shared
+        .saved_rows
+        .has_files_of(&ctx.job.uid)
+        .then(|| note(ctx));
+    match (outcome, note) {
+        (Err(mut error), Some(note)) => {
+            error.failure.what.push_str(&format!(
+                "; other rows may have been rewritten already: {note}"
+            ));
+            Err(error)
+        }
+        (outcome, note) => outcome.map(|()| note),
+    }
+}
+
 /// Returns the note that says where this worker saves the job's rows.
-pub fn note(ctx: &TaskContext) -> String {
+fn note(ctx: &TaskContext) -> String {
     let warning = if saved_row_store::is_ephemeral() {
         "; WARNING: copy these files now, because they are lost when that worker is removed"
     } else {
