@@ -307,6 +307,24 @@ async fn a_tenant_that_has_moved_on_cannot_fail_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn target_only_columns_survive_a_round_trip() {
+    let dir = TestDir::new();
+    let pair = orders_pair(Engine::PostgresPrepared, false, &dir).await;
+    let (source, target) = (&pair.source, &pair.target);
+    let urls = (source.url.as_str(), target.url.as_str());
+    let job = CutoverFixture::start_with(dir, urls, "", &[], &["-t", "orders"]).await;
+    target.exec(&["ALTER TABLE orders ADD note int"]).await;
+    job.switch("cutover").await;
+    target.exec(&["UPDATE orders SET paid = 1, note = 7"]).await;
+    job.switch("reverse").await;
+    source.exec(&["UPDATE orders SET paid = paid + 1"]).await;
+    job.switch("cutover").await;
+    until_count(target, "orders WHERE paid = 2 AND note = 7", 3).await;
+    job.complete().await;
+    pair.tear_down().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_the_moving_tenants_writes_are_late() {
     let (dir, hold) = (TestDir::new(), FaultHold::new());
     let pair = orders_pair(Engine::PostgresPrepared, false, &dir).await;

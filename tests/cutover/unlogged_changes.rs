@@ -20,19 +20,17 @@ fn hold_hook() -> String {
     format!("hold = {hold}\nrelease = {{ exec = [\"true\"] }}\n")
 }
 
-/// Asserts that one refusal lists all obstacles: the tables are unverified, and the target has
-/// another writer and an additional column.
+/// Asserts that one refusal lists both obstacles: the tables are unverified, and another session is
+/// writing to the target.
 async fn assert_all_obstacles_listed(fixture: &CutoverFixture, pair: &DatabasePair) {
-    pair.target.exec(&["ALTER TABLE t4 ADD mine int"]).await;
     let mut writer = HeldSession::connect(&pair.target).await;
     for sql in ["BEGIN", "INSERT INTO t1 VALUES (1, 1)"] {
         writer.run(sql).await.expect("writes are not blocked yet");
     }
     let refused = fixture.run(&["cutover", "--yes"]).await;
     writer.close().await;
-    pair.target.exec(&["ALTER TABLE t4 DROP mine"]).await;
     assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
-    for named in ["have not been verified", "other-writers", "t4.mine"] {
+    for named in ["have not been verified", "other-writers"] {
         assert!(refused.stderr.contains(named), "{named}: {refused}");
     }
 }

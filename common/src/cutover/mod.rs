@@ -11,6 +11,7 @@ pub mod mirrored_objects;
 pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;
+pub mod target_only_columns;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -412,7 +413,8 @@ impl ReverseReplication {
 pub struct InstalledBlocks {
     /// The longest time for which that made one table of the old side unavailable.
     pub blocked_ms: u64,
-    /// The new side's tables that are not part of the job, and must not be replicated back.
+    /// The new side's tables that are not part of the job, and must not be replicated back. Also lists
+    /// such columns: see [`target_only_columns`].
     pub unrelated_tables: Vec<String>,
 }
 

@@ -6,7 +6,7 @@ use super::wrong_state;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::Position;
-use crate::cutover::{ReverseReplication, reverse_replication_plan};
+use crate::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
 use crate::protocol::task::TaskKind;
 use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::cdc::resync::is_lost_position;
@@ -95,13 +95,20 @@ impl State {
         };
         cutover.reverse = Some(JobId(number));
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
-        let mut unrelated = Vec::new();
+        let (mut unrelated, mut columns) = (Vec::new(), Vec::new());
         if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
             reverse.owner = Some(job.uid.clone());
-            reverse.mirrors_schema = reverse_replication_plan::can_mirror_schema(&job.spec, plan);
             unrelated = std::mem::take(&mut switch.unrelated_tables);
+            columns = target_only_columns::take_entries(&mut unrelated);
+            // After a direction that did not mirror the schema, the two schemas may differ.
+            let may_differ =
+                plan.strategy.scopes_write_blocks && cutover.stream != id && !switch.mirrored;
+            reverse.mirrors_schema = columns.is_empty()
+                && !may_differ
+                && reverse_replication_plan::can_mirror_schema(&job.spec, plan);
         }
         let mut spec = job.reverse_spec(reverse);
+        target_only_columns::omit(&mut spec, &columns);
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);

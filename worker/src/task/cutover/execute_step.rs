@@ -147,6 +147,11 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         }
         unrelated_tables.extend(chosen);
     }
+    if prechecks::needs_reverse(ctx, step) {
+        for column in prechecks::find_target_only_columns(&old, &new).await? {
+            unrelated_tables.push(column.to_entry());
+        }
+    }
     Ok(InstalledBlocks {
         blocked_ms: u64::try_from(blocked.as_millis()).unwrap_or(u64::MAX),
         unrelated_tables,

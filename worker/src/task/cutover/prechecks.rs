@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
+use common::cutover::target_only_columns::{self, TargetOnlyColumn};
 use common::cutover::{
     CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
     reverse_replication_plan,
@@ -48,9 +49,6 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
     if !step.is_first {
         found.extend(Box::pin(check_later_moves(&old)).await?);
-    }
-    if step.is_first && needs_reverse(ctx, step) {
-        found.extend(Box::pin(check_extra_columns(&old, &new)).await?);
     }
     found.extend(Box::pin(probe::check(ctx, step, false)).await?);
     reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
@@ -227,16 +225,8 @@ async fn check_reverse_replication(
             failure,
         ))]);
     }
-    let reverse = ReverseReplication {
-        mirrors_schema: reverse_replication_plan::can_mirror_schema(job, plan),
-        ..ReverseReplication::new(ctx.lease.job, step.round, step.to.other())
-    };
-    let stream = reverse_replication_plan::replication_job_spec(
-        job,
-        plan,
-        |no| !step.dropped.contains(&no),
-        reverse,
-    );
+    let omitted = Box::pin(find_target_only_columns(old, new)).await?;
+    let stream = reverse_job_spec(ctx, step, &omitted)?;
     let request = CheckRequest {
         role: Role::Source,
         spec: stream.clone(),
@@ -254,7 +244,9 @@ async fn check_reverse_replication(
         })
         .collect();
     // The forward direction was already planned when the job started.
-    if named.is_empty() && step.to == Side::Target && reverse_replication_plan::converts_rows(plan)
+    if named.is_empty()
+        && step.to == Side::Target
+        && (!omitted.is_empty() || reverse_replication_plan::converts_rows(plan))
     {
         let planned = match Box::pin(plan_reverse_replication(&stream, old, new)).await {
             Err(error) if error.class == ErrorClass::Transient => return Err(error),
@@ -262,14 +254,18 @@ async fn check_reverse_replication(
         };
         named.push(reverse_replication_plan::check_reverse_plan(planned));
     }
+    named.extend(check_omitted_columns(&omitted));
     Ok(named)
 }
 
-/// Fails if the new side's tables have columns for which reverse replication has no place.
-async fn check_extra_columns(
+/// Returns the columns that reverse replication from the `new` side must omit.
+pub(super) async fn find_target_only_columns(
     old: &CutoverEndpoint,
     new: &CutoverEndpoint,
-) -> Result<Option<Check>> {
+) -> Result<Vec<TargetOnlyColumn>> {
+    if new.side == Side::Source {
+        return Ok(Vec::new());
+    }
     let by_place = |tables: Vec<TableSchema>| {
         BTreeMap::from_iter(tables.into_iter().map(|table| (table.place(), table)))
     };
@@ -281,33 +277,64 @@ async fn check_extra_columns(
     };
     let existing = by_place(new.connector.writable()?.definitions().await?);
     let mut extra = Vec::new();
-    for (source, target) in old.work.tables.iter().zip(&new.work.tables) {
+    for (source, planned) in old.work.tables.iter().zip(&new.work.tables) {
         let columns = existing
-            .get(&target.place())
+            .get(&planned.place())
             .into_iter()
-            .flat_map(TableSchema::copied_columns);
-        let unplanned = columns.filter(|column| !has(target, &column.name));
-        extra.extend(unplanned.map(|column| (source.place(), column.name.clone())));
+            .flat_map(|table| &table.columns);
+        for column in columns.filter(|column| !has(planned, &column.name)) {
+            extra.push((
+                source.place(),
+                TargetOnlyColumn::new(&planned.full_name(), &column.name),
+            ));
+        }
     }
     if !extra.is_empty() {
         // Both sides may have gained a column since planning.
         let current = by_place(old.connector.writable()?.definitions().await?);
-        extra.retain(|(table, name)| current.get(table).is_some_and(|table| !has(table, name)));
+        extra.retain(|(source, column)| {
+            current
+                .get(source)
+                .is_some_and(|table| !has(table, &column.name))
+        });
     }
-    let names = Vec::from_iter(extra.iter().map(|(table, name)| format!("{table}.{name}")));
-    let found = format!(
-        "only the target has the columns {}",
-        format_name_list(&names)
-    );
-    let check = Check::failed(
+    Ok(extra.into_iter().map(|(_, column)| column).collect())
+}
+
+fn check_omitted_columns(columns: &[TargetOnlyColumn]) -> Option<Check> {
+    let names = Vec::from_iter(columns.iter().map(|it| format!("{}.{}", it.table, it.name)));
+    let found = format!("only the target has {}", format_name_list(&names));
+    let check = Check::warning(
         "way-back-columns",
-        new.work.end,
-        Code::CutoverRefused,
+        CheckScope::Target,
+        Code::CheckFound,
         found,
     )
-    .means("reverse replication could not store their values on the source")
-    .fix("-- give both sides the same columns");
-    Ok((!names.is_empty()).then_some(check))
+    .means("neither these columns nor later schema changes are replicated to the source");
+    (!names.is_empty()).then_some(check)
+}
+
+/// Returns the reverse replication job that this attempt will create.
+fn reverse_job_spec(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    omitted: &[TargetOnlyColumn],
+) -> Result<JobSpec> {
+    let (job, plan) = (&ctx.job.spec, ctx.plan()?);
+    let reverse = ReverseReplication {
+        mirrors_schema: omitted.is_empty()
+            && detects_new_tables(step)
+            && reverse_replication_plan::can_mirror_schema(job, plan),
+        ..ReverseReplication::new(ctx.lease.job, step.round, step.to.other())
+    };
+    let mut stream = reverse_replication_plan::replication_job_spec(
+        job,
+        plan,
+        |no| !step.dropped.contains(&no),
+        reverse,
+    );
+    target_only_columns::omit(&mut stream, omitted);
+    Ok(stream)
 }
 
 /// Builds the plan for reverse replication from the current schemas of both sides.
