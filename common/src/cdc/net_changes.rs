@@ -74,6 +74,8 @@ pub struct TableChanges {
     /// Whether partial updates must not take effect before the commit, because later ones still
     /// identify other rows by the keys that these rows take.
     pub is_postponed: bool,
+    /// Whether the deleted rows only make room for others, and later non-strict updates restore them.
+    pub is_displacement: bool,
     /// In non-strict mode, the old key for each new key under which the target may already have the
     /// same row. The new keys are among the deletes.
     pub old_keys: BTreeMap<OwnedRow, OwnedRow>,
@@ -89,6 +91,7 @@ impl From<NetChanges> for TableChanges {
             net,
             is_partial: false,
             is_postponed: false,
+            is_displacement: false,
             old_keys: BTreeMap::new(),
             lacks_indexes: false,
         }

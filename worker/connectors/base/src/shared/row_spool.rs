@@ -73,6 +73,11 @@ impl RowSpool {
         Ok(removed.map(|cells| decode(&cells).split_off(row.len())))
     }
 
+    pub(crate) fn has_table(&mut self, table: TableNo) -> Result<bool> {
+        let sql = "SELECT 1 FROM spool WHERE table_no = ?1";
+        Ok(self.rows > 0 && self.run(|db| db.prepare_cached(sql)?.exists([table.0]))?)
+    }
+
     /// Removes every row of `table`.
     pub fn clear(&mut self, table: TableNo) -> Result<()> {
         self.rows -=

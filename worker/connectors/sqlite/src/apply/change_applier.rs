@@ -79,7 +79,7 @@ impl SqliteApplier {
             self.session.begin_write(wait).await?;
             self.in_transaction = true;
             self.wide_appliers.clear();
-            self.postponed = PendingInserts::default();
+            self.postponed.end_transaction();
             // A write block may have been installed since the last transaction.
             self.bypasses_block =
                 write_block_and_sequences::begin_bypass(&mut self.session).await?;

@@ -146,15 +146,11 @@ impl DisplacingApplier {
             displaced.remove(&deleted);
         }
         if !displaced.is_empty() {
-            let deletion = NetChanges {
-                table: changes.table,
-                truncate: false,
-                deletes: to_batch(key.len(), &displaced),
-                inserts: RowBatch::new(changes.inserts.columns()),
-                patches: Vec::new(),
-                strict: false,
-            };
-            self.inner.apply(deletion).await?;
+            let mut deletion =
+                TableChanges::new(changes.table, key.len(), changes.inserts.columns(), false);
+            deletion.net.deletes = to_batch(key.len(), &displaced);
+            deletion.is_displacement = true;
+            self.inner.apply_changes(vec![deletion], None).await?;
         }
         Ok(())
     }

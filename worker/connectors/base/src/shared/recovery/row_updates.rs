@@ -61,11 +61,46 @@ pub trait UpdateTarget: Send {
 pub struct PendingInserts {
     rows: RowSpool,
     strict: bool,
+    /// The keys and target-only values of [displaced](TableChanges::is_displacement) rows.
+    displaced: RowSpool,
 }
 
 impl PendingInserts {
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
+    }
+
+    /// Discards the rows of a transaction that has ended. Displaced rows return in a later one.
+    pub fn end_transaction(&mut self) {
+        self.rows = RowSpool::default();
+    }
+
+    /// Saves the target-only values of the rows that `changes` displace, or forgets those of the
+    /// rows that they delete.
+    async fn track_displaced(
+        &mut self,
+        target: &mut dyn UpdateTarget,
+        changes: &TableChanges,
+    ) -> BatchResult<()> {
+        let table = changes.net.table;
+        if changes.net.truncate {
+            self.displaced.clear(table)?;
+        }
+        let lookup = [(table, split_rows(&changes.net.deletes))];
+        for key in &lookup[0].1 {
+            self.displaced.remove(table, &own_cells(key))?;
+        }
+        if changes.is_displacement && target.widen(&[table]).await?.contains(&table) {
+            let found = target.find_rows(&lookup, true).await?;
+            for (index, values) in found.into_iter().flatten() {
+                let cells = lookup[0].1[index].iter().flatten();
+                let key = Vec::from_iter(cells.map(|cell| String::from_utf8_lossy(cell)));
+                tracing::info!(%table, ?key, "holding the target-only values of a displaced row");
+                self.displaced
+                    .push_with(table, &own_cells(&lookup[0].1[index]), &values)?;
+            }
+        }
+        Ok(())
     }
 
     fn push(
@@ -104,9 +139,14 @@ pub async fn apply(
 ) -> BatchResult<()> {
     let (mut ready, mut reinserted) = (Vec::new(), Vec::new());
     for changes in batch {
+        let has_displaced = postponed.displaced.has_table(changes.net.table)?;
+        if has_displaced || changes.is_displacement {
+            postponed.track_displaced(target, &changes).await?;
+        }
+        let must_reinsert = changes.is_postponed || has_displaced;
         let in_table = |error| BatchError::in_table(changes.net.table, error);
         if changes.updates.is_empty()
-            || (!changes.is_postponed && target.updates_in_place(&changes).map_err(in_table)?)
+            || (!must_reinsert && target.updates_in_place(&changes).map_err(in_table)?)
         {
             ready.push(changes);
         } else {
@@ -174,6 +214,10 @@ async fn insert_missing_rows(
         match_existing_rows(&mut batch[at], &existing);
     }
     Ok(())
+}
+
+fn own_cells(row: &[Option<&[u8]>]) -> OwnedRow {
+    row.iter().map(|cell| cell.map(Box::from)).collect()
 }
 
 fn borrow_cells(row: &OwnedRow) -> RowCells<'_> {
@@ -244,9 +288,11 @@ async fn reinsert(
                 postponed.push(&later, &row, Vec::new())?;
             }
         } else {
-            let mut pending = PendingInserts::default();
-            delete_updated_rows(target, changes, is_wide, &mut pending).await?;
-            pending.insert_all(target).await?;
+            // These rows return at once, unlike those that wait for the commit.
+            let waiting = (std::mem::take(&mut postponed.rows), postponed.strict);
+            delete_updated_rows(target, changes, is_wide, postponed).await?;
+            postponed.insert_all(target).await?;
+            (postponed.rows, postponed.strict) = waiting;
         }
         remaining.push(later);
     }
@@ -282,7 +328,12 @@ async fn delete_updated_rows(
         }
         let (mut deletion, mut wide_deletion) = (empty.clone(), None);
         for (key, row) in keys.iter().zip(rows) {
-            let values = stored.get_mut(&key).and_then(Vec::pop).unwrap_or_default();
+            let displaced = pending.displaced.take(table, &own_cells(key))?;
+            let values = stored
+                .get_mut(&key)
+                .and_then(Vec::pop)
+                .or(displaced)
+                .unwrap_or_default();
             if values.is_empty() || target.has_key(table) {
                 deletion.net.deletes.push_cells(key);
             } else {

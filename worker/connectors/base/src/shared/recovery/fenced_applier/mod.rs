@@ -286,7 +286,7 @@ impl<E: ApplyBackend> FencedApplier<E> {
     async fn end_transaction(&mut self, statement: &str) -> Result<()> {
         self.changed_tables.clear();
         self.wide_tables.clear();
-        self.postponed = PendingInserts::default();
+        self.postponed.end_transaction();
         if std::mem::take(&mut self.transaction).is_open
             && let Some((session, ..)) = &mut self.connection
         {
