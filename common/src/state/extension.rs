@@ -62,6 +62,7 @@ impl State {
             source_origin: origin
                 .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
+            is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.rewrite.unrepaired_tables.clone(),
         }
     }

@@ -20,6 +20,8 @@ pub struct PlannedChanges {
     target_rows: u64,
     deleted: u64,
     inserted: u64,
+    #[serde(default)]
+    overwritten: u64,
 }
 
 impl PlannedChanges {
@@ -28,6 +30,7 @@ impl PlannedChanges {
             target_rows,
             deleted: counts.extra,
             inserted: counts.missing,
+            overwritten: counts.different,
         }
     }
 
@@ -35,6 +38,7 @@ impl PlannedChanges {
         self.target_rows += other.target_rows;
         self.deleted += other.deleted;
         self.inserted += other.inserted;
+        self.overwritten += other.overwritten;
     }
 
     /// Returns the number of rows that the table loses, and that it has.
@@ -96,10 +100,35 @@ pub fn check<'a>(
         "matching the source would delete more than {DELETED_PERCENT_MAX}% of a table: {}",
         excess.join(", ")
     );
+    Err(refusal(spec, what))
+}
+
+/// Fails if an adoption would delete or overwrite most of the target's rows, because only equal rows
+/// show that the databases belong together. All tables count together, since every row of one busy
+/// table may have changed since a dump.
+pub(crate) fn check_adoption<'a>(
+    spec: &JobSpec,
+    tables: impl Iterator<Item = (&'a TablePlan, PlannedChanges)>,
+) -> Result<(), Failure> {
+    let mut total = PlannedChanges::default();
+    for (_, changes) in tables.filter(|(table, _)| !table.has_incomparable_column()) {
+        total.merge(changes);
+    }
+    let (lost, rows) = (total.deleted + total.overwritten, total.target_rows);
+    if lost <= DELETED_ROWS_MAX.max(rows / 2) {
+        return Ok(());
+    }
+    let what =
+        format!("matching the source would delete or overwrite {lost} of the target's {rows} rows");
+    Err(refusal(spec, what))
+}
+
+/// Returns a failure that `--allow-mass-delete` overrides.
+fn refusal(spec: &JobSpec, what: String) -> Failure {
     let mut failure = Failure::new(Code::TargetActive, what)
         .fix("check that the source is the database that applications write to");
     failure
         .fixes
-        .extend(spec.override_advice("to delete these rows", "--allow-mass-delete"));
-    Err(failure)
+        .extend(spec.override_advice("to discard these rows", "--allow-mass-delete"));
+    failure
 }

@@ -7,7 +7,8 @@ use std::time::UNIX_EPOCH;
 
 use serde_json::{Value, json};
 use test_support::oracle::row_diff;
-use test_support::processes::sterna_command::{CommandOutput, Sterna};
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 use super::{ACCEPT, verify};
@@ -99,7 +100,11 @@ async fn resync(kind: Kind) {
         lab.dir.path(),
         &["check", &target.url, &source.url, "--resync"],
     );
-    let check = check.env("STERNA_SAVED_ROWS_DIR", UNUSABLE_DIRECTORY);
+    let mut check = check.env("STERNA_SAVED_ROWS_DIR", UNUSABLE_DIRECTORY);
+    // A job leaves no trace on a MariaDB source.
+    if kind != Kind::Mariadb {
+        check = check.env("XDG_STATE_HOME", &lab.dir.file("another-user"));
+    }
     let checked = check
         .superuser("each test account serves one side")
         .run()
@@ -239,4 +244,35 @@ async fn table_partitions_share_the_deletion_limit() {
     let refused = adopt("--resync").run().await;
     assert_refused(&refused, ["ST3009", "150 of 150"], &target).await;
     adopt("--cancel").run().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adoption_does_not_overwrite_most_rows() {
+    let (lab, source, target) = databases(Kind::Sqlite, Kind::Sqlite).await;
+    source.exec(&["ALTER TABLE large ADD COLUMN n INT"]).await;
+    lab.copy(&source, &target, &[]).await;
+    target.exec(&["UPDATE large SET n = 1"]).await;
+    let refused = lab.clone(&source, &target, &["--resync"]).run().await;
+    assert_refused(&refused, ["ST3009", "overwrite 300"], &target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adoption_stops_if_the_target_is_being_written() {
+    let (lab, source, target) = databases(Kind::Sqlite, Kind::Sqlite).await;
+    target.exec(&["PRAGMA journal_mode = WAL"]).await;
+    target.exec(&TABLES).await;
+    // Only a read that returns rows reaches the fault point.
+    source.exec(&["DELETE FROM small"]).await;
+    let hold = FaultHold::new();
+    let adopt = lab
+        .clone(&source, &target, &["--resync", "-t", "small"])
+        .env("STERNA_LOG", "warn");
+    let mut adopt = adopt.env("STERNA_FAULT", &hold.at("verify-midway")).spawn();
+    adopt.wait_output("fault point stalls", short_wait()).await;
+    target
+        .exec(&["UPDATE small SET v = 'z' WHERE id = 3"])
+        .await;
+    hold.release();
+    let refused = adopt.finish(short_wait()).await;
+    assert_refused(&refused, ["ST3009", "is writing"], &target).await;
 }

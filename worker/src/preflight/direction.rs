@@ -75,8 +75,7 @@ async fn find_opposite_job(
     known: &[JobUid],
 ) -> Result<Option<JobUid>> {
     let mut candidates = known.to_vec();
-    let slots = target.followable()?.kept().await?;
-    candidates.extend(slots.into_iter().map(|slot| slot.job));
+    candidates.extend(target.followable()?.capturing_jobs().await?);
     for job in candidates {
         if !source.writable()?.job_records(&job).await?.has_fence {
             continue;

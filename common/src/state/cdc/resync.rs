@@ -430,6 +430,7 @@ impl Job {
                 }
             }
             (ResyncTask::Seal { .. }, TaskResult::Done) => {
+                self.rewrite.has_adopted = self.spec.adopt;
                 self.rewrite.unrepaired_tables = self.apart.aside.keys().copied().collect();
                 let resync = self.resync_mut();
                 resync.step = ResyncStep::Replaying;

@@ -23,6 +23,9 @@ pub(crate) struct RewritePlan {
     /// Whether the job started the resync itself.
     pub is_automatic: bool,
     is_approved: bool,
+    /// Whether the repairs of the job's adoption have ended, so that later resyncs rely on lineage.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_adopted: bool,
     /// The compared parts that await the second pass, by lane or range number.
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
     /// The totals of the parts that need no second pass.
@@ -42,6 +45,7 @@ impl RewritePlan {
     pub fn restart(&mut self, is_automatic: bool) {
         *self = RewritePlan {
             is_automatic,
+            has_adopted: self.has_adopted,
             notes: std::mem::take(&mut self.notes),
             ..RewritePlan::default()
         };
@@ -176,7 +180,12 @@ impl Job {
                 let totals = BTreeMap::from_iter(totals);
                 let changes = (0..).map(|no| totals.get(&TableNo(no)).copied().unwrap_or_default());
                 let tables = plan.tables.iter().zip(changes);
-                deletion_limit::check(&self.spec, tables)
+                deletion_limit::check(&self.spec, tables.clone())?;
+                let is_preview = self.extension.preview == Some(RewritePreview::Adoption);
+                if is_preview || (self.spec.adopt && !self.rewrite.has_adopted) {
+                    deletion_limit::check_adoption(&self.spec, tables)?;
+                }
+                Ok(())
             }
             _ => Ok(()),
         }

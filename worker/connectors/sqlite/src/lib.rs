@@ -584,6 +584,13 @@ impl CdcSource for SqliteConnector {
         cdc::log_state(&self.path, job, position).await
     }
 
+    async fn capturing_jobs(&self) -> Result<Vec<JobUid>> {
+        if !self.exists().await? {
+            return Ok(Vec::new());
+        }
+        cdc::capturing_jobs(&self.path).await
+    }
+
     async fn lineage(&self, origin: &SourceOrigin) -> Result<Lineage> {
         cdc::lineage(&self.path, origin).await
     }

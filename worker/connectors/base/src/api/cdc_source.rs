@@ -166,6 +166,11 @@ pub trait CdcSource: Send + Sync {
         Ok(())
     }
 
+    /// Returns the jobs of any Sterna cluster for which this source is known to capture changes.
+    async fn capturing_jobs(&self) -> Result<Vec<JobUid>> {
+        Ok(self.kept().await?.into_iter().map(|it| it.job).collect())
+    }
+
     /// Lists the CDC resources, such as replication slots, that jobs of any Sterna cluster have on
     /// this source.
     async fn kept(&self) -> Result<Vec<CdcResource>> {

@@ -419,6 +419,22 @@ pub async fn log_position(path: &Path, text: &str) -> Result<StartPosition> {
     }
 }
 
+/// Implements `CdcSource::capturing_jobs`.
+pub async fn capturing_jobs(path: &Path) -> Result<Vec<JobUid>> {
+    let mut session = open_session(path, OpenMode::Read).await?;
+    let mut jobs = Vec::new();
+    if has_change_table(&mut session).await? {
+        for row in session
+            .query("SELECT job FROM sterna_log", args([]))
+            .await?
+        {
+            jobs.push(JobUid(cell(&row, 0)?));
+        }
+    }
+    session.close().await;
+    Ok(jobs)
+}
+
 /// Implements `CdcSource::lineage`. Only the change table identifies a file, and it can be dropped.
 pub async fn lineage(path: &Path, origin: &SourceOrigin) -> Result<Lineage> {
     let mut session = open_session(path, OpenMode::Read).await?;

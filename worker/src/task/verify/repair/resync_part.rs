@@ -80,6 +80,9 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     saved_rows::ensure_possible(range, &counts)?;
     let saves = saved_rows::is_required(ctx, &counts);
     let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
+    if is_comparing && ctx.job.extension.is_adopting && counts.extra + counts.different > 0 {
+        Box::pin(ensure_target_is_idle(range, at_target)).await?;
+    }
     let note = match counts.differing() {
         0 => None,
         _ if is_comparing => return Ok(rewrite::comparison_report(at_target, counts, None)),
@@ -124,6 +127,23 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
         writer.fence().await?;
     }
     Ok(writer)
+}
+
+/// Fails if the target's rows have changed since they were `compared`, although no part has written.
+async fn ensure_target_is_idle(range: &RangeReader<'_>, compared: Digest) -> Result<()> {
+    if range.ctx.job.spec.overwrite_active_target
+        || hash_side(range, MonitoredSide::Target).await?.0.digest() == compared
+    {
+        return Ok(());
+    }
+    let what = format!(
+        "another session is writing to {} on the target",
+        range.table.target.full_name()
+    );
+    let failure = Failure::new(Code::TargetActive, what)
+        .fix("check whether source and target are swapped")
+        .fix("stop the writes to the target, and resume the job");
+    Err(Error::refused(failure))
 }
 
 fn unowned_rows_error(range: &RangeReader<'_>) -> Error {
