@@ -12,7 +12,8 @@ use connector_base::{Result, WriteBlockRequest};
 
 use super::flush_engine_logs;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX};
+use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::ddl::auto_increment::advance_by_insert;
 
 /// Maximum number of tables that are queried by name; with more, the whole database is queried. The
 /// server opens every queried table while writes are blocked.
@@ -200,7 +201,13 @@ pub async fn advance_next_values(
     let counters: BTreeMap<TableNo, u64> = counters.collect();
     let behind = lagging_counters(&mut session, host, work, &counters).await?;
     if !behind.is_empty() {
-        advance_by_insert(&mut session, host, work, &behind).await?;
+        work.current.still_ours().await?;
+        let wanted = Vec::from_iter(
+            behind
+                .iter()
+                .map(|(no, next)| (&work.tables[no.0 as usize], *next)),
+        );
+        advance_by_insert(&mut session, &host.database, &wanted).await?;
         // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
         // constraint.
         for (no, next) in lagging_counters(&mut session, host, work, &behind).await? {
@@ -257,40 +264,4 @@ async fn lagging_counters(
     };
     let behind = counters.iter().filter(|(no, next)| is_behind(no, **next));
     Ok(behind.map(|(no, next)| (*no, *next)).collect())
-}
-
-/// Advances each counter by inserting a row with the preceding value and rolling it back. The new
-/// counter survives the rollback and a crash. `ALTER TABLE` would take about 30 ms per table and
-/// wait for readers. Each table uses its own transaction, so a concurrent applier waits for at most
-/// one.
-async fn advance_by_insert(
-    session: &mut MysqlSession,
-    host: &MysqlHost,
-    work: &WriteBlockRequest,
-    behind: &BTreeMap<TableNo, u64>,
-) -> Result<()> {
-    // In non-strict mode, NOT NULL columns get implicit defaults.
-    let lax = format!("SET SESSION sql_mode = '{SQL_MODE_LAX}'");
-    session.run(&lax).await?;
-    work.current.still_ours().await?;
-    for (no, next) in behind {
-        let table = &work.tables[no.0 as usize];
-        let Some(column) = auto_increment_column(table) else {
-            continue;
-        };
-        let (name, column) = (table_name(&host.database, table), quote_ident(column));
-        let row = format!(
-            "BEGIN; INSERT INTO {name} ({column}) VALUES ({}); ROLLBACK",
-            next - 1
-        );
-        match session.run_all(&row, limits::STATEMENT_DEADLINE_MS).await {
-            Err(failed) if failed.number == 0 => return Err(failed.into()),
-            // The caller detects a rejected insert by reading the counter again.
-            _ => {}
-        }
-    }
-    session.run("ROLLBACK").await?;
-    let strict = format!("SET SESSION sql_mode = '{SQL_MODE}'");
-    session.run(&strict).await?;
-    Ok(())
 }

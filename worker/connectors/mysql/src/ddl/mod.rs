@@ -1,5 +1,6 @@
 //! Generates, tests and runs the DDL that creates tables and other objects on a target.
 
+pub(crate) mod auto_increment;
 pub(crate) mod create_objects;
 pub(crate) mod dry_run;
 pub(crate) mod indexes_and_keys;

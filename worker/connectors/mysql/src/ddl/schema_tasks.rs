@@ -50,7 +50,17 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
             register_session(&mut ddl, host, &work).await?;
-            indexes_and_keys::create_indexes(&mut ddl, database, &tables).await?;
+            if work.spec.shares_tables() {
+                indexes_and_keys::create_shared_indexes(
+                    &mut ddl,
+                    database,
+                    &tables,
+                    work.spec.has_filters(),
+                )
+                .await?;
+            } else {
+                indexes_and_keys::create_indexes(&mut ddl, database, &tables).await?;
+            }
         }
         TaskKind::ForeignKeys { .. } if work.spec.reload.is_some() => {
             register_session(&mut ddl, host, &work).await?;
