@@ -11,6 +11,7 @@ use common::schema::{ColumnDefault, TableSchema};
 use connector_base::{Result, WriteBlockRequest};
 
 use super::flush_engine_logs;
+use super::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::ddl::auto_increment::advance_by_insert;
@@ -210,14 +211,19 @@ pub async fn advance_next_values(
         advance_by_insert(&mut session, &host.database, &wanted).await?;
         // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
         // constraint.
+        let mut statements = Vec::new();
         for (no, next) in lagging_counters(&mut session, host, work, &behind).await? {
-            work.current.still_ours().await?;
-            let name = table_name(&host.database, &work.tables[no.0 as usize]);
-            let alter = format!("ALTER TABLE {name} AUTO_INCREMENT = {next}");
-            session
-                .run_with_timeout(&alter, limits::TRANSFER_DEADLINE_MS)
-                .await?;
+            let table = &work.tables[no.0 as usize];
+            let name = table_name(&host.database, table);
+            statements.push(TriggerStatement {
+                table: (
+                    database_of(&host.database, table).to_owned(),
+                    table.name.clone(),
+                ),
+                sql: format!("ALTER TABLE {name} AUTO_INCREMENT = {next}"),
+            });
         }
+        run_with_lock_retries(host, work, "advancing AUTO_INCREMENT", statements).await?;
     }
     if !counters.is_empty() {
         // A rolled-back insert is flushed only with the next commit, which may not happen before a
