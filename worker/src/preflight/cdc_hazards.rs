@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
+use common::cdc::foreign_key_cascade::Cascades;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan, build_plan, naming};
 use common::schema::{CanonicalType, Catalog, Column, TableSchema};
@@ -40,6 +41,7 @@ pub async fn check(
         _ => return Vec::new(),
     };
     let mut checks = Vec::from_iter(check_shared_keys(spec, &plan));
+    checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
         if keeps_tables(spec)
@@ -58,6 +60,51 @@ fn list_tables(plan: &Plan, applies: impl Fn(&TablePlan) -> bool) -> Option<Stri
     let tables = plan.tables.iter().filter(|table| applies(table));
     let names = Vec::from_iter(tables.map(|table| table.source.full_name()));
     (!names.is_empty()).then(|| format_name_list(&names))
+}
+
+/// Fails if a conversion keeps the target from evaluating a child table's filter. Warns about filtered
+/// tables within a chain of cascades, whose excluded rows the target cannot follow.
+async fn check_filtered_cascades(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Option<Check> {
+    let cascades = Cascades::of(&plan.tables);
+    let mut children = BTreeSet::from_iter(cascades.keys().iter().map(|key| key.child));
+    children.retain(|no| plan.table(*no).has_filter());
+    if children.is_empty() || source.followable().ok()?.logs_cascades().await.ok()? {
+        return None;
+    }
+    let (check, mut links) = ("filtered-cascades", Vec::new());
+    for no in children {
+        let name = plan.table(no).source.full_name();
+        if plan
+            .scope(spec, plan.table(no))
+            .target
+            .predicate()
+            .is_none()
+        {
+            let found =
+                format!("the filter of {name} does not identify the job's target rows in SQL");
+            return Some(
+                Check::failed(check, CheckScope::Both, Code::LogUnusable, found)
+                    .means("CDC cannot reproduce the cascades that the binlog omits")
+                    .fix("-- filter by a column that is copied unchanged, or exclude the table"),
+            );
+        }
+        if cascades.to(no).next().is_some() {
+            links.push(name);
+        }
+    }
+    (!links.is_empty()).then(|| {
+        let found = format!(
+            "cascades pass through filtered tables: {}",
+            format_name_list(&links)
+        );
+        Check::warning(check, CheckScope::Both, Code::LogUnusable, found)
+            .means("a cascade through an excluded row is missed, and only verification finds that")
+            .fix("-- make sure that the job's rows reference only rows that pass the filters")
+    })
 }
 
 fn check_shared_keys(spec: &JobSpec, plan: &Plan) -> Option<Check> {

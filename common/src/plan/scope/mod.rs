@@ -151,7 +151,7 @@ impl Plan {
 
 /// Returns a source table's filter if it can be expected, before planning, to identify the job's
 /// target rows in SQL.
-pub(crate) fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPredicate> {
+pub fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPredicate> {
     let rule = spec.rule_of(table)?;
     let filter = translation::translate_filter(rule.filter.as_ref()?, table)?;
     let unchanged = |test: &ColumnTest| {

@@ -46,6 +46,10 @@ pub async fn check_cdc_prerequisites(
     cache_global_variables(&mut session).await?;
     let mut found = check_server(&mut session, host, tables).await?;
     if found.is_none() {
+        found =
+            keyless_table_snapshot::check_shared_tables(&mut session, host, tables, spec).await?;
+    }
+    if found.is_none() {
         found = check_cdc_tables(&mut session, host, tables, spec).await?;
     }
     if let Some(failure) = &mut found

@@ -12,6 +12,7 @@ use crate::cdc::prerequisites;
 use crate::connection::amazon_rds;
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
+use crate::read::keyless_table_snapshot::check_shared_tables;
 
 /// Minimum recommended binlog retention, so that files are not purged before the copy and catch-up
 /// finish.
@@ -111,6 +112,18 @@ async fn check_binlog_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Chec
     let refused =
         prerequisites::check_cdc_privileges(&mut ctx.session, ctx.host, &ctx.request.tables)
             .await?;
+    let refused = match refused {
+        None => {
+            check_shared_tables(
+                &mut ctx.session,
+                ctx.host,
+                &ctx.request.tables,
+                &ctx.request.spec,
+            )
+            .await?
+        }
+        refused => refused,
+    };
     Ok(match refused {
         None => ctx.passed(name, "the user can read the binlog (tested)"),
         Some(failure) => failure_to_check(

@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits;
+use common::plan::scope::identifying_filter;
 use common::schema::TableSchema;
+use common::spec::job::JobSpec;
 use connector_base::{Error, Result, Role};
 use tokio::time::sleep;
 
@@ -60,6 +62,36 @@ pub async fn check_lock_privilege(
     if has_gtids(session).await? {
         return Ok(None);
     }
+    let failure = probe_lock(session, host, table, "has no key").await?;
+    Ok(failure.map(|it| it.fix(format!("-- or add a primary key to {}", table.name))))
+}
+
+/// Like [`check_lock_privilege`] for an append's tables of unknown ownership. GTIDs do not waive the
+/// check, because the rows of a failed append are hard to remove.
+pub(crate) async fn check_shared_tables(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    tables: &[TableSchema],
+    spec: &JobSpec,
+) -> Result<Option<Failure>> {
+    if session.info.mariadb || !spec.shares_tables() || !spec.purpose.is_migration() {
+        return Ok(None);
+    }
+    let shared = tables
+        .iter()
+        .find(|table| identifying_filter(spec, table).is_none());
+    match shared {
+        Some(table) => probe_lock(session, host, table, "is appended to a shared table").await,
+        None => Ok(None),
+    }
+}
+
+async fn probe_lock(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    table: &TableSchema,
+    why: &str,
+) -> Result<Option<Failure>> {
     let database = quote_ident(&host.database);
     let probe = format!("LOCK TABLES {database}.`sterna_no_table` READ");
     let failed = match session.run(&probe).await {
@@ -71,16 +103,14 @@ pub async fn check_lock_privilege(
         Err(failed) => failed,
     };
     let what = format!(
-        "table {} has no key, so it must be locked briefly when its copy starts, but LOCK \
+        "table {} {why}, so it must be locked briefly when its copy starts, but LOCK \
          TABLES failed: {}",
         table.name, failed.error.failure.what
     );
     let mut failure = Failure::new(Code::LogUnusable, what);
     let allows = lock_remedy(session, &host.database, failed.number).await?;
     failure.fixes.extend(allows);
-    Ok(Some(
-        failure.fix(format!("-- or add a primary key to {}", table.name)),
-    ))
+    Ok(Some(failure))
 }
 
 /// Returns the remedy for the error number of a failed `LOCK TABLES`, if one is known.

@@ -42,7 +42,7 @@ pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Resul
         .iter()
         .map(|key| &tables[key.child.0 as usize])
     {
-        // Only the plan shows whether a conversion keeps the target from evaluating the filter.
+        // Reloads and reverse replication are planned without the check `filtered-cascades`.
         let spec = &ctx.job.spec;
         let is_applied = spec.purpose.is_migration() && !spec.target.is_archive();
         if is_applied

@@ -42,15 +42,22 @@ pub async fn protect(
         if table.key.is_empty() {
             continue;
         }
-        let (_, foreign) = find_keys(session, table, &filter, written_keys(table, changes)).await?;
+        let written = written_keys(table, changes);
+        let deleted = BTreeSet::from_iter(to_rows(&changes.net.deletes));
+        if find_keys(session, table, &filter, &written | &deleted)
+            .await?
+            .1
+            .is_empty()
+        {
+            continue;
+        }
+        // Only the target knows which keys are equal, so it is asked which change met the row.
+        let (_, foreign) = find_keys(session, table, &filter, written).await?;
         if let Some(key) = foreign.first() {
             return Err(collision_error(table, key));
         }
-        let deleted = BTreeSet::from_iter(to_rows(&changes.net.deletes));
-        let (own, foreign) = find_keys(session, table, &filter, deleted).await?;
-        if !foreign.is_empty() {
-            changes.net.deletes = to_batch(table.key.len(), &own);
-        }
+        let (own, _) = find_keys(session, table, &filter, deleted).await?;
+        changes.net.deletes = to_batch(table.key.len(), &own);
     }
     Ok(())
 }
