@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::SchemaObject;
-use super::access_control::{AccessKind, AccessRule, PUBLIC, unquoted};
+use super::access_control::{AccessKind, AccessRule, PUBLIC};
 use super::access_limits::{AccessLimits, Securable, source_grant};
 use crate::cdc::refresh_planned_objects::former_objects;
 use crate::plan::Plan;
@@ -24,7 +24,7 @@ pub struct SharedAccess {
     granted: BTreeSet<Privilege>,
     /// Those of `granted` that the source no longer has.
     revoked: BTreeSet<Privilege>,
-    /// The target tables whose row-level security the source enabled after planning.
+    /// The target tables on which the job has enabled row-level security during CDC.
     secured: BTreeSet<String>,
 }
 
@@ -70,15 +70,15 @@ impl SharedAccess {
     }
 
     /// Returns the statements for the row-level security that the plan does not have, given the
-    /// source's current `objects` and the full names of its `tables`.
+    /// current `objects` of source and target, and the full names of the source's `tables`.
     pub fn update_row_security(
         &mut self,
         plan: &Plan,
         spec: &JobSpec,
         tables: &BTreeSet<String>,
-        objects: &[SchemaObject],
+        objects: [&[SchemaObject]; 2],
     ) -> Vec<String> {
-        let [planned, current] = [former_objects(plan), objects]
+        let [planned, current, existing] = [former_objects(plan), objects[0], objects[1]]
             .map(|objects| AccessLimits::default().with_row_security(objects, spec));
         let (lexis, mut statements) = (&plan.target.engine.facts().lexis, Vec::new());
         for table in &plan.tables {
@@ -90,7 +90,8 @@ impl SharedAccess {
             let parts = table.target.schema.iter().chain([&table.target.name]);
             let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
             let action = if current.has_row_security(&table.source) {
-                self.secured.insert(name.clone()).then_some("ENABLE")
+                let is_open = !existing.has_row_security(&table.target);
+                (is_open && self.secured.insert(name.clone())).then_some("ENABLE")
             } else {
                 self.secured.remove(&name).then_some("DISABLE")
             };
@@ -104,16 +105,11 @@ impl SharedAccess {
 
 /// Returns the privileges among the target's `rules` that concern a table or a planned object.
 fn job_privileges(plan: &Plan, rules: &[AccessRule]) -> BTreeSet<Privilege> {
-    // Rules qualify names and argument types, which planned objects may not.
-    let bare = |name: &str| {
-        let name = name.split('(').next().unwrap_or_default();
-        unquoted(name.rsplit(['.', ' ']).next().unwrap_or_default())
-    };
-    let planned = BTreeSet::from_iter(plan.objects.iter().map(|object| bare(&object.name)));
+    let planned = BTreeSet::from_iter(plan.objects.iter().map(|object| bare_name(&object.name)));
     let mut held = BTreeSet::new();
     for rule in rules {
         if rule.kind == AccessKind::Privilege
-            && (rule.table.is_some() || planned.contains(&bare(&rule.object)))
+            && (rule.table.is_some() || planned.contains(&bare_name(&rule.object)))
             && let Some(grant) = source_grant(rule)
         {
             let names = grant.privileges.into_iter();
@@ -121,4 +117,14 @@ fn job_privileges(plan: &Plan, rules: &[AccessRule]) -> BTreeSet<Privilege> {
         }
     }
     held
+}
+
+/// Returns an object's name without its kind, schema and arguments, which rules and planned objects
+/// spell differently.
+pub fn bare_name(name: &str) -> String {
+    let name = name.split('(').next().unwrap_or_default();
+    name.rsplit(['.', ' '])
+        .next()
+        .unwrap_or_default()
+        .replace(['"', '`'], "")
 }

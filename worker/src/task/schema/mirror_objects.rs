@@ -82,7 +82,7 @@ async fn sync(ctx: &TaskContext, wanted: &[SchemaObject], has_reloaded: bool) ->
         }
         run_ddl(ctx, changes).await?;
     }
-    Box::pin(saved_access::restore_grants(ctx)).await
+    Box::pin(saved_access::restore_grants(ctx, wanted)).await
 }
 
 async fn run_ddl(ctx: &TaskContext, objects: Vec<SchemaObject>) -> Result<()> {

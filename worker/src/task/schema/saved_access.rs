@@ -7,18 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cdc::{Checkpoint, FollowMode};
+use common::cutover::mirrored_objects::restricts_rows;
 use common::plan::Plan;
 use common::protocol::task::TaskKind;
-use common::schema::TableSchema;
-use common::schema::access_changes::SharedAccess;
+use common::schema::access_changes::{SharedAccess, bare_name};
 use common::schema::access_control::{AccessKind, AccessRule, rules_for_job};
+use common::schema::{SchemaObject, TableSchema};
 use connector_base::api::access_control::{AccessMode, AccessRequest};
 use connector_base::api::change_stream_and_applier::SAVED_ACCESS_LANE;
-use connector_base::{Error, Inspection, Result, TargetApplier};
+use connector_base::{Error, Inspection, Result, Role, TargetApplier};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::lane_session;
+use crate::task::row_scope;
 
 /// The owner and privileges of each object, by its name in SQL.
 type ObjectRules = BTreeMap<String, Vec<AccessRule>>;
@@ -123,14 +125,27 @@ pub async fn replicate_restrictions(
     let mut row = AccessRow::open(ctx).await?;
     let shared = &mut row.access.shared;
     let tables = BTreeSet::from_iter(source.tables.iter().map(TableSchema::full_name));
-    let mut statements = shared.update_row_security(&plan, &ctx.job.spec, &tables, &source.objects);
+    let (target, spec, mut existing) = (ctx.target()?, &ctx.job.spec, Vec::new());
+    if source.objects.iter().any(|it| restricts_rows(&it.kind)) {
+        existing = target.inspect(Role::Source, spec).await?.objects;
+    }
+    let mut statements =
+        shared.update_row_security(&plan, spec, &tables, [&source.objects, &existing]);
+    let required = statements.len();
     statements.extend(update_privileges(ctx, &plan, shared).await?);
     if !statements.is_empty() {
+        for table in &plan.tables {
+            let scope = row_scope::table_scope(ctx, table)?;
+            if row_scope::may_hold_foreign_rows(&*target, table, &scope.target).await? {
+                tracing::warn!(lease = %ctx.lease, ?statements, "changes of access are not replicated, because other tenants use the target");
+                return Ok(());
+            }
+        }
         tracing::info!(lease = %ctx.lease, ?statements, "replicating changes of access");
-        let objects = Vec::from_iter(statements.into_iter().map(|sql| {
+        let objects = Vec::from_iter(statements.into_iter().enumerate().map(|(at, sql)| {
             let mut object = AccessRule::new(AccessKind::Privilege, "", "", sql).to_object();
             // The target may lack the role. A cutover's checks name what remains different.
-            object.optional = true;
+            object.optional = at >= required;
             object
         }));
         ctx.run_ddl_with(TaskKind::Objects, Vec::new(), objects)
@@ -170,8 +185,9 @@ pub async fn save_grants(ctx: &TaskContext) -> Result<()> {
     row.save().await
 }
 
-/// Restores what [`save_grants`] has saved. The rules of objects that are still missing stay saved.
-pub async fn restore_grants(ctx: &TaskContext) -> Result<()> {
+/// Restores what [`save_grants`] has saved. The rules of `wanted` objects that are still missing
+/// stay saved.
+pub async fn restore_grants(ctx: &TaskContext, wanted: &[SchemaObject]) -> Result<()> {
     if !keeps_grants(ctx)? {
         return Ok(());
     }
@@ -184,6 +200,10 @@ pub async fn restore_grants(ctx: &TaskContext) -> Result<()> {
         let saved = row.access.replaced.remove(&object);
         rules.extend(saved.filter(|saved| *saved != current).unwrap_or_default());
     }
+    let wanted = BTreeSet::from_iter(wanted.iter().map(|object| bare_name(&object.name)));
+    row.access
+        .replaced
+        .retain(|object, _| wanted.contains(&bare_name(object)));
     if !rules.is_empty() {
         let request = AccessRequest {
             rules,

@@ -100,7 +100,7 @@ async fn swap_tables<'a>(
             drop(buffer);
             let mut buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
             buffer.table_editor().abort_swap().await?;
-            Box::pin(saved_access::restore_grants(ctx)).await?;
+            Box::pin(saved_access::restore_grants(ctx, &ctx.plan()?.objects)).await?;
         }
         return Err(error);
     }
