@@ -10,6 +10,7 @@ pub mod policy;
 pub mod preflight;
 pub mod replication_slot_admin;
 mod runtime;
+mod stored_tables;
 pub mod task;
 mod throttle;
 mod timers;

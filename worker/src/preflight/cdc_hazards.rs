@@ -1,17 +1,19 @@
 //! Warns about changes that CDC cannot apply faithfully, because the change log says too little.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::Cascades;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, TablePlan, build_plan, naming};
-use common::schema::{CanonicalType, Catalog, Column, TableSchema};
+use common::plan::{Plan, TablePlan, build_plan};
+use common::schema::{CanonicalType, Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::Expression;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
+
+use crate::stored_tables::{TargetTables, unwritten_columns};
 
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
@@ -45,11 +47,10 @@ pub async fn check(
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
         if keeps_tables(spec)
-            && let Ok(target) = target.writable()
+            && let Ok(existing) = TargetTables::read(target, spec).await
         {
-            let existing = target.definitions().await.unwrap_or_default();
-            checks.extend(check_target_only_columns(&existing, spec, &plan));
-            checks.extend(check_target_only_children(&existing, spec, &plan));
+            checks.extend(check_target_only_columns(&existing, &plan));
+            checks.extend(check_target_only_children(&existing, &plan));
         }
     }
     checks
@@ -175,27 +176,14 @@ async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Ch
     (!fixes.is_empty()).then(|| with_fixes(check.means(impact), fixes))
 }
 
-/// Returns the schema and name of a target table.
-fn qualified(spec: &JobSpec, schema: Option<&String>, name: &str) -> (Option<String>, String) {
-    let default = || naming::default_schema(&spec.target);
-    (schema.cloned().or_else(default), name.to_owned())
-}
-
-fn check_target_only_children(
-    existing: &[TableSchema],
-    spec: &JobSpec,
-    plan: &Plan,
-) -> Option<Check> {
-    let name = |table: &TableSchema| qualified(spec, table.schema.as_ref(), &table.name);
-    let written = BTreeSet::from_iter(plan.tables.iter().map(|table| name(&table.target)));
-    let children = existing.iter().filter(|table| {
-        !written.contains(&name(table))
+fn check_target_only_children(existing: &TargetTables, plan: &Plan) -> Option<Check> {
+    let written = plan.tables.iter().filter_map(|table| existing.find(table));
+    let written = BTreeSet::from_iter(written.map(TableSchema::place));
+    let children = existing.all().filter(|table| {
+        !written.contains(&table.place())
             && table.foreign_keys.iter().any(|key| {
-                written.contains(&qualified(
-                    spec,
-                    key.references_schema.as_ref(),
-                    &key.references_table,
-                ))
+                let parent = existing.named(key.references_schema.as_ref(), &key.references_table);
+                parent.is_some_and(|parent| written.contains(&parent.place()))
             })
     });
     let names = Vec::from_iter(children.map(TableSchema::full_name));
@@ -221,21 +209,11 @@ fn check_target_only_children(
     )
 }
 
-fn check_target_only_columns(
-    existing: &[TableSchema],
-    spec: &JobSpec,
-    plan: &Plan,
-) -> Option<Check> {
-    let name = |table: &TableSchema| qualified(spec, table.schema.as_ref(), &table.name);
-    let existing = BTreeMap::from_iter(existing.iter().map(|table| (name(table), table)));
+fn check_target_only_columns(existing: &TargetTables, plan: &Plan) -> Option<Check> {
     let is_wider = |table: &TablePlan| {
-        let is_unwritten = |column: &Column| {
-            !table
-                .written()
-                .any(|it| it.name.eq_ignore_ascii_case(&column.name))
-        };
-        let found = existing.get(&name(&table.target));
-        found.is_some_and(|found| found.copied_columns().any(is_unwritten))
+        existing
+            .find(table)
+            .is_some_and(|stored| !unwritten_columns(table, stored).is_empty())
     };
     let names = list_tables(plan, is_wider)?;
     let partitioned = list_tables(plan, |table| {

@@ -16,6 +16,7 @@ use super::saved_rows;
 use super::staged_rows::StagedRows;
 use crate::runtime::saved_row_store::SavedRowKind;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_comparison::hash_side;
@@ -31,7 +32,7 @@ pub async fn before_swap(
     if tables.is_empty() || (overrides.allow_mass_delete && overrides.no_save_rows) {
         return Ok(None);
     }
-    let existing = saved_rows::TargetTables::read(ctx).await?;
+    let existing = TargetTables::read(&*ctx.target()?, &ctx.job.spec).await?;
     let mut changes = Vec::new();
     for (live, staging) in tables {
         let Some(stored) = existing.find(live) else {
@@ -90,7 +91,7 @@ fn swap_readers<'a>(
             .map(|(format, column)| (format.clone(), column.clone()))
             .unzip();
     old.table.shaped = Some(formats);
-    old.target_only_columns = saved_rows::unwritten_columns(live, stored);
+    old.target_only_columns = unwritten_columns(live, stored);
     let columns: Vec<Option<usize>> = { old.table.written().chain(&old.target_only_columns) }
         .map(|column| staging.written().position(|it| is_same(it, column)))
         .collect();

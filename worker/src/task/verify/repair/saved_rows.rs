@@ -2,14 +2,12 @@
 //! They may be the last copy of acknowledged commits, so they include the columns that only the
 //! target has.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use common::base::error_code::{Code, Failure};
-use common::plan::{TablePlan, naming};
-use common::schema::{CanonicalType, CellForm, Column, TableSchema};
+use common::schema::{CanonicalType, CellForm, Column};
 use common::verify::DifferenceCounts;
 use common::verify::checksum::CellEncoding;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
@@ -20,6 +18,7 @@ use super::staged_rows::{RowFile, next_batch};
 use crate::runtime::loaded_job::TargetOnlyColumns;
 use crate::runtime::saved_row_store::{self, DIRECTORY_VARIABLE, LIMIT_VARIABLE, SavedRowKind};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
 
@@ -35,60 +34,13 @@ pub async fn target_only_columns(range: &RangeReader<'_>) -> Result<Vec<Column>>
 }
 
 async fn read_target_only_columns(ctx: &TaskContext) -> Result<TargetOnlyColumns> {
-    let (plan, existing) = (ctx.whole_plan().await?, TargetTables::read(ctx).await?);
+    let (plan, target) = (ctx.whole_plan().await?, ctx.target()?);
+    let existing = TargetTables::read(&*target, &ctx.job.spec).await?;
     let tables = plan.tables.iter().filter_map(|table| {
         let columns = unwritten_columns(table, existing.find(table)?);
         Some((table.target.full_name(), columns))
     });
     Ok(tables.collect())
-}
-
-pub fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<Column> {
-    let is_unwritten = |column: &&Column| {
-        !table
-            .written()
-            .any(|it| it.name.eq_ignore_ascii_case(&column.name))
-    };
-    stored
-        .copied_columns()
-        .filter(is_unwritten)
-        .cloned()
-        .collect()
-}
-
-/// The current definitions of the target's tables.
-pub struct TargetTables {
-    default_schema: Option<String>,
-    by_name: BTreeMap<(Option<String>, String), TableSchema>,
-}
-
-impl TargetTables {
-    pub async fn read(ctx: &TaskContext) -> Result<TargetTables> {
-        let mut tables = TargetTables {
-            default_schema: naming::default_schema(&ctx.job.spec.target),
-            by_name: BTreeMap::new(),
-        };
-        let target = ctx.target()?;
-        for table in target.writable()?.definitions().await? {
-            let name = tables.name(&table);
-            tables.by_name.insert(name, table);
-        }
-        Ok(tables)
-    }
-
-    fn name(&self, table: &TableSchema) -> (Option<String>, String) {
-        let schema = table.schema.as_ref().or(self.default_schema.as_ref());
-        (schema.cloned(), table.name.clone())
-    }
-
-    pub fn find(&self, table: &TablePlan) -> Option<&TableSchema> {
-        let (schema, name) = self.name(&table.target);
-        // A server may store names in lowercase.
-        let folded = (schema.clone(), name.to_lowercase());
-        self.by_name
-            .get(&(schema, name))
-            .or_else(|| self.by_name.get(&folded))
-    }
 }
 
 pub fn is_required(ctx: &TaskContext, counts: &DifferenceCounts) -> bool {

@@ -1,0 +1,57 @@
+//! Finds the current definitions of planned tables in a database that the job writes.
+
+use std::collections::BTreeMap;
+
+use common::plan::{TablePlan, naming};
+use common::schema::{Column, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::{Connector, Result};
+
+/// The tables that exist on the job's target.
+pub struct TargetTables {
+    default_schema: Option<String>,
+    by_name: BTreeMap<(Option<String>, String), TableSchema>,
+}
+
+impl TargetTables {
+    pub async fn read(target: &dyn Connector, spec: &JobSpec) -> Result<TargetTables> {
+        let (default_schema, mut by_name) = (naming::default_schema(&spec.target), BTreeMap::new());
+        for table in target.writable()?.definitions().await? {
+            let schema = table.schema.as_ref().or(default_schema.as_ref()).cloned();
+            by_name.insert((schema, table.name.clone()), table);
+        }
+        Ok(TargetTables {
+            default_schema,
+            by_name,
+        })
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = &TableSchema> {
+        self.by_name.values()
+    }
+
+    pub fn find(&self, table: &TablePlan) -> Option<&TableSchema> {
+        self.named(table.target.schema.as_ref(), &table.target.name)
+    }
+
+    pub fn named(&self, schema: Option<&String>, name: &str) -> Option<&TableSchema> {
+        let schema = schema.or(self.default_schema.as_ref());
+        // A server may store names in lowercase.
+        let mut names = [name.to_owned(), name.to_lowercase()].into_iter();
+        names.find_map(|name| self.by_name.get(&(schema.cloned(), name)))
+    }
+}
+
+/// Returns the target-only columns of the `stored` table, except generated ones.
+pub fn unwritten_columns(table: &TablePlan, stored: &TableSchema) -> Vec<Column> {
+    let is_unwritten = |column: &&Column| {
+        !table
+            .written()
+            .any(|it| it.name.eq_ignore_ascii_case(&column.name))
+    };
+    stored
+        .copied_columns()
+        .filter(is_unwritten)
+        .cloned()
+        .collect()
+}
