@@ -186,10 +186,7 @@ async fn set_key_series(side: &Database, offset: u32, increment: u32) {
     side.exec(&[sql]).await;
 }
 
-/// Tenant 3 moves to an empty target and stays. Tenant 1 then joins it and returns to tenant 2.
-async fn check_tenant_round_trip(engine: Engine, is_partitioned: bool) {
-    let dir = TestDir::new();
-    let pair = orders_pair(engine, is_partitioned, &dir).await;
+async fn assert_check_names_triggers(pair: &DatabasePair, dir: &TestDir) {
     let (source, target) = (&pair.source, &pair.target);
     if source.kind != Kind::Postgres {
         let filter = "table=[{ name = 'orders', filter = 'tenant == 3' }]";
@@ -205,6 +202,14 @@ async fn check_tenant_round_trip(engine: Engine, is_partitioned: bool) {
         let mut names = ["write-stop-account", "way-back-capture"].into_iter();
         assert!(names.any(|name| checked.stdout.contains(name)), "{checked}");
     }
+}
+
+/// Tenant 3 moves to an empty target and stays. Tenant 1 then joins it and returns to tenant 2.
+async fn check_tenant_round_trip(engine: Engine, is_partitioned: bool) {
+    let dir = TestDir::new();
+    let pair = orders_pair(engine, is_partitioned, &dir).await;
+    let (source, target) = (&pair.source, &pair.target);
+    assert_check_names_triggers(&pair, &dir).await;
     let earlier = start_move(&pair, 3, "require-empty").await;
     if engine != Engine::Sqlite {
         let dry_run = earlier.run(&["cutover", "--dry-run"]).await;

@@ -7,6 +7,7 @@ use super::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job, unquo
 use super::{Engine, SchemaObject, TableSchema};
 use crate::cdc::refresh_planned_objects::altered_kind;
 use crate::spec::job::JobSpec;
+use crate::sql::lexer::Syntax;
 
 /// Stands for the privileges of an owner.
 const ALL_PRIVILEGES: &str = "ALL";
@@ -130,11 +131,7 @@ impl AccessLimits {
         while let Some(read) = unvisited.pop() {
             let name = read.name.rsplit('.').next().unwrap_or_default();
             let reads = |sql: &String| {
-                sql.contains(name)
-                    && Engine::Postgres
-                        .syntax()
-                        .tokens(sql)
-                        .any(|token| token.text == name)
+                sql.contains(name) && Syntax::STANDARD.tokens(sql).any(|token| token.text == name)
             };
             for view in objects
                 .iter()
@@ -230,30 +227,6 @@ pub fn row_security_removals(
         removals.remove(&unquoted(&object.name));
     }
     removals
-}
-
-/// Returns the table of a policy whose `mode` is `PERMISSIVE` or `RESTRICTIVE`.
-fn policy_table<'a>(object: &'a SchemaObject, mode: &str) -> Option<&'a str> {
-    let create = object
-        .statements
-        .first()
-        .filter(|_| altered_kind(object) == "policy")?;
-    let syntax = Engine::Postgres.syntax();
-    create.get(
-        syntax.find(create, " ON ")? + " ON ".len()
-            ..syntax.find(create, &format!(" AS {mode} FOR "))?,
-    )
-}
-
-/// Returns the table whose rows the object reveals, if it is a permissive policy.
-pub fn revealed_table(object: &SchemaObject) -> Option<&str> {
-    policy_table(object, "PERMISSIVE")
-}
-
-/// Returns the table whose rows the object hides, if it is a restrictive policy. Without it, the
-/// table's permissive policies would reveal too much.
-pub fn restricted_table(object: &SchemaObject) -> Option<&str> {
-    policy_table(object, "RESTRICTIVE")
 }
 
 fn enables_row_security(object: &SchemaObject) -> bool {

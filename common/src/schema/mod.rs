@@ -7,6 +7,7 @@ pub mod access_limits;
 pub mod object_dependencies;
 mod omission;
 pub mod partition_definitions;
+pub mod policies;
 pub mod ported_object;
 mod schema_object;
 pub mod server_identity;

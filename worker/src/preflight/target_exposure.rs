@@ -4,9 +4,8 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::PUBLIC;
-use common::schema::access_limits::{
-    AccessLimits, Securable, is_security_definer, restricted_table,
-};
+use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
+use common::schema::policies::restricted_table;
 use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::error_code::{Code, Failure};
 use crate::engine::{RenameOutcome, type_name_parser};
 use crate::plan::naming;
-use crate::schema::access_limits::{restricted_table, revealed_table};
+use crate::schema::policies::{restricted_table, revealed_table};
 use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, PartitionRole, SchemaObject, TableSchema,
     object_dependencies,

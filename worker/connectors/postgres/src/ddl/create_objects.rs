@@ -8,7 +8,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
-use common::schema::access_limits::{restricted_table, revealed_table};
+use common::schema::policies::{restricted_table, revealed_table};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;

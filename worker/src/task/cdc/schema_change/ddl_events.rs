@@ -205,13 +205,7 @@ async fn try_adopt_definition(
         return Ok(None);
     };
     let table = match replan_table(ctx, buffer, &before, present) {
-        Ok(table)
-            if buffer
-                .cascades
-                .actions_differ(&before.source, &table.source) =>
-        {
-            return Ok(None);
-        }
+        Ok(now) if buffer.cascades.actions_differ(&before.source, &now.source) => return Ok(None),
         Ok(table) => table,
         // This statement is not the cause of the planning error.
         Err(_) if drift.effect == DdlEffect::Beside => {
