@@ -29,11 +29,21 @@ async fn assert_few_round_trips(kind: Kind) {
     source
         .exec(&for_each_table("INSERT INTO t# VALUES (1, 0)"))
         .await;
+    source
+        .exec(&["CREATE TABLE mark (id INT PRIMARY KEY)"])
+        .await;
     let proxy = TrafficProxy::start(target.port().parse().expect("a port"), None).await;
     let mut job = sterna_command::clone(&env.dir, &source.url, &proxy.url(&target.url))
         .args(&["--follow", "--no-governor", "--progress", "plain"])
         .spawn();
     job.wait_output("in sync:", short_wait()).await;
+    // This row arrives after the schema poll that follows the first catch-up.
+    source.exec(&["INSERT INTO mark VALUES (1)"]).await;
+    until("the schema poll to end", short_wait(), || async {
+        let arrived = target.query_bool("SELECT COUNT(*) = 1 FROM mark").await;
+        (arrived == Ok(true)).then_some(())
+    })
+    .await;
 
     let mut transaction = vec!["BEGIN".to_owned()];
     transaction.extend(for_each_table("UPDATE t# SET v = 1"));
