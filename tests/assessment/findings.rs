@@ -1,5 +1,6 @@
 //! One assessment lists every value that does not fit, and its job file resolves them.
 
+use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 
 use super::fixture::{Migration, TRUNCATE, assert_true, summarize};
@@ -138,11 +139,24 @@ async fn scan_waits_while_throttling_pauses_it() {
         (Postgres, ""),
     )
     .await;
-    // The command allows the scan from its third call.
-    let calls = job.env.dir.file("calls");
-    let command = format!("throttle.command=echo >> {calls}; test $(wc -l < {calls}) -ge 3");
-    assert_eq!(job.assess(&["--set", &command]).await["data"]["rows"], 1);
-    assert!(std::fs::read(calls).expect("the command ran").len() >= 3);
+    // A job runs until the first answer reaches the leader, so the scan is held until the third
+    // call. The command allows the scan from its fifth call.
+    let (calls, hold) = (job.env.dir.file("calls"), job.env.dir.file("hold"));
+    std::fs::write(&hold, "").expect("writable");
+    let count = format!("$(wc -l < {calls})");
+    let command = format!(
+        "throttle.command=echo >> {calls}; test {count} -lt 3 || rm -f {hold}; test {count} -ge 5"
+    );
+    let checked = Sterna::new(
+        job.env.dir.path(),
+        &["check", &job.source.url, &job.target.url],
+    )
+    .args(&["--data", "-o", "json", "--set", &command])
+    .env("STERNA_FAULT", &format!("verify-midway=hold:{hold}"))
+    .run()
+    .await;
+    assert_eq!(checked.json()["data"]["rows"], 1, "{checked}");
+    assert!(std::fs::read(calls).expect("the command ran").len() >= 5);
 }
 
 #[tokio::test(flavor = "multi_thread")]
