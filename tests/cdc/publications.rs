@@ -275,6 +275,17 @@ async fn wait_for_replay(primary: &PgServer, standby: &PgServer) {
     .await;
 }
 
+/// The replay after a copy from a standby could overwrite the rows that the target already has.
+async fn assert_append_is_refused(shop: &Shop, check: Sterna) {
+    shop.server.sql("copy", TWO_TABLES);
+    let refused = check.args(&["--target-mode", "append"]).run().await;
+    assert!(
+        refused.code == 8 && refused.stdout.contains("read from the primary"),
+        "{refused}"
+    );
+    shop.server.sql("copy", "DROP TABLE item, note");
+}
+
 /// Waits until the job has caught up, and meanwhile lets the standby finish creating its slot.
 async fn until_following_standby(cluster: &Cluster, primary: &PgServer) {
     until_status(cluster, "catch-up", |status| {
@@ -301,6 +312,7 @@ async fn a_standby_is_followed_but_not_cut_over() {
     assert_eq!(refused.code, 8, "{refused}");
     standby.sql("shop", &remedies(&refused).join("\n"));
     check().ok().await;
+    assert_append_is_refused(&shop, check()).await;
 
     let cluster = Cluster::start(1, 1).await;
     let options =

@@ -10,10 +10,14 @@ use common::plan::{Plan, TablePlan, build_plan};
 use common::schema::{CanonicalType, Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::Expression;
-use connector_base::Connector;
-use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{
+    check_not_run, format_name_list, with_fixes,
+};
+use connector_base::{Connector, Result, TargetTableState};
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
+
+const SHARED_KEYS: &str = "shared-keys";
 
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
@@ -28,7 +32,7 @@ fn keeps_tables(spec: &JobSpec) -> bool {
     spec.has_rows() || matches!(spec.target_mode, TargetMode::Append | TargetMode::Truncate)
 }
 
-/// Returns the warnings that apply. `catalog` must have the job's claims.
+/// Returns the checks that apply. `catalog` must have the job's claims.
 pub async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -42,7 +46,10 @@ pub async fn check(
         Ok(plan) if plan.follow != FollowMode::Off => plan,
         _ => return Vec::new(),
     };
-    let mut checks = Vec::from_iter(check_shared_keys(spec, &plan));
+    let shared = check_shared_keys(source, target, spec, &plan).await;
+    let shared =
+        shared.unwrap_or_else(|error| Some(check_not_run(SHARED_KEYS, CheckScope::Target, error)));
+    let mut checks = Vec::from_iter(shared);
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
@@ -108,28 +115,44 @@ async fn check_filtered_cascades(
     })
 }
 
-fn check_shared_keys(spec: &JobSpec, plan: &Plan) -> Option<Check> {
-    let names = list_tables(plan, |table| {
-        // With a publication, the source may be a standby, whose reads have no exact position.
-        plan.is_shared(table)
-            && !table.change_key().is_empty()
-            && (!plan.pins_copy(table) || spec.publication.is_some())
-    })?;
-    let found =
-        format!("only their keys tell the job's rows from those of other writers in {names}");
-    let check = Check::warning(
-        "shared-keys",
-        CheckScope::Target,
-        Code::TargetNotEmpty,
-        found,
+/// A standby's reads have no exact log position, so the replay after the copy overwrites rows by key.
+async fn check_shared_keys(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+) -> Result<Option<Check>> {
+    let (mut names, mut places) = (Vec::new(), Vec::new());
+    for table in &plan.tables {
+        if plan.is_shared(table) {
+            names.push(table.source.full_name());
+            places.push(table.target.place());
+        }
+    }
+    // CDC from a standby requires a publication.
+    if names.is_empty() || spec.publication.is_none() {
+        return Ok(None);
+    }
+    let is_primary = source.signs().await?.upstream.is_empty();
+    if is_primary {
+        return Ok(None);
+    }
+    let states = target.writable()?.occupied(&places).await?;
+    let found = format!(
+        "the source is a standby, and only their keys tell the job's rows from others in {}",
+        format_name_list(&names)
     );
-    let impact = "if the source is a standby or a backup, a row that the source \
-         inserts or deletes meanwhile replaces or deletes another writer's row with the same key";
-    Some(
-        check
-            .means(impact)
-            .fix("-- make sure that the source never uses the keys of other writers"),
-    )
+    let check = if states.contains(&TargetTableState::HoldsRows) && !spec.overwrite_active_target {
+        Check::failed(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
+            .fix("-- read from the primary")
+            .fix("-- or, if the source never uses other writers' keys, add --overwrite-active-target")
+    } else {
+        Check::warning(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
+            .fix("-- make sure that the source never uses the keys of other writers")
+    };
+    let impact = "a row that the source inserts or deletes during the copy replaces or deletes \
+         another writer's row with the same key";
+    Ok(Some(check.means(impact)))
 }
 
 fn filter_reads_long_values(table: &TablePlan) -> bool {
