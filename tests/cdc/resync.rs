@@ -140,6 +140,11 @@ async fn replays_over_newer_unique_values(from: Engine, to: Engine) {
     )
     .await;
     fixture.until_stopped("ST2013").await;
+    let marking = [
+        "ALTER TABLE stock ADD own INT",
+        "UPDATE stock SET own = 7 WHERE id = 2",
+    ];
+    fixture.target.exec(&marking).await;
     resync(&fixture).await;
     fixture.until_logged("verify-midway").await;
     // More changes than a batch holds lie between the two owners.
@@ -155,6 +160,19 @@ async fn replays_over_newer_unique_values(from: Engine, to: Engine) {
     fixture.source.exec(&moves).await;
     repairs.release();
     until_resynced(&fixture).await;
+    let kept = query_strings(
+        &fixture.target,
+        "SELECT concat(id) FROM stock WHERE own = 7",
+    )
+    .await;
+    assert_eq!(kept, ["2"]);
+    let saved = read_saved_rows(&fixture.cluster.dir.file("saved-rows"));
+    let is_displaced = |line: &Value| line["action"] == "displaced" && line["row"]["own"] == "7";
+    assert!(saved.iter().any(is_displaced));
+    fixture
+        .target
+        .exec(&["ALTER TABLE stock DROP COLUMN own"])
+        .await;
     fixture.drain_and_compare().await;
     // The repairs must not count as writes by another client. MariaDB's test account cannot cut over.
     if to.kind() == Kind::Postgres {

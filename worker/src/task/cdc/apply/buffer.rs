@@ -15,7 +15,6 @@ use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges,
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::schema::TableSchema;
-use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
 };
@@ -116,8 +115,7 @@ impl<'a> ApplyBuffer<'a> {
             target_session::connect_at_checkpoint(ctx, from).await?;
         let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
         if displaces {
-            let tables = ApplierTables::Shared(Arc::clone(&plan));
-            applier = Box::new(DisplacingApplier::new(applier, tables));
+            applier = Box::new(Box::pin(DisplacingApplier::for_replay(ctx, applier, &plan)).await?);
         }
         let baseline = Box::pin(target_session::start_write_detection(
             ctx,

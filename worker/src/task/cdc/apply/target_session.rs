@@ -166,7 +166,7 @@ fn apply_work(ctx: &TaskContext) -> Result<ApplierRequest> {
     })
 }
 
-async fn connect(
+pub(super) async fn connect(
     ctx: &TaskContext,
     tables: ApplierTables,
 ) -> Result<(Box<dyn TargetApplier>, StoredCheckpoints)> {

@@ -9,13 +9,14 @@
 //! remains an error, because deleting the row could hide a difference between the two schemas.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{NetChanges, OwnedRow, TableChanges};
-use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
+use common::plan::{Plan, TablePlan};
 use common::row::batch::RowBatch;
 use common::schema::{Index, IndexColumn, TableSchema};
 use connector_base::api::applier_tables::ApplierTables;
@@ -27,6 +28,10 @@ use connector_base::shared::row_spool::RowSpool;
 use connector_base::{Result, TableSwap, TargetApplier};
 
 use super::cascade_writer::{SEARCH_VALUES_MAX, to_batch, to_rows};
+use super::target_session;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::{TargetTables, unwritten_columns};
+use crate::task::verify::repair::saved_rows::{self, RowSaver};
 
 /// An applier that first deletes the rows whose unique values non-strict changes need.
 pub struct DisplacingApplier {
@@ -35,6 +40,15 @@ pub struct DisplacingApplier {
     /// The postponed rows of partial changes. They displace others only at the commit, because a
     /// later update may free the value and keep the holder's target-only columns.
     postponed: RowSpool,
+    saved_tables: BTreeMap<TableNo, SavedTable>,
+}
+
+/// A table whose displaced rows are saved, because a retry would lose their target-only values.
+struct SavedTable {
+    /// A plan with the target-only columns, and the number under which the applier can search it.
+    wide_plan: TablePlan,
+    wide_no: TableNo,
+    saver: RowSaver,
 }
 
 /// The positions of a table's key and of its other unique indexes among the written columns.
@@ -106,7 +120,68 @@ impl DisplacingApplier {
             inner,
             tables,
             postponed: RowSpool::default(),
+            saved_tables: BTreeMap::new(),
         }
+    }
+
+    /// Wraps the applier of a replay. Connects again if displaced rows may have to be saved.
+    pub async fn for_replay(
+        ctx: &TaskContext,
+        mut inner: Box<dyn TargetApplier>,
+        plan: &Arc<Plan>,
+    ) -> Result<DisplacingApplier> {
+        let (target, mut saved_tables) = (ctx.target()?, BTreeMap::new());
+        let stored = TargetTables::read(&*target, &ctx.job.spec).await?;
+        for (no, table) in (0..).map(TableNo).zip(&plan.tables) {
+            let columns = stored
+                .find(table)
+                .map(|it| unwritten_columns(table, it))
+                .unwrap_or_default();
+            if !columns.is_empty()
+                && !ctx.job.extension.options.overrides.no_save_rows
+                && UniqueColumns::new(table).is_some_and(|it| !it.indexes.is_empty())
+            {
+                let saved = SavedTable {
+                    wide_plan: saved_rows::with_columns(table, &columns),
+                    wide_no: TableNo((plan.tables.len() + saved_tables.len()) as u32),
+                    saver: RowSaver::new(ctx),
+                };
+                saved_tables.insert(no, saved);
+            }
+        }
+        if !saved_tables.is_empty() {
+            let mut tables = ApplierTables::Shared(Arc::clone(plan)).into_vec();
+            tables.extend(saved_tables.values().map(|it| it.wide_plan.clone()));
+            drop(inner);
+            (inner, _) = target_session::connect(ctx, ApplierTables::Owned(tables)).await?;
+        }
+        let mut applier = DisplacingApplier::new(inner, ApplierTables::Shared(Arc::clone(plan)));
+        applier.saved_tables = saved_tables;
+        Ok(applier)
+    }
+
+    async fn save(
+        &mut self,
+        table: TableNo,
+        key: &[usize],
+        keys: &BTreeSet<OwnedRow>,
+    ) -> Result<()> {
+        let Some(saved) = self.saved_tables.get(&table) else {
+            return Ok(());
+        };
+        let width = saved.wide_plan.written().count();
+        for keys in Vec::from_iter(keys).chunks(SEARCH_VALUES_MAX) {
+            let search = RowSearch {
+                table: saved.wide_no,
+                wanted: (0..width).collect(),
+                by: key.to_vec(),
+                among: SearchCondition::Values(to_batch(key.len(), keys.iter().copied())),
+                limit: keys.len(),
+            };
+            let rows = self.inner.search(&search).await?;
+            saved.saver.save_displaced(&saved.wide_plan, &rows).await?;
+        }
+        Ok(())
     }
 
     async fn displace_for_postponed_rows(&mut self) -> Result<()> {
@@ -146,6 +221,7 @@ impl DisplacingApplier {
             displaced.remove(&deleted);
         }
         if !displaced.is_empty() {
+            self.save(changes.table, &key, &displaced).await?;
             let mut deletion =
                 TableChanges::new(changes.table, key.len(), changes.inserts.columns(), false);
             deletion.net.deletes = to_batch(key.len(), &displaced);

@@ -6,7 +6,7 @@ pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;
 mod row_writer;
-mod saved_rows;
+pub mod saved_rows;
 mod staged_rows;
 
 use common::base::error_code::Code;

@@ -4,20 +4,25 @@
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use common::base::error_code::{Code, Failure};
+use common::plan::TablePlan;
+use common::row::batch::RowBatch;
 use common::schema::{CanonicalType, CellForm, Column};
 use common::verify::DifferenceCounts;
-use common::verify::checksum::CellEncoding;
+use common::verify::checksum::{CellEncoding, cell_encoding};
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{Error, Result};
 use serde_json::{Map, Value, json};
 
 use super::staged_rows::{RowFile, next_batch};
-use crate::runtime::loaded_job::TargetOnlyColumns;
-use crate::runtime::saved_row_store::{self, DIRECTORY_VARIABLE, LIMIT_VARIABLE, SavedRowKind};
-use crate::runtime::work_unit_context::TaskContext;
+use crate::runtime::loaded_job::{LoadedJob, TargetOnlyColumns};
+use crate::runtime::saved_row_store::{
+    self, DIRECTORY_VARIABLE, LIMIT_VARIABLE, SavedRowFile, SavedRowKind,
+};
+use crate::runtime::work_unit_context::{TaskContext, WorkerServices};
 use crate::stored_tables::{TargetTables, unwritten_columns};
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
@@ -54,56 +59,124 @@ pub fn ensure_possible(range: &RangeReader<'_>, counts: &DifferenceCounts) -> Re
         return Ok(());
     }
     let probed = range.ctx.shared.saved_rows.probe();
-    probed.map_err(|error| save_error(range, &error))
+    probed.map_err(|error| RowSaver::new(range.ctx).error(&range.table, &error))
 }
 
 /// Durably saves the `rows` at the locations of each action, and returns the file.
-pub async fn save(
+pub(super) async fn save(
     range: &RangeReader<'_>,
     rows: &mut RowFile,
     actions: &[(&'static str, &HashSpool)],
     kind: SavedRowKind,
 ) -> Result<PathBuf> {
-    let (ctx, table) = (range.ctx, &range.table);
-    let (name, encoding) = (table.target.full_name(), range.hasher().words());
-    let is_stored_form = table.form == CellForm::Native && encoding == CellEncoding::Plain;
-    let further = &range.target_only_columns;
-    let formats = table.rows().copied_columns().chain(further);
-    let columns: Vec<(&Column, &Column)> = table.written().chain(further).zip(formats).collect();
+    let (ctx, saver) = (range.ctx, RowSaver::new(range.ctx));
+    let table = with_columns(&range.table, &range.target_only_columns);
+    let failed = |error: io::Error| saver.error(&table, &error);
     let mut file = ctx
         .shared
         .saved_rows
         .create_file(kind)
         .await
-        .map_err(|error| save_error(range, &error))?;
+        .map_err(failed)?;
     for (action, locations) in actions {
         let mut locations = locations.cursor();
         while let Some(batch) = next_batch(&mut locations).await? {
-            let batch = rows.read(&batch)?;
-            for cells in split_rows(&batch) {
-                let mut row = Map::new();
-                for ((column, format), cell) in columns.iter().zip(cells.iter()) {
-                    let value = cell.map(|cell| {
-                        let decoded = is_stored_form
-                            .then(|| decode_stored(column, cell))
-                            .flatten();
-                        decoded.unwrap_or_else(|| to_json(&format.canonical, encoding, cell))
-                    });
-                    row.insert(column.name.clone(), value.unwrap_or_default());
-                }
-                let line = json!({"table": name, "action": action, "row": row}).to_string() + "\n";
-                file.append(line.as_bytes())
-                    .map_err(|error| save_error(range, &error))?;
-            }
+            saver.append(&mut file, &table, action, &rows.read(&batch)?)?;
             tokio::task::yield_now().await;
         }
     }
-    let path = file
-        .commit(&ctx.job.uid)
-        .await
-        .map_err(|error| save_error(range, &error))?;
+    let path = file.commit(&ctx.job.uid).await.map_err(failed)?;
+    let name = table.target.full_name();
     tracing::info!(table = name, file = %path.display(), "saved rows that are deleted or overwritten");
     Ok(path)
+}
+
+/// Returns a plan for reading target rows that end with the `target_only` columns.
+pub fn with_columns(table: &TablePlan, target_only: &[Column]) -> TablePlan {
+    let (mut wide, mut rows) = (table.clone(), table.rows().clone());
+    rows.columns.extend_from_slice(target_only);
+    wide.target.columns.extend_from_slice(target_only);
+    wide.shaped = Some(rows);
+    wide
+}
+
+/// Saves rows for one job. Its methods take the plans of [`with_columns`].
+pub struct RowSaver {
+    shared: Arc<WorkerServices>,
+    job: Arc<LoadedJob>,
+}
+
+impl RowSaver {
+    pub fn new(ctx: &TaskContext) -> RowSaver {
+        RowSaver {
+            shared: Arc::clone(&ctx.shared),
+            job: Arc::clone(&ctx.job),
+        }
+    }
+
+    /// Durably saves rows that the replay deletes until a later change restores them.
+    pub async fn save_displaced(&self, table: &TablePlan, rows: &RowBatch) -> Result<()> {
+        let failed = |error: io::Error| self.error(table, &error);
+        let creating = self.shared.saved_rows.create_file(SavedRowKind::Planned);
+        let mut file = creating.await.map_err(failed)?;
+        self.append(&mut file, table, "displaced", rows)?;
+        let path = file.commit(&self.job.uid).await.map_err(failed)?;
+        let name = table.target.full_name();
+        tracing::warn!(table = name, file = %path.display(), "saved rows that the replay deletes temporarily");
+        Ok(())
+    }
+
+    fn append(
+        &self,
+        file: &mut SavedRowFile<'_>,
+        table: &TablePlan,
+        action: &str,
+        rows: &RowBatch,
+    ) -> Result<()> {
+        let name = table.target.full_name();
+        let encoding = cell_encoding(self.job.spec.source.engine(), table.form);
+        let is_stored_form = table.form == CellForm::Native && encoding == CellEncoding::Plain;
+        let columns = Vec::from_iter(table.written().zip(table.rows().copied_columns()));
+        for cells in split_rows(rows) {
+            let mut row = Map::new();
+            for ((column, format), cell) in columns.iter().zip(cells.iter()) {
+                let value = cell.map(|cell| {
+                    let decoded = is_stored_form
+                        .then(|| decode_stored(column, cell))
+                        .flatten();
+                    decoded.unwrap_or_else(|| to_json(&format.canonical, encoding, cell))
+                });
+                row.insert(column.name.clone(), value.unwrap_or_default());
+            }
+            let line = json!({"table": name, "action": action, "row": row}).to_string() + "\n";
+            file.append(line.as_bytes())
+                .map_err(|error| self.error(table, &error))?;
+        }
+        Ok(())
+    }
+
+    fn error(&self, table: &TablePlan, error: &io::Error) -> Error {
+        let what = format!(
+            "the rewrite of {} has stopped, because its rows cannot be saved on {} in {}: {error}",
+            table.target.full_name(),
+            host_name(),
+            self.shared.saved_rows.directory().display()
+        );
+        let mut failure = Failure::new(Code::StateDirFull, what).fix(format!(
+        "move the saved files elsewhere, raise {LIMIT_VARIABLE} or set {DIRECTORY_VARIABLE}, and resume the job"
+    ));
+        let job = &self.job;
+        // Another resync needs all of its overrides again.
+        let flags = if job.extension.options.overrides.allow_mass_delete {
+            "--allow-mass-delete --no-save-rows"
+        } else {
+            "--no-save-rows"
+        };
+        failure
+            .fixes
+            .extend(job.spec.override_advice("to discard the rows", flags));
+        Error::refused(failure)
+    }
 }
 
 /// Adds the note to the outcome of a rewrite if the job has saved rows, also in an earlier attempt.
@@ -198,29 +271,6 @@ fn host_name() -> String {
         |_| "the worker's host".to_owned(),
         |name| name.trim().to_owned(),
     )
-}
-
-fn save_error(range: &RangeReader<'_>, error: &io::Error) -> Error {
-    let what = format!(
-        "the rewrite of {} has stopped, because its rows cannot be saved on {} in {}: {error}",
-        range.table.target.full_name(),
-        host_name(),
-        range.ctx.shared.saved_rows.directory().display()
-    );
-    let mut failure = Failure::new(Code::StateDirFull, what).fix(format!(
-        "move the saved files elsewhere, raise {LIMIT_VARIABLE} or set {DIRECTORY_VARIABLE}, and resume the job"
-    ));
-    let job = &range.ctx.job;
-    // Another resync needs all of its overrides again.
-    let flags = if job.extension.options.overrides.allow_mass_delete {
-        "--allow-mass-delete --no-save-rows"
-    } else {
-        "--no-save-rows"
-    };
-    failure
-        .fixes
-        .extend(job.spec.override_advice("to discard the rows", flags));
-    Error::refused(failure)
 }
 
 #[cfg(test)]
