@@ -13,7 +13,9 @@ use common::plan::{self, Plan, naming};
 use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use connector_base::api::write_block::WriteBlockListing;
-use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
+use connector_base::shared::preflight::check_result_builders::{
+    check_not_run, format_name_list, with_fixes,
+};
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
@@ -48,7 +50,10 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
     if !step.is_first {
-        found.extend(Box::pin(check_later_moves(&old)).await?);
+        let moved = Box::pin(check_later_moves(&old)).await;
+        found.extend(
+            moved.unwrap_or_else(|error| Some(check_not_run("moved-again", old.work.end, error))),
+        );
     }
     found.extend(Box::pin(probe::check(ctx, step, false)).await?);
     reverse_replication_plan::filter_reverse_checks(&mut found, needs_reverse(ctx, step));
@@ -225,7 +230,10 @@ async fn check_reverse_replication(
             failure,
         ))]);
     }
-    let omitted = Box::pin(find_target_only_columns(old, new)).await?;
+    let omitted = match Box::pin(find_target_only_columns(old, new)).await {
+        Ok(omitted) => omitted,
+        Err(error) => return Ok(vec![check_not_run("way-back-columns", new.work.end, error)]),
+    };
     let stream = reverse_job_spec(ctx, step, &omitted)?;
     let request = CheckRequest {
         role: Role::Source,
