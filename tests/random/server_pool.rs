@@ -251,6 +251,9 @@ async fn empty_mysql(server: &Database) -> bool {
         script.push(format!("DROP DATABASE `{name}`"));
     }
     script.push("DROP USER IF EXISTS reader, dba_analyst".to_owned());
+    // `--grants` copies these accounts with only their privileges on the database, after which they
+    // would count as provisioned.
+    script.push("DROP USER IF EXISTS job_reader, job_source, job_target, job_cutover".to_owned());
     if matches!(conn.query_first("SELECT @@log_bin").await, Ok(Some(true))) {
         let reset: &[&str] = match server.kind {
             Kind::Mariadb => &["RESET MASTER", "SET GLOBAL gtid_slave_pos = ''"],
