@@ -191,10 +191,10 @@ impl<'a> CdcTask<'a> {
     /// Applies changes until the task is finished, retrying after transient errors.
     async fn run(mut self) -> Result<TaskResult> {
         let wait_limit = Duration::from_millis(limits::FOLLOW_STALL_MS);
-        let mut attempt = 0;
+        let (mut attempt, mut kept) = (0, None);
         loop {
             let started = Instant::now();
-            let error = match self.run_stream().await {
+            let error = match self.run_stream(&mut kept).await {
                 Ok(Some(checkpoint)) => {
                     return Ok(match self.revised_objects {
                         Some(objects) => TaskResult::Revised(Box::new(checkpoint), objects),
@@ -233,9 +233,17 @@ impl<'a> CdcTask<'a> {
 
     /// Opens a stream at the target's checkpoint and applies its changes. Returns the final
     /// checkpoint, or `None` if the stream must be reopened, for example after a schema change.
-    async fn run_stream(&mut self) -> Result<Option<Checkpoint>> {
-        let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended);
-        let mut buffer = self.ctx.meter.timed(WaitOn::Target, opening).await?;
+    /// `kept` passes the buffer on to the next call.
+    async fn run_stream(
+        &mut self,
+        kept: &mut Option<Box<ApplyBuffer<'a>>>,
+    ) -> Result<Option<Checkpoint>> {
+        let mut buffer = if let Some(buffer) = kept.take() {
+            buffer
+        } else {
+            let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended);
+            Box::new(self.ctx.meter.timed(WaitOn::Target, opening).await?)
+        };
         buffer
             .table_editor()
             .detach_removed_partitions(self.ctx)
@@ -286,7 +294,12 @@ impl<'a> CdcTask<'a> {
             drop(buffer);
             return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
         }
-        self.leave_stream(&mut buffer, followed?).await
+        let exit = followed?;
+        if matches!(exit, StreamExit::Reopen) && self.has_replayed_spool(&buffer) {
+            *kept = buffer.keep_for_next_stream();
+            return Ok(None);
+        }
+        self.leave_stream(&mut buffer, exit).await
     }
 
     /// Opens the changes after the committed checkpoint, from the spool if it has any.

@@ -170,6 +170,13 @@ impl<'a> ApplyBuffer<'a> {
         self.ordered_tables = ordered_tables;
     }
 
+    /// Returns a fully committed buffer if it must outlive its stream, because its session may hold the
+    /// target-only values of displaced rows.
+    pub fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
+        self.rereader = Rereader::new(self.strict);
+        self.displaces.then_some(self)
+    }
+
     pub fn table_editor(&mut self) -> TableEditor<'_, 'a> {
         TableEditor {
             session: &mut self.session,
