@@ -275,9 +275,10 @@ async fn wait_for_replay(primary: &PgServer, standby: &PgServer) {
     .await;
 }
 
-/// The replay after a copy from a standby could overwrite the rows that the target already has.
+/// The replay after a copy from a standby could overwrite rows that another writer adds meanwhile.
 async fn assert_append_is_refused(shop: &Shop, check: Sterna) {
     shop.server.sql("copy", TWO_TABLES);
+    shop.server.sql("copy", "TRUNCATE item, note");
     let refused = check.args(&["--target-mode", "append"]).run().await;
     assert!(
         refused.code == 8 && refused.stdout.contains("read from the primary"),

@@ -13,7 +13,7 @@ use common::transform::Expression;
 use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
 };
-use connector_base::{Connector, Result, TargetTableState};
+use connector_base::{Connector, Result};
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
 
@@ -46,7 +46,7 @@ pub async fn check(
         Ok(plan) if plan.follow != FollowMode::Off => plan,
         _ => return Vec::new(),
     };
-    let shared = check_shared_keys(source, target, spec, &plan).await;
+    let shared = check_shared_keys(source, spec, &plan).await;
     let shared =
         shared.unwrap_or_else(|error| Some(check_not_run(SHARED_KEYS, CheckScope::Target, error)));
     let mut checks = Vec::from_iter(shared);
@@ -116,39 +116,32 @@ async fn check_filtered_cascades(
 }
 
 /// A standby's reads have no exact log position, so the replay after the copy overwrites rows by key.
+/// Empty tables are no exception, because another writer may start during the copy.
 async fn check_shared_keys(
     source: &dyn Connector,
-    target: &dyn Connector,
     spec: &JobSpec,
     plan: &Plan,
 ) -> Result<Option<Check>> {
-    let (mut names, mut places) = (Vec::new(), Vec::new());
-    for table in &plan.tables {
-        if plan.is_shared(table) {
-            names.push(table.source.full_name());
-            places.push(table.target.place());
-        }
-    }
+    let names = list_tables(plan, |table| plan.is_shared(table));
     // CDC from a standby requires a publication.
-    if names.is_empty() || spec.publication.is_none() {
+    let Some(names) = names.filter(|_| spec.publication.is_some()) else {
         return Ok(None);
-    }
+    };
     let is_primary = source.signs().await?.upstream.is_empty();
     if is_primary {
         return Ok(None);
     }
-    let states = target.writable()?.occupied(&places).await?;
     let found = format!(
-        "the source is a standby, and only their keys tell the job's rows from others in {}",
-        format_name_list(&names)
+        "the source is a standby, and only their keys tell the job's rows from others in {names}"
     );
-    let check = if states.contains(&TargetTableState::HoldsRows) && !spec.overwrite_active_target {
-        Check::failed(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
-            .fix("-- read from the primary")
-            .fix("-- or, if the source never uses other writers' keys, add --overwrite-active-target")
-    } else {
+    let check = if spec.overwrite_active_target {
         Check::warning(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
             .fix("-- make sure that the source never uses the keys of other writers")
+    } else {
+        Check::failed(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
+            .fix("-- read from the primary")
+            .fix("-- or, if the tables are empty and have no other writer, use --target-mode truncate")
+            .fix("-- or, if the source never uses other writers' keys, add --overwrite-active-target")
     };
     let impact = "a row that the source inserts or deletes during the copy replaces or deletes \
          another writer's row with the same key";
