@@ -306,6 +306,63 @@ async fn a_filter_without_an_sql_form_spares_other_rows() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rows_that_a_filter_cannot_test_are_deleted_only_on_request() {
+    let rule = "table=[{ name = 't', filter = 'tenant == 1', column = [{ name = 'tenant', drop = true }] }]";
+    let options = ["--set", rule];
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    lab.follow_until_synced(&source, &target, &options).await;
+    target.exec(&["INSERT INTO t VALUES (9, 0)"]).await;
+    let job = || lab.follow(&source, &target, &options);
+    source
+        .exec(&["TRUNCATE t", "INSERT INTO t VALUES (6, 1, 0)"])
+        .await;
+    for (flag, code) in [("--complete", "ST3010"), ("--resync", "ST3009")] {
+        let stopped = job().args(&[flag]).run().await;
+        assert!(stopped.stderr.contains(code), "{stopped}");
+        assert_rows(&target, "t", "1, 2, 9").await;
+    }
+    job()
+        .args(&["--overwrite-active-target", "--complete"])
+        .ok()
+        .await;
+    assert_rows(&target, "t", "6").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_arrive_just_before_a_swap_are_kept() {
+    const POINT: &str = "join-before-exchange";
+    for kind in KINDS {
+        let (lab, source, target) = tenants(kind).await;
+        lab.follow_until_synced(&source, &target, &FILTER).await;
+        let job = || lab.follow(&source, &target, &FILTER);
+        let hold = FaultHold::new();
+        let mut reloading = job()
+            .args(&["--reload", "t"])
+            .env("STERNA_LOG", "warn")
+            .env("STERNA_FAULT", &hold.at(POINT))
+            .spawn();
+        reloading.wait_output(POINT, short_wait()).await;
+        target.exec(&[OTHER_TENANTS]).await;
+        hold.release();
+        reloading
+            .wait_output("outside the job's scope", short_wait())
+            .await;
+        if kind == Kind::Mariadb {
+            let kept = "SELECT count(*) = 1 FROM information_schema.tables WHERE table_schema = \
+                        database() AND table_name LIKE 'replaced%' AND table_rows = 4";
+            until("the copy of the old table", short_wait(), || async {
+                (target.query_bool(kept).await == Ok(true)).then_some(())
+            })
+            .await;
+        } else {
+            assert_rows(&target, "t", "1, 2, 3, 4711").await;
+        }
+        reloading.kill().await;
+        job().args(&["--cancel"]).ok().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn table_partitions_inherit_the_filter() {
     const TABLES: &str =
         "CREATE TABLE t (id int PRIMARY KEY, tenant int, v int) PARTITION BY RANGE (id);

@@ -3,12 +3,53 @@
 use common::base::error_code::{Code, Failure};
 use common::plan::TablePlan;
 use common::plan::scope::{RowScope, TableScope, TargetFilter};
+use common::spec::job::{FollowMode, JobSpec};
 use connector_base::{Connector, Error, ReadRequest, Result, TargetTableState};
 
 use crate::runtime::work_unit_context::TaskContext;
 
 pub(super) fn table_scope(ctx: &TaskContext, table: &TablePlan) -> Result<TableScope> {
     Ok(ctx.plan()?.scope(&ctx.job.spec, table))
+}
+
+/// Returns whether the job owns all rows of a filtered table only because the target lacks the
+/// filtered values, although other writers may have added rows since the copy.
+fn is_untestable(spec: &JobSpec, scope: &TableScope) -> bool {
+    let only_copies = spec.purpose.is_migration() && spec.follow != FollowMode::Live;
+    let is_exclusive = only_copies
+        || spec.reload.is_some()
+        || spec.target.is_archive()
+        || spec.overwrite_active_target;
+    scope.target.is_all() && !scope.source.is_all() && !is_exclusive
+}
+
+/// Returns the target rows that the job may delete without a source change that names them.
+pub(super) fn deletable_rows(ctx: &TaskContext, table: &TablePlan) -> Result<RowScope> {
+    let scope = table_scope(ctx, table)?;
+    if is_untestable(&ctx.job.spec, &scope) {
+        return Ok(RowScope::Unknown);
+    }
+    Ok(scope.target)
+}
+
+/// Fails if the filter cannot show that the rows which `action` is about to delete are the job's.
+pub(super) fn ensure_testable(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    code: Code,
+    action: &str,
+) -> Result<()> {
+    if !is_untestable(&ctx.job.spec, &table_scope(ctx, table)?) {
+        return Ok(());
+    }
+    let what = format!(
+        "table {} lacks the values that its filter reads, so {action} could delete rows of other \
+         writers",
+        table.target.full_name()
+    );
+    let fix = "if only this job writes to the table, add --overwrite-active-target (job file: \
+               `overwrite_active = true` under [target])";
+    Err(Error::refused(Failure::new(code, what).fix(fix)))
 }
 
 /// Returns the SQL with which the source skips rows that the table's filter excludes. The worker

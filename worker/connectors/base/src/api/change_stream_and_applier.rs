@@ -436,6 +436,16 @@ pub trait TargetApplier: Send {
     /// transaction.
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()>;
 
+    /// Like [`TargetApplier::exchange`], but lets `guard` examine the final rows of the live tables.
+    async fn exchange_guarded(
+        &mut self,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<()> {
+        let _ = guard;
+        self.exchange(tables).await
+    }
+
     /// Detaches a table partition from its parent, on engines where partitions are tables.
     /// Idempotent; runs outside a transaction.
     async fn detach(&mut self, partition: &TablePlan) -> Result<()> {
@@ -476,6 +486,28 @@ pub struct TableSwap {
     /// `Some` if the caller recreates triggers, policies and the named views after the swap, so that
     /// those that do not fit the new table may be dropped.
     pub recreated: Option<Arc<[String]>>,
+}
+
+/// Searches a live table for rows that a swap must not discard, once no writer can add any. The
+/// search uses another session.
+#[async_trait]
+pub trait SwapGuard: Send + Sync {
+    /// Returns whether the live table needs a search.
+    fn covers(&self, swap: &TableSwap) -> bool;
+
+    /// Fails if the live table has such rows. The caller blocks writes, but not reads, from before
+    /// this call until the swap commits.
+    async fn check_locked(&self, swap: &TableSwap) -> Result<()>;
+
+    /// For engines that cannot rename a locked table: searches the table after it became
+    /// `schema.name`. If it has such rows, returns the name of a table, in the schema of the live
+    /// table, to which the caller must copy its rows.
+    async fn check_replaced(
+        &self,
+        swap: &TableSwap,
+        schema: &str,
+        name: &str,
+    ) -> Result<Option<String>>;
 }
 
 /// A request for rows by key.

@@ -10,6 +10,7 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::shared::recovery::change_pipeline::statement::{
     PipelineSession, REQUEST_BYTES_MAX, StatementCounts,
@@ -182,8 +183,18 @@ impl ApplyBackend for MysqlApplyEngine {
         session: MysqlSession,
         tables: &[TableSwap],
     ) -> Result<MysqlSession> {
+        self.swap_guarded(session, tables, None).await
+    }
+
+    async fn swap_guarded(
+        &mut self,
+        session: MysqlSession,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<MysqlSession> {
         let mut at = MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
-        reload_table_swap::swap_tables(&mut at, &self.host.database, tables, &self.tables).await?;
+        reload_table_swap::swap_tables(&mut at, &self.host.database, tables, &self.tables, guard)
+            .await?;
         Ok(at.session)
     }
 }

@@ -8,6 +8,7 @@ use common::base::fault_injection::Fault;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
 use common::spec::job::ReloadSpec;
+use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
@@ -37,6 +38,7 @@ pub async fn swap_tables(
     database: &str,
     tables: &[TableSwap],
     plans: &[TablePlan],
+    guard: Option<&dyn SwapGuard>,
 ) -> Result<()> {
     let mut moves = Vec::new();
     for (index, swap) in tables.iter().enumerate() {
@@ -66,7 +68,7 @@ pub async fn swap_tables(
             .await?;
     }
     fault_injection::point(Fault::JoinMidway).await?;
-    drop_replaced_tables(ddl, database, tables, plans)
+    drop_replaced_tables(ddl, database, tables, plans, guard)
         .await
         .map_err(|error| Error {
             // The swap has already happened, so only a retry can finish the cleanup.
@@ -123,9 +125,21 @@ async fn drop_replaced_tables(
     database: &str,
     tables: &[TableSwap],
     plans: &[TablePlan],
+    guard: Option<&dyn SwapGuard>,
 ) -> Result<()> {
     for (index, swap) in tables.iter().enumerate() {
         let old = qualified_old_name(database, index, swap);
+        // MariaDB cannot rename a locked table, and renaming it back would lose newer writes.
+        if let Some(guard) = guard {
+            let (schema, name) = (old_database_name(database, swap), old_table_name(index));
+            if let Some(copy) = guard.check_replaced(swap, &schema, &name).await? {
+                let live_schema = quote_ident(database_of(database, &swap.table.target));
+                let copy = format!("{live_schema}.{}", quote_ident(&copy));
+                ddl.run_ddl(&format!("DROP TABLE IF EXISTS {copy}")).await?;
+                ddl.run_ddl(&format!("CREATE TABLE {copy} AS SELECT * FROM {old}"))
+                    .await?;
+            }
+        }
         ddl.run_ddl(&format!("DROP TABLE IF EXISTS {old}")).await?;
         // Referencing foreign keys followed the rename of the old table. Renaming the new table to
         // that name and back, in one statement, moves them to the new table.

@@ -14,6 +14,7 @@ use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::recovery::change_pipeline::statement::{
@@ -213,6 +214,15 @@ impl ApplyBackend for PostgresApplier {
     }
 
     async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {
+        self.swap_guarded(session, tables, None).await
+    }
+
+    async fn swap_guarded(
+        &mut self,
+        session: PgSession,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<PgSession> {
         let mut at = DdlSession {
             session,
             privileges: InitialPrivileges::new(&self.host),
@@ -222,7 +232,7 @@ impl ApplyBackend for PostgresApplier {
                 .iter()
                 .any(|exchange| exchange.table.keeps_definition()),
         };
-        reload_table_swap::swap_tables(&mut at, tables, &self.tables).await?;
+        reload_table_swap::swap_tables(&mut at, tables, &self.tables, guard).await?;
         Ok(at.session)
     }
 

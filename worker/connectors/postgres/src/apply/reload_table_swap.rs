@@ -13,6 +13,7 @@ use common::base::fault_injection::Fault;
 use common::base::remedy::Remedy;
 use common::plan::TablePlan;
 use common::schema::{PartitionRole, TableSchema};
+use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
@@ -60,6 +61,7 @@ pub async fn swap_tables(
     ddl: &mut DdlSession,
     tables: &[TableSwap],
     plans: &[TablePlan],
+    guard: Option<&dyn SwapGuard>,
 ) -> Result<()> {
     let mut pending = Vec::new();
     for swap in tables {
@@ -73,6 +75,16 @@ pub async fn swap_tables(
         return Ok(());
     }
     begin_and_cancel_autovacuum(ddl, &pending).await?;
+    if let Some(guard) = guard {
+        for swap in &pending {
+            let live = sql_builder::qualified_table_name(&swap.table.target, &ddl.schema);
+            if guard.covers(swap) && relation_oid(&mut ddl.session, &live).await?.is_some() {
+                ddl.execute(&format!("LOCK TABLE {live} IN SHARE MODE"))
+                    .await?;
+                guard.check_locked(swap).await?;
+            }
+        }
+    }
     let mut post_swap = PostSwapStatements::default();
     let copied = pending
         .iter()

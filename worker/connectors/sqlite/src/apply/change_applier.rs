@@ -14,7 +14,9 @@ use common::cdc::net_changes::{NetChanges, TableChanges};
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
-use connector_base::api::change_stream_and_applier::{BatchResult, MissingRows, StoredCheckpoints};
+use connector_base::api::change_stream_and_applier::{
+    BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
+};
 use connector_base::api::foreign_key_row_search::RowSearch;
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::row_updates::{self, PendingInserts};
@@ -260,12 +262,29 @@ impl TargetApplier for SqliteApplier {
     }
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
+        self.exchange_guarded(tables, None).await
+    }
+
+    async fn exchange_guarded(
+        &mut self,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<()> {
         self.rollback().await?;
         self.begin_write().await?;
         let exchanged = async {
             self.confirm_fence().await?;
             fault_injection::point(Fault::JoinMidway).await?;
             self.work.current.still_ours().await?;
+            if let Some(guard) = guard {
+                for swap in tables {
+                    if guard.covers(swap)
+                        && reload_table_swap::is_pending(&mut self.session, swap).await?
+                    {
+                        guard.check_locked(swap).await?;
+                    }
+                }
+            }
             reload_table_swap::swap_tables(&mut self.session, tables).await
         };
         match exchanged.await {

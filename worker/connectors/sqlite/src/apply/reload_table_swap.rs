@@ -34,28 +34,24 @@ fn rename_in_create(sql: &str, name: &str) -> String {
     format!("{start}{}{after_name}", quote(name))
 }
 
-/// Swaps the tables within the open transaction. A missing staging table means that the swap
-/// already happened.
+/// A missing staging table means that the swap already happened.
+pub async fn is_pending(session: &mut SqliteSession, swap: &TableSwap) -> Result<bool> {
+    let sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
+    let name = &swap.beside.target.name;
+    Ok(session.query_i64(sql, args([name])).await? == Some(1))
+}
+
+/// Swaps the tables within the open transaction.
 pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> Result<()> {
     // Without this pragma, a rename also rewrites references in foreign keys, views and triggers.
     session
         .query("PRAGMA legacy_alter_table = ON", args([]))
         .await?;
-    for TableSwap {
-        beside,
-        table,
-        left,
-        ..
-    } in tables
-    {
-        let exists_sql = "SELECT count(*) FROM sqlite_master WHERE type = 'table' AND name = ?";
-        if session
-            .query_i64(exists_sql, args([&beside.target.name]))
-            .await?
-            != Some(1)
-        {
+    for swap in tables {
+        if !is_pending(session, swap).await? {
             continue;
         }
+        let (beside, table, left) = (&swap.beside, &swap.table, &swap.left);
         let name = &table.target.name;
         let sql =
             "SELECT sql FROM sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE";

@@ -8,7 +8,7 @@ use common::base::id::TableNo;
 use common::cdc::{PendingSwap, TableSuspension, UnreplicatedTables, detach_dropped_partitions};
 use common::plan::TablePlan;
 use connector_base::Result;
-use connector_base::api::change_stream_and_applier::TableSwap;
+use connector_base::api::change_stream_and_applier::{SwapGuard, TableSwap};
 
 use super::cascade_tracker::{CascadeTracker, unlogged_cascades};
 use super::checkpoint::Checkpointer;
@@ -135,8 +135,9 @@ impl TableEditor<'_, '_> {
     }
 
     /// Replaces target tables with their reloaded copies.
-    pub async fn swap(&mut self, tables: &[TableSwap]) -> Result<()> {
-        self.session.applier.lock().await.exchange(tables).await
+    pub async fn swap(&mut self, tables: &[TableSwap], guard: &dyn SwapGuard) -> Result<()> {
+        let mut applier = self.session.applier.lock().await;
+        applier.exchange_guarded(tables, Some(guard)).await
     }
 
     /// Records that the reloaded copies are in place and resumes their replication.

@@ -648,7 +648,8 @@ impl<'a> ApplyBuffer<'a> {
         summary: BatchSummary,
     ) -> Result<()> {
         fault_injection::point(Fault::FollowBeforeApply).await?;
-        Box::pin(foreign_rows::protect(self.ctx, &self.session, &mut batch)).await?;
+        let truncated =
+            Box::pin(foreign_rows::protect(self.ctx, &self.session, &mut batch)).await?;
         let applied = self.session.apply_batch(batch).await;
         let (mut missing, mut entered) = (Vec::new(), Vec::new());
         for (no, keys) in self.record_outcome(&summary, applied)? {
@@ -662,6 +663,8 @@ impl<'a> ApplyBuffer<'a> {
                 false => missing.push((no, keys)),
             }
         }
+        let checking = foreign_rows::check_truncated(self.ctx, &self.session, &truncated);
+        Box::pin(checking).await?;
         missing.extend(summary.replaced);
         self.rereader.flush(&mut self.session, missing).await?;
         if !entered.is_empty() {

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{OwnedRow, TableChanges};
 use common::plan::scope::{RowScope, TargetFilter};
@@ -16,27 +17,54 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
 use crate::task::row_scope;
 
+const TRUNCATE: &str = "the source's TRUNCATE";
+
 /// Returns whether [`protect`] must see the batch before it is applied.
 pub fn are_at_risk(session: &ApplySession<'_>, batch: &[TableChanges]) -> bool {
-    batch
-        .iter()
-        .any(|changes| session.tables[&changes.net.table].scope == RowScope::Evaluated)
+    batch.iter().any(|changes| {
+        let table = &session.tables[&changes.net.table];
+        table.scope == RowScope::Evaluated || (changes.net.truncate && table.plan.has_filter())
+    })
+}
+
+/// Fails if emptying `tables` deletes other writers' rows. Runs between the `DELETE` and its commit,
+/// when another session still sees every deleted row, however recently it was added.
+pub async fn check_truncated(
+    ctx: &TaskContext,
+    session: &ApplySession<'_>,
+    tables: &[TableNo],
+) -> Result<()> {
+    for no in tables {
+        let plan = &session.tables[no].plan;
+        row_scope::ensure_no_excluded_rows(ctx, plan, Code::SharedTableTruncated, TRUNCATE).await?;
+    }
+    Ok(())
 }
 
 /// Removes the deletes of other writers' rows, and fails if any other change would affect one.
+/// Returns the tables that need [`check_truncated`] once the batch is applied.
 pub async fn protect(
     ctx: &TaskContext,
     session: &ApplySession<'_>,
     batch: &mut [TableChanges],
-) -> Result<()> {
+) -> Result<Vec<TableNo>> {
+    let mut truncated = Vec::new();
     for changes in batch {
         let table = &session.tables[&changes.net.table];
+        if changes.net.truncate {
+            row_scope::ensure_testable(ctx, &table.plan, Code::SharedTableTruncated, TRUNCATE)?;
+        }
         let Some(filter) = table.scope.filter(&table.plan) else {
             continue;
         };
-        if changes.net.truncate {
-            let (code, action) = (Code::SharedTableTruncated, "the source's TRUNCATE");
-            row_scope::ensure_no_excluded_rows(ctx, &table.plan, code, action).await?;
+        if changes.net.truncate && ctx.plan()?.target.engine.facts().is_file {
+            // A large DELETE can lock readers out of a file, but any open transaction excludes all
+            // other writers.
+            let nothing = changes.empty_like().into_net();
+            session.applier.lock().await.apply(nothing).await?;
+            check_truncated(ctx, session, &[table.no]).await?;
+        } else if changes.net.truncate {
+            truncated.push(table.no);
         }
         // A change of a table without a key matches only a row with all of its values.
         if table.key.is_empty() {
@@ -59,7 +87,7 @@ pub async fn protect(
         let (own, _) = find_keys(session, table, &filter, deleted).await?;
         changes.net.deletes = to_batch(table.key.len(), &own);
     }
-    Ok(())
+    Ok(truncated)
 }
 
 fn written_keys(table: &ReplicatedTable, changes: &TableChanges) -> BTreeSet<OwnedRow> {

@@ -21,7 +21,7 @@ use common::row::batch::RowBatch;
 use common::schema::{Index, IndexColumn, TableSchema};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
-    BatchError, BatchResult, MissingRows, StoredCheckpoints,
+    BatchError, BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
 };
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition, find_table_plan};
 use connector_base::shared::row_spool::RowSpool;
@@ -325,6 +325,14 @@ impl TargetApplier for DisplacingApplier {
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
         self.inner.exchange(tables).await
+    }
+
+    async fn exchange_guarded(
+        &mut self,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<()> {
+        self.inner.exchange_guarded(tables, guard).await
     }
 
     async fn detach(&mut self, partition: &TablePlan) -> Result<()> {

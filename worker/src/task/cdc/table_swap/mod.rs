@@ -6,6 +6,7 @@
 //! task first raises the main job's CDC fence, so no other task can write that checkpoint.
 
 mod dropped_foreign_keys;
+mod scope_guard;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,6 +23,7 @@ use common::schema::TableSchema;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result, TableSwap};
 
+use self::scope_guard::ScopeGuard;
 use super::ApplyBuffer;
 use crate::connector;
 use crate::runtime::loaded_job::{LoadedJob, PlanScope};
@@ -29,7 +31,6 @@ use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
 use crate::task::cutover::endpoint::block_reloaded_tables;
-use crate::task::row_scope;
 use crate::task::schema::{mirror_objects, port_objects, saved_access};
 use crate::task::verify::repair::{replaced_rows, rewrite_report};
 
@@ -64,7 +65,8 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
             note = Box::pin(save_replaced_rows(ctx, &live, &job)).await?;
             catch_up_live_tables(ctx, &join, at.clone()).await;
             buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-            ensure_no_foreign_rows(ctx, buffer.plans(), &tables).await?;
+            let guard = ScopeGuard::new(ctx, &join, buffer.plans(), &tables)?;
+            guard.check_unlocked().await?;
             let joining = PendingSwap {
                 job: join.uid.clone(),
                 at: at.order,
@@ -77,7 +79,10 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
     };
     // The list is empty if an earlier attempt completed the swap but its result was lost.
     if !joining.tables.is_empty() {
-        buffer = Box::pin(swap_tables(ctx, &join, &job, joining, buffer)).await?;
+        let guard = ScopeGuard::new(ctx, &join, buffer.plans(), &joining.tables)?;
+        buffer = Box::pin(swap_tables(ctx, &join, &job, joining, buffer, &guard)).await?;
+        let notes = Vec::from_iter(note.into_iter().chain(guard.into_notes()));
+        note = (!notes.is_empty()).then(|| notes.join("; "));
     }
     let result = TaskResult::Followed(Box::new(buffer.checkpoint().clone()));
     Ok(rewrite_report(ctx, note, result))
@@ -89,12 +94,13 @@ async fn swap_tables<'a>(
     job: &LoadedJob,
     joining: PendingSwap,
     mut buffer: ApplyBuffer<'a>,
+    guard: &ScopeGuard<'_>,
 ) -> Result<ApplyBuffer<'a>> {
     fault_injection::point(Fault::JoinBeforeExchange).await?;
     let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
     Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
     Box::pin(saved_access::save_grants(ctx)).await?;
-    if let Err(error) = buffer.table_editor().swap(&swaps).await {
+    if let Err(error) = buffer.table_editor().swap(&swaps, guard).await {
         // After a permanent error no table was changed, so cancel the swap.
         if error.class == ErrorClass::Permanent {
             drop(buffer);
@@ -148,30 +154,6 @@ async fn save_replaced_rows(
         pairs.extend(table.map(|table| (table, staging)));
     }
     replaced_rows::before_swap(ctx, &pairs).await
-}
-
-/// Fails if the swap would discard rows that other writers added to a filtered table.
-async fn ensure_no_foreign_rows(
-    ctx: &TaskContext,
-    live: &[TablePlan],
-    reloaded: &BTreeMap<TableNo, TablePlan>,
-) -> Result<()> {
-    let target = ctx.target()?;
-    for (no, table) in reloaded {
-        let table = live.get(no.0 as usize).unwrap_or(table);
-        let scope = row_scope::table_scope(ctx, table)?;
-        if row_scope::may_hold_foreign_rows(&*target, table, &scope.target).await? {
-            let what = format!(
-                "table {} holds rows outside the job's scope, which a reload would delete",
-                table.target.full_name()
-            );
-            let mut error = Error::permanent(Code::TargetNotEmpty, what);
-            let fix = "make any schema change on the target too, and resync instead of reloading";
-            error.failure = error.failure.fix(fix);
-            return Err(error);
-        }
-    }
-    Ok(())
 }
 
 /// Restores the write block and the dependent objects of tables on the inactive side of a cutover.

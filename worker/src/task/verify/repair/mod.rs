@@ -16,7 +16,7 @@ use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
 use common::verify::deletion_limit::{self, PlannedChanges};
 use common::verify::row_diff::RowMismatch;
-use common::verify::{DifferenceKind, RepairOptions, RepairResult, TableRange};
+use common::verify::{DifferenceCounts, DifferenceKind, RepairOptions, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
 pub use self::rewrite::rewrite_report;
@@ -24,6 +24,7 @@ use self::row_writer::RepairWriter;
 use super::range_comparison::{FirstPass, compare_range};
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::row_scope;
 
 pub async fn run(
     ctx: &TaskContext,
@@ -49,6 +50,7 @@ pub async fn run(
     if needs_approval && options.ranges.len() > 1 {
         let found = Box::pin(FirstPass::read_rows(&range)).await?;
         let counts = found.mismatches.filter_map(select).await?.counts;
+        ensure_deletable(&range, &counts)?;
         saved_rows::ensure_possible(&range, &counts)?;
         return Ok(rewrite::comparison_report(found.at_target, counts, None));
     }
@@ -61,6 +63,7 @@ pub async fn run(
     }
     let mut note = None;
     if !options.dry_run && selected.counts.differing() > 0 {
+        ensure_deletable(&range, &selected.counts)?;
         writer.fence().await?;
         let saves = saved_rows::is_required(ctx, &selected.counts);
         let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
@@ -74,6 +77,15 @@ pub async fn run(
         left,
     }));
     Ok(rewrite_report(ctx, note, result))
+}
+
+/// Fails if the extra rows may belong to another writer.
+fn ensure_deletable(range: &RangeReader<'_>, counts: &DifferenceCounts) -> Result<()> {
+    if counts.extra == 0 {
+        return Ok(());
+    }
+    let action = "matching the source";
+    row_scope::ensure_testable(range.ctx, &range.table, Code::TargetActive, action)
 }
 
 fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {

@@ -77,6 +77,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     }
     let snapshot = source_rows.as_mut().and_then(|rows| rows.snapshot.take());
     let snapshot = snapshot.filter(|_| range.pinned);
+    super::ensure_deletable(range, &counts)?;
     saved_rows::ensure_possible(range, &counts)?;
     let saves = saved_rows::is_required(ctx, &counts);
     let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;

@@ -30,7 +30,7 @@ use super::{
     recovery_deadline, wait_before_retry,
 };
 use crate::api::change_stream_and_applier::{
-    ApplierRequest, BatchResult, MissingRows, SPOOL_ROWS, StoredCheckpoints, TableSwap,
+    ApplierRequest, BatchResult, MissingRows, SPOOL_ROWS, StoredCheckpoints, SwapGuard, TableSwap,
     TargetApplier,
 };
 use crate::api::foreign_key_row_search::RowSearch;
@@ -94,6 +94,17 @@ pub trait ApplyBackend: Send + Sync {
         session: Self::Session,
         tables: &[TableSwap],
     ) -> Result<Self::Session>;
+
+    /// See [`TargetApplier::exchange_guarded`].
+    async fn swap_guarded(
+        &mut self,
+        session: Self::Session,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<Self::Session> {
+        let _ = guard;
+        self.swap_tables(session, tables).await
+    }
 
     /// Detaches a table partition. See [`TargetApplier::detach`].
     async fn detach(&mut self, session: &mut Self::Session, partition: &TablePlan) -> Result<()> {
@@ -565,12 +576,20 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
     }
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {
+        self.exchange_guarded(tables, None).await
+    }
+
+    async fn exchange_guarded(
+        &mut self,
+        tables: &[TableSwap],
+        guard: Option<&dyn SwapGuard>,
+    ) -> Result<()> {
         self.begin_step(&[ApplierState::Ready])?;
         let Some((session, metadata, claim)) = self.connection.take() else {
             return Err(metadata_missing_error());
         };
         self.work.current.still_ours().await?;
-        let session = self.engine.swap_tables(session, tables).await?;
+        let session = self.engine.swap_guarded(session, tables, guard).await?;
         self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
         Ok(())
