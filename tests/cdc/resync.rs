@@ -1,6 +1,7 @@
 //! Resync: a job whose position is lost rewrites only the rows that differ, while the source is being
 //! written to, and then continues CDC.
 
+use connector_base::api::change_stream_and_applier::SPOOL_ROWS;
 use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
@@ -8,7 +9,7 @@ use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::{Database, Kind};
 use test_support::workload::{Workload, WorkloadOptions};
 
-use super::fixture::change_log::lose_log;
+use super::fixture::change_log::{SLOT, lose_log};
 use super::fixture::{CdcFixture, CdcSetup, JOB, WAIT_TIMEOUT};
 use crate::cutover::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked};
 use crate::cutover::fixture::CutoverFixture;
@@ -182,6 +183,87 @@ async fn replays_over_newer_unique_values(from: Engine, to: Engine) {
         assert!(checks.lines().any(is_passed), "{checks}");
     }
     fixture.complete().await;
+}
+
+/// Waits until the spool has all changes so far, then makes the PostgreSQL target reject later ones.
+async fn end_spool(fixture: &CdcFixture) {
+    let end = query_strings(&fixture.source, "SELECT pg_current_wal_lsn()::text").await;
+    let spooled = format!(
+        "SELECT slot_name::text {SLOT} AND confirmed_flush_lsn >= '{}'",
+        end[0]
+    );
+    test_support::wait::until("the changes to be spooled", WAIT_TIMEOUT, || async {
+        query_strings(&fixture.source, &spooled).await.pop()
+    })
+    .await;
+    let reject = format!(
+        "ALTER TABLE sterna.follow ADD CHECK (lane < {} OR lane >= {}) NOT VALID",
+        SPOOL_ROWS.start, SPOOL_ROWS.end
+    );
+    fixture.target.exec(&[reject]).await;
+}
+
+/// The spool has the change that displaces row 2, and only the source has the one that restores it.
+#[tokio::test(flavor = "multi_thread")]
+async fn displaced_values_outlast_the_spool_and_a_source_outage() {
+    let setup = CdcSetup::new(Engine::PostgresPrepared, Engine::PostgresPrepared);
+    let setup = setup
+        .workers(1)
+        .short_lease()
+        .through_proxies()
+        .setup_sql(stock_table);
+    let mut fixture = setup
+        .start_idle()
+        .await
+        .expect("PostgreSQL is always available");
+    fixture.mark_servers_dirty();
+    fixture.cluster.sterna(&["pause", "-j", JOB]).ok().await;
+    lose_log(&fixture.source).await;
+    fixture.resume().await;
+    fixture.until_stopped("ST2013").await;
+    let marking = [
+        "ALTER TABLE stock ADD own INT",
+        "UPDATE stock SET own = 7, note = 'stale' WHERE id = 2",
+    ];
+    fixture.target.exec(&marking).await;
+
+    // A new worker counts only the commits of the replay.
+    fixture.worker("w1").kill().await;
+    fixture.cluster.workers.clear();
+    let (repairs, replay) = (FaultHold::new(), FaultHold::new());
+    let faults = [
+        repairs.at_each("verify-midway"),
+        replay.at("follow-after-commit"),
+    ]
+    .join(",");
+    let environment = [
+        ("STERNA_FAULT", faults.as_str()),
+        ("STERNA_TIMER_SPOOL_DELAY_MS", "0"),
+    ];
+    fixture.cluster.start_worker("w2", &environment);
+    resync(&fixture).await;
+    fixture.until_logged("verify-midway").await;
+    let moves = [
+        "UPDATE stock SET code = -1 WHERE id = 1",
+        "UPDATE stock SET code = 1 WHERE id = 1",
+        "UPDATE stock SET code = -1 WHERE id = 2",
+    ];
+    fixture.source.exec(&moves[..1]).await;
+    end_spool(&fixture).await;
+    fixture.source.exec(&moves[1..]).await;
+    repairs.release();
+    fixture.until_logged("follow-after-commit").await;
+    let row = "SELECT concat(code, ' ', own) FROM stock WHERE id = 2";
+    assert!(query_strings(&fixture.target, row).await.is_empty());
+
+    let proxy = fixture.to_source.as_ref().expect("a proxy");
+    proxy.take_down();
+    replay.release();
+    fixture.until_logged("resuming from the checkpoint").await;
+    proxy.refuse(0);
+    until_resynced(&fixture).await;
+    assert_eq!(query_strings(&fixture.target, row).await, ["-1 7"]);
+    fixture.cancel().await;
 }
 
 async fn keeps_the_copied_partitions(from: Engine, to: Engine) {

@@ -21,6 +21,7 @@ mod stream_reader;
 pub(super) mod table_swap;
 
 use std::collections::BTreeSet;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -204,6 +205,8 @@ impl<'a> CdcTask<'a> {
                 Ok(None) => continue,
                 Err(error) => error,
             };
+            // The recovery from any other error may change table definitions.
+            kept = kept.filter(|_| error.class == ErrorClass::Transient);
             if self.retry_after_enum_change(&error).await
                 || self.retry_after_redefinition(&error).await
             {
@@ -244,6 +247,44 @@ impl<'a> CdcTask<'a> {
             let opening = ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended);
             Box::new(self.ctx.meter.timed(WaitOn::Target, opening).await?)
         };
+        let stream = match Box::pin(self.open_stream(&mut buffer)).await {
+            Ok(ControlFlow::Continue(stream)) => stream,
+            Ok(ControlFlow::Break(checkpoint)) => return Ok(checkpoint),
+            Err(error) => {
+                *kept = buffer.keep_for_next_stream().await;
+                return Err(error);
+            }
+        };
+        let mut reading = BackgroundReader::start(stream);
+        let followed = self.apply_events(&mut buffer, &mut reading).await;
+        // An error of the batch that is still being committed comes first in the log.
+        let committed = self.finish_commit(&mut buffer, &reading).await;
+        let only_stream_failed = committed.is_ok() && reading.has_failed();
+        let followed = committed.and(followed);
+        reading.close().await;
+        if let Some(no) = buffer.order_conflict() {
+            self.in_order.insert(no);
+            return Ok(None);
+        }
+        if let (Some(no), Err(refused)) = (buffer.rereader.failed_table(), &followed) {
+            drop(buffer);
+            return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
+        }
+        let is_spool_replayed =
+            matches!(followed, Ok(StreamExit::Reopen)) && self.has_replayed_spool(&buffer);
+        if is_spool_replayed || only_stream_failed {
+            *kept = buffer.keep_for_next_stream().await;
+            return followed.map(|_| None);
+        }
+        self.leave_stream(&mut buffer, followed?).await
+    }
+
+    /// Prepares `buffer` and opens its stream. Breaks with the result for [`Self::run_stream`] if
+    /// no change must be read.
+    async fn open_stream(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+    ) -> Result<ControlFlow<Option<Checkpoint>, Box<dyn ChangeStream>>> {
         buffer
             .table_editor()
             .detach_removed_partitions(self.ctx)
@@ -254,21 +295,21 @@ impl<'a> CdcTask<'a> {
         self.progress.record_applied(buffer.checkpoint());
         self.last_schema_poll = None;
 
-        if self.polls_schema_on_open()? && self.poll_schema(&mut buffer).await? {
-            return Ok(None);
+        if self.polls_schema_on_open()? && self.poll_schema(buffer).await? {
+            return Ok(ControlFlow::Break(None));
         }
-        if self.must_report_tables(&buffer) {
-            return Ok(Some(buffer.checkpoint().clone()));
+        if self.must_report_tables(buffer) {
+            return Ok(ControlFlow::Break(Some(buffer.checkpoint().clone())));
         }
         buffer.prepare(self.open_lookup_snapshot().await?, self.in_order.clone());
-        let opening = Box::pin(self.open_changes(&mut buffer));
+        let opening = Box::pin(self.open_changes(buffer));
         let (mut stream, spool_end) = self.ctx.meter.timed(WaitOn::Source, opening).await?;
         self.spool_end = spool_end;
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
         if self.has_reached_stop(&buffer.checkpoint().position) {
-            self.record_unlogged_changes(&mut buffer).await?;
-            return Ok(Some(buffer.checkpoint().clone()));
+            self.record_unlogged_changes(buffer).await?;
+            return Ok(ControlFlow::Break(Some(buffer.checkpoint().clone())));
         }
         if self.to != CdcStopPoint::Open && !self.stop_exactly {
             // Read the end after opening the stream, so that schema changes detected on opening lie
@@ -280,26 +321,7 @@ impl<'a> CdcTask<'a> {
         if let Some(stop) = &self.stop {
             stream.tell_at(stop.order);
         }
-        let mut reading = BackgroundReader::start(stream);
-        let followed = self.apply_events(&mut buffer, &mut reading).await;
-        // An error of the batch that is still being committed comes first in the log.
-        let committed = self.finish_commit(&mut buffer, &reading).await;
-        let followed = committed.and(followed);
-        reading.close().await;
-        if let Some(no) = buffer.order_conflict() {
-            self.in_order.insert(no);
-            return Ok(None);
-        }
-        if let (Some(no), Err(refused)) = (buffer.rereader.failed_table(), &followed) {
-            drop(buffer);
-            return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
-        }
-        let exit = followed?;
-        if matches!(exit, StreamExit::Reopen) && self.has_replayed_spool(&buffer) {
-            *kept = buffer.keep_for_next_stream();
-            return Ok(None);
-        }
-        self.leave_stream(&mut buffer, exit).await
+        Ok(ControlFlow::Continue(stream))
     }
 
     /// Opens the changes after the committed checkpoint, from the spool if it has any.

@@ -67,6 +67,11 @@ impl BackgroundReader {
         let _ = self.confirmed.send(Some(position.clone()));
     }
 
+    /// Returns whether [`Self::next`] has returned an error.
+    pub fn has_failed(&self) -> bool {
+        self.task.is_empty()
+    }
+
     /// Stops the background task and closes the stream.
     pub async fn close(mut self) {
         self.task.shutdown().await;

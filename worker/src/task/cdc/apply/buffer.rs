@@ -170,11 +170,22 @@ impl<'a> ApplyBuffer<'a> {
         self.ordered_tables = ordered_tables;
     }
 
-    /// Returns a fully committed buffer if it must outlive its stream, because its session may hold the
-    /// target-only values of displaced rows.
-    pub fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
+    /// Rewinds the buffer to its checkpoint and returns it, if its session is usable and may hold the
+    /// target-only values of displaced rows. No commit may be in progress or in doubt.
+    pub async fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
+        if !self.displaces {
+            return None;
+        }
+        self.session.rollback().await.ok()?;
+        self.checkpoints.pending = self.checkpoint().clone();
+        // A resync stores its snapshots in the checkpoint instead of the ledger.
+        self.keyless = KeylessSnapshots::new(self.ctx, BTreeMap::new(), self.checkpoint()).ok()?;
         self.rereader = Rereader::new(self.strict);
-        self.displaces.then_some(self)
+        self.cascades = CascadeTracker::new(std::mem::take(&mut self.cascades.foreign_keys));
+        self.deferred = HeldRows::default();
+        self.nets.clear();
+        (self.bytes, self.rows, self.partial_table) = (0, 0, None);
+        Some(self)
     }
 
     pub fn table_editor(&mut self) -> TableEditor<'_, 'a> {

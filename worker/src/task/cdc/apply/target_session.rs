@@ -75,6 +75,12 @@ impl<'a> ApplySession<'a> {
         Ok(())
     }
 
+    /// Rolls back the target transaction, if one is open.
+    pub async fn rollback(&mut self) -> Result<()> {
+        (self.in_transaction, self.uncommitted_bytes) = (false, 0);
+        self.applier.lock().await.rollback().await
+    }
+
     /// Returns the current plans of all tables, in table number order.
     pub fn plans(&self) -> &[TablePlan] {
         &self.plan.tables
