@@ -170,10 +170,23 @@ async fn objects_of_extensions_have_the_access_of_the_source() {
     let (server, dir) = (start_server(), TestDir::new());
     server.sql(
         "shop",
-        "ALTER ROLE admin SUPERUSER; CREATE EXTENSION pg_buffercache; CREATE EXTENSION tablefunc; \
+        "CREATE EXTENSION tablefunc; \
          REVOKE ALL ON FUNCTION normal_rand FROM PUBLIC; GRANT ALL ON FUNCTION normal_rand TO batch",
     );
     let (source, target) = (admin_url(&server, "shop"), open_database(&server, "copy"));
+    let check = || {
+        Sterna::new(dir.path(), &["check", &source, &target, "-o", "json"])
+            .args(&["--include-check", "extension-privileges"])
+    };
+    let checked = check().ok().await;
+    assert_eq!(checked.json()["warnings"], 1, "{checked}");
+    assert!(checked.stdout.contains("normal_rand"), "{checked}");
+    assert!(!checked.stdout.contains("crosstab"), "{checked}");
+    server.sql(
+        "shop",
+        "ALTER ROLE admin SUPERUSER; CREATE EXTENSION pg_buffercache",
+    );
+    assert_eq!(check().ok().await.json()["warnings"], 0);
     // This view would bypass row-level security under another owner, so the target withholds it.
     server.sql("shop", "GRANT SELECT ON logins TO anon");
     clone(&dir, &source, &target).ok().await;

@@ -3,6 +3,7 @@
 
 mod bars;
 
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use common::status::JobStatus;
 use common::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
 use common::throttle::Kind;
 use tokio::time::Instant;
+use worker::preflight::hazard_notes::is_hazard;
 
 use self::bars::ProgressBars;
 use super::{cdc_status, verify_report};
@@ -33,6 +35,8 @@ pub struct ProgressDisplay {
     throttled_by: Vec<Kind>,
     /// The progress line that was printed last.
     last_line: String,
+    is_quiet: bool,
+    printed_hazards: BTreeSet<String>,
 }
 
 enum ProgressFormat {
@@ -64,6 +68,8 @@ impl ProgressDisplay {
             waits_for: None,
             throttled_by: Vec::new(),
             last_line: String::new(),
+            is_quiet: global.quiet,
+            printed_hazards: BTreeSet::new(),
         }
     }
 
@@ -120,6 +126,20 @@ impl ProgressDisplay {
             ProgressFormat::Plain => output::print_note(false, text),
             ProgressFormat::Json | ProgressFormat::None => {}
         }
+    }
+
+    /// Prints each warning about data loss or harm once, even if progress is disabled, and removes it
+    /// from `notes` so that the final report does not repeat it.
+    pub fn print_hazards(&mut self, notes: &mut Vec<String>) {
+        for note in notes.iter().filter(|note| is_hazard(note)) {
+            if self.printed_hazards.insert(note.clone()) {
+                match self.format {
+                    ProgressFormat::None => output::print_note(self.is_quiet, note),
+                    _ => self.print_message(note),
+                }
+            }
+        }
+        notes.retain(|note| !is_hazard(note));
     }
 
     /// Removes the progress bars from the terminal.

@@ -135,12 +135,12 @@ async fn exchanged_keys_keep_target_only_columns() {
             .args(&["--follow", "--target-mode", "truncate"])
             .run()
             .await;
-        let output = checked.to_string();
-        assert!(output.contains("target-only-columns"), "{output}");
+        assert!(checked.stdout.contains("target-only-columns"), "{checked}");
         let mut job = lab
             .follow(&source, &target, &["--target-mode", "truncate"])
             .spawn();
         job.wait_output("in sync", short_wait()).await;
+        assert_eq!(job.err().matches("target-only-columns").count(), 1);
         target.exec(&["UPDATE t SET own = born"]).await;
         source
             .exec(&[

@@ -245,7 +245,7 @@ fn check_target_only_columns(existing: &TargetTables, plan: &Plan) -> Option<Che
     let mut impact = "a reload drops these columns, and a row may get their defaults if a key or \
          unique value (without a key, any value) changes before CDC has caught up"
         .to_owned();
-    let mut fix = "-- fill these columns once the job is in sync";
+    let mut fix = "-- fill these columns once CDC has caught up";
     if let Some(names) = partitioned {
         impact.push_str(&format!(", or if it moves to another partition of {names}"));
         fix = "-- fill these columns after the cutover, unless rows never change their partition";

@@ -1,9 +1,9 @@
-//! Warns about lock waits that a job could not notice. Only `sterna check` reports them.
+//! Warns about lock waits that a job could not notice or would not end.
 
 use std::sync::Arc;
 
 use common::base::error_code::Code;
-use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Engine, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::Connector;
@@ -30,6 +30,17 @@ pub async fn check(
             checks.push(warning(side, found).fix("-- raise the connection limit"));
         }
     }
+    checks.extend(check_existing_tables(target, engine, spec).await);
+    checks
+}
+
+/// Warns if the job cannot see the sessions that wait for it on existing target tables.
+pub async fn check_existing_tables(
+    target: &dyn Connector,
+    engine: Engine,
+    spec: &JobSpec,
+) -> Vec<Check> {
+    let mut checks = Vec::new();
     let uses_existing_tables = spec.target_mode != TargetMode::RequireEmpty;
     if !uses_existing_tables || spec.target.is_archive() {
         return checks;
@@ -46,6 +57,31 @@ pub async fn check(
         checks.push(with_fixes(warning(CheckScope::Target, found), fixes));
     }
     checks
+}
+
+/// Reports that index builds on new tables do not yield. That is a warning only if the target's
+/// `checks` have found other sessions at work there.
+pub fn check_index_builds(spec: &JobSpec, checks: &[Check]) -> Option<Check> {
+    if spec.target_mode != TargetMode::RequireEmpty
+        || !spec.makes_tables()
+        || spec.target.is_archive()
+    {
+        return None;
+    }
+    let name = "index-builds";
+    let found = "sessions that use the new tables may wait for key and index builds";
+    let is_in_use = checks.iter().any(|check| {
+        check.name == "foreign-writers"
+            && check.grade == CheckOutcome::Warning
+            && check.code != Some(Code::NotVisible)
+    });
+    Some(if is_in_use {
+        Check::warning(name, CheckScope::Target, Code::CheckFound, found)
+            .means("the target is in use, and these builds do not yield their locks")
+            .fix("-- do not use the new tables until the job has completed or is in sync")
+    } else {
+        Check::passed(name, CheckScope::Target, found)
+    })
 }
 
 fn warning(side: CheckScope, found: &str) -> Check {

@@ -11,6 +11,7 @@ mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
 pub(crate) mod direction;
+pub mod hazard_notes;
 mod index_and_key_name_conflicts;
 pub(crate) mod lock_waits;
 pub(crate) mod overwrite_after_cutover;
@@ -51,8 +52,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
 
 /// Like [`run`]. `opposite` lists the unfinished jobs that have source and target swapped.
 pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
-    let open = |endpoint| connector::open(endpoint, secrets);
-    let (source, target) = (open(&spec.source), open(&spec.target));
+    let [source, target] = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
     let (at_source, at_target) = tokio::join!(
         inspect(&source, Role::Source, spec),
         inspect(&target, Role::Target, spec)
@@ -97,9 +97,8 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let facts = (&from.facts, &to.facts);
         checks.push(check_target_empty(&**target, spec, &tables, facts).await);
         let existing: Vec<TableRef> = to.tables.iter().map(TableSchema::place).collect();
-        checks.extend(
-            index_and_key_name_conflicts::check(&**target, spec, (&tables, &existing), facts).await,
-        );
+        let tables = (&tables[..], &existing[..]);
+        checks.extend(index_and_key_name_conflicts::check(&**target, spec, tables, facts).await);
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
         let tests_ddl = ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects);
@@ -107,12 +106,13 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
+        checks.extend(lock_waits::check_index_builds(spec, &checks));
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(direction::check(from.0, to.0, spec, &tables, opposite).await);
         checks.extend(check_hosts(&**source, &**target, spec, &tables).await);
         checks
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
-        checks.extend(target_exposure::check(to.0, spec, &tables, objects).await);
+        checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
         if (tests_ddl || checks_planned_rows(spec)) && blocking_error(&checks).is_none() {
             checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
@@ -187,8 +187,14 @@ pub async fn before_job(
         objects: at_target.objects.clone(),
         ..build_check_request(spec, Role::Source, tables, Some(to.clone()))
     };
-    let exposure =
-        target_exposure::check(target, spec, tables, (objects, &at_target.objects)).await;
+    let exposure = target_exposure::check(
+        (source, from),
+        target,
+        spec,
+        tables,
+        (objects, &at_target.objects),
+    )
+    .await;
     let (mut checks, at_target, (host_checks, visibility)) =
         tokio::join!(source.check(at_source), target.check(at_target), async {
             let host_checks = check_hosts(source, target, spec, tables).await;

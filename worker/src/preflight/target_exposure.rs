@@ -3,10 +3,10 @@
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::access_control::PUBLIC;
+use common::schema::access_control::{AccessKind, PUBLIC};
 use common::schema::access_limits::{AccessLimits, Securable, is_security_definer};
 use common::schema::policies::restricted_table;
-use common::schema::{Engine, SchemaObject, TableSchema};
+use common::schema::{EndpointFacts, Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Role};
@@ -34,6 +34,7 @@ fn enforces_limits(database: &dyn Connector) -> bool {
 
 /// Returns the warnings for a job that creates `migrated` out of the source's `objects`.
 pub(super) async fn check(
+    (source, from): (&dyn Connector, &EndpointFacts),
     target: &dyn Connector,
     spec: &JobSpec,
     tables: &[TableSchema],
@@ -79,7 +80,70 @@ pub(super) async fn check(
     if enforces_limits(target) && !spec.grants {
         checks.extend(check_owner_privileges(migrated, !secured.is_empty()));
     }
+    checks.extend(
+        Box::pin(check_extensions(
+            (source, from.engine),
+            target,
+            spec,
+            migrated,
+        ))
+        .await,
+    );
     checks
+}
+
+/// Names the privileges on objects of extensions that the source has revoked from `PUBLIC`, and that
+/// the target's account cannot revoke.
+async fn check_extensions(
+    (source, engine): (&dyn Connector, Engine),
+    target: &dyn Connector,
+    spec: &JobSpec,
+    migrated: &[SchemaObject],
+) -> Option<Check> {
+    const NAME: &str = "extension-privileges";
+    if !migrated.iter().any(|object| object.kind == "extension") {
+        return None;
+    }
+    let rules = source.access_rules(spec).await.ok()?;
+    let limits = AccessLimits::from_rules(rules.clone(), engine, spec);
+    let is_revoked = |object: &str, privilege: &str| {
+        let object = Securable::named(object);
+        !limits.allows(PUBLIC, &object, privilege, false)
+    };
+    // Creating extensions can be slow, so the target is tested only if the source has closed one of
+    // their objects. Those are the objects whose owner Sterna never sets.
+    let has_closed_member = rules.iter().any(|rule| {
+        rule.kind == AccessKind::Owner
+            && rule.grant.is_empty()
+            && is_revoked(&rule.object, "EXECUTE")
+            && is_revoked(&rule.object, "SELECT")
+    });
+    if !has_closed_member {
+        return None;
+    }
+    let mut open = match target.irrevocable_privileges(migrated).await {
+        Ok(open) => open,
+        Err(error) => return Some(check_not_run(NAME, CheckScope::Target, error)),
+    };
+    open.retain(|(object, privilege)| {
+        limits.knows(&Securable::named(object)) && is_revoked(object, privilege)
+    });
+    let open = Vec::from_iter(
+        open.iter()
+            .map(|(object, privilege)| format!("{privilege} ON {object}")),
+    );
+    let found = format!(
+        "the role cannot repeat the source's revocation of {}",
+        format_name_list(&open)
+    );
+    let mut check = warning(NAME, found)
+        .means("every role can use these objects of extensions on the target")
+        .fix("-- as a superuser, create the extensions on the target and revoke these privileges");
+    check.fixes.extend(
+        open.iter()
+            .map(|privilege| format!("REVOKE {privilege} FROM PUBLIC")),
+    );
+    (!open.is_empty()).then_some(check)
 }
 
 /// Names the objects that will run as Sterna's role instead of their owner on the source.

@@ -235,6 +235,13 @@ impl Connector for Postgres {
         roles_and_grants::read_rules(&mut session, &self.host.schema, scope).await
     }
 
+    async fn irrevocable_privileges(
+        &self,
+        objects: &[SchemaObject],
+    ) -> Result<Vec<(String, String)>> {
+        preflight::schema_objects::irrevocable_privileges(&self.host, objects).await
+    }
+
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
         lock_holders::describe_blockers(&self.host, waiting).await
     }

@@ -27,7 +27,7 @@ use super::match_target_tables::{
 };
 use super::table_selection::{self, remove_dangling_keys};
 use super::{added_tables, backup_base, lineage};
-use crate::preflight::{self, same_database, table_limit};
+use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 use connector_archive::incremental::parent_validation;
@@ -72,11 +72,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(base) = &base {
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
-    let checking = Box::pin(async {
-        let checks = seen.run_checks(&*source, &*target, spec).await;
-        preflight::blocking_error(&checks)
-            .map_or_else(|| Ok(preflight::warning_notes(&checks)), Err)
-    });
+    let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
     let (notes, sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
@@ -91,6 +87,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let checks = Box::pin(checking).await;
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
     catalog.notes.extend(preflight::warning_notes(&checks));
+    catalog.notes.extend(hazard_notes::from_checks(&checks));
     if let Some(backup) = catalog
         .target
         .archive
@@ -340,6 +337,25 @@ impl InspectedPair {
         let objects = &self.at_source.objects;
         let tables = (&self.tables[..], &self.target_tables[..]);
         preflight::before_job((source, from), (target, to), spec, tables, objects).await
+    }
+
+    /// Fails if a preflight check does, and otherwise returns the job's notes about the warnings.
+    async fn require_checks(
+        &self,
+        source: &dyn Connector,
+        target: &dyn Connector,
+        spec: &JobSpec,
+    ) -> Result<Vec<String>> {
+        let mut checks = Box::pin(self.run_checks(source, target, spec)).await;
+        preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
+        let mut notes = preflight::warning_notes(&checks);
+        // Only an append expects an application to use the target tables meanwhile.
+        if spec.purpose.is_migration() && spec.shares_tables() {
+            let engine = self.target.engine;
+            checks.extend(preflight::lock_waits::check_existing_tables(target, engine, spec).await);
+        }
+        notes.extend(hazard_notes::from_checks(&checks));
+        Ok(notes)
     }
 
     /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].

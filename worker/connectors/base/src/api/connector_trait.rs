@@ -264,6 +264,15 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
+    /// Returns the privileges of `PUBLIC` that this account could not revoke after it has created the
+    /// extensions among `objects`, as pairs such as `ROUTINE public.f()` and `EXECUTE`. Changes nothing.
+    async fn irrevocable_privileges(
+        &self,
+        _objects: &[SchemaObject],
+    ) -> Result<Vec<(String, String)>> {
+        Ok(Vec::new())
+    }
+
     /// Returns the grants and settings that this account lacks to see the sessions that wait for its
     /// row locks or DDL.
     async fn lock_visibility_fixes(&self) -> Result<Vec<String>> {

@@ -46,6 +46,8 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
         Role::Source => {
             checks.extend(source::run_source_checks(&mut ctx).await);
             checks.extend(binlog_checks::run_binlog_checks(&mut ctx).await);
+            let lock_waits = source::check_snapshot_locks(&mut ctx, &checks).await;
+            checks.extend(lock_waits);
         }
         Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }

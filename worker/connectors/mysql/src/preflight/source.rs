@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
+use common::cdc::FollowMode;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
 use common::schema::{Engine, TableSchema};
@@ -13,6 +14,7 @@ use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text, is_privilege_error};
 use super::server::database_literal;
+use crate::connection::lock_probe::ALWAYS_PROBED_MAX;
 use crate::connection::quote::{database_of, quote_ident, table_name};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::current_account;
@@ -56,6 +58,30 @@ async fn check_upstream(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>
         }
         Probed::Unknown(unknown) => Some(unknown.warning("upstream", ctx.side, impact)),
     })
+}
+
+/// Warns if a snapshot will lock more tables than each poll for lock waits examines. `checks` must
+/// include the binlog checks, which tell whether the job falls back to a snapshot.
+pub async fn check_snapshot_locks(
+    ctx: &mut MysqlCheckContext<'_>,
+    checks: &[Check],
+) -> Option<Check> {
+    let spec = &ctx.request.spec;
+    let reads_snapshot = spec.follow == FollowMode::Auto
+        && !spec.allow_changing_source
+        && checks
+            .iter()
+            .any(|check| check.code == Some(Code::LogUnusable));
+    let applies = reads_snapshot
+        && ctx.session.info.mariadb
+        && ctx.request.tables.len() > ALWAYS_PROBED_MAX
+        && ctx.variable("log_bin").await.ok()? == "ON";
+    let found = format!("the job's snapshot locks more than {ALWAYS_PROBED_MAX} tables");
+    let check = ctx
+        .warning("lock-waits", Code::CheckFound, found)
+        .means("DDL, and the queries behind it, can occasionally wait ten seconds for the job")
+        .fix("-- make CDC available, or suspend DDL on the source during the copy");
+    applies.then_some(check)
 }
 
 /// Tests the `SELECT` privilege on each table with a `LIMIT 0` query.

@@ -25,7 +25,7 @@ const IS_BUILT_IN: &str =
     "(r.oid < 16384 OR r.rolname ~ '^(pg_|rds_|rdsadmin|cloudsql|alloydb|azure_|azuresu)')";
 
 /// The rows of the CTE `o` for the relations and routines of extensions, which have rank 5.
-const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.class, x.id, 0)).identity, x.owner, x.acl, \
+pub const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.class, x.id, 0)).identity, x.owner, x.acl, \
      x.acl_type, NULL, NULL::oid, 5 FROM (SELECT tableoid, oid, 'ROUTINE '::text, proowner, proacl, 'f'::text FROM \
      pg_proc UNION ALL SELECT tableoid, oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END, relowner, \
      relacl, CASE relkind WHEN 'S' THEN 's' ELSE 'r' END FROM pg_class) x(class, id, keyword, owner, acl, acl_type) \

@@ -10,7 +10,7 @@ mod failover;
 mod leftover_slots;
 mod logical_replication;
 pub(crate) mod same_database;
-mod schema_objects;
+pub(crate) mod schema_objects;
 mod schema_privileges;
 mod server;
 mod source;

@@ -6,13 +6,16 @@ use common::plan::naming::shell_word;
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
 use common::spec::job;
-use connector_base::Result;
+use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::shared::preflight::check_result_builders::{
     format_name_list, object_conflict_check, with_fixes,
 };
+use connector_base::{Result, Role};
 
-use super::check_context::PostgresChecker;
+use super::check_context::{PostgresChecker, open_check_session};
+use crate::catalog::roles_and_grants::EXTENSION_OBJECTS;
 use crate::connection::quote::ident;
+use crate::connection::session::PgEndpoint;
 use crate::ddl::create_objects::{ExistingObjects, ensure_no_conflicts, object_key};
 use crate::ddl::sql_builder;
 
@@ -108,6 +111,46 @@ async fn try_create_objects<'a>(
     }
     checker.session.run("ROLLBACK").await?;
     Ok(refused)
+}
+
+/// Implements `Connector::irrevocable_privileges`. The bootstrap superuser owns the objects of a
+/// trusted extension that another role creates.
+pub async fn irrevocable_privileges(
+    host: &PgEndpoint,
+    objects: &[SchemaObject],
+) -> Result<Vec<(String, String)>> {
+    let mut session = open_check_session(host, Role::Target).await?;
+    let mut scripts = vec![format!(
+        "CREATE SCHEMA IF NOT EXISTS {}",
+        ident(&host.schema)
+    )];
+    for object in objects {
+        if ["schema", "extension"].contains(&object.kind.as_str()) {
+            scripts.push(sql_builder::object_script(object));
+        }
+    }
+    session.run("BEGIN READ WRITE").await?;
+    for sql in scripts {
+        // The `objects` check reports what cannot be created.
+        if session
+            .run(&format!("SAVEPOINT tried; {sql}"))
+            .await
+            .is_err()
+        {
+            session.run("ROLLBACK TO tried").await?;
+        }
+    }
+    let sql = format!(
+        "SELECT o.name, p.privilege_type FROM ({EXTENSION_OBJECTS}) o(name, owner, acl, acl_type), \
+         aclexplode(nullif(coalesce(o.acl, acldefault(o.acl_type::\"char\", o.owner)), '{{}}')) p \
+         WHERE p.grantee = 0 AND NOT pg_has_role(o.owner, 'USAGE') ORDER BY 1, 2"
+    );
+    let rows = session.rows(&sql).await?;
+    session.run("ROLLBACK").await?;
+    Ok(rows
+        .iter()
+        .map(|row| (text_column(row, 0), text_column(row, 1)))
+        .collect())
 }
 
 fn remedy_for(object: &SchemaObject, code: Code, database: &str) -> String {

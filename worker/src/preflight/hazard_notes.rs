@@ -1,0 +1,41 @@
+//! Carries the warnings about data loss or harm to an application from the inspect task to the user,
+//! who may never run `sterna check`. They are stored among the job's notes, marked by a prefix.
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::{Check, CheckOutcome};
+
+/// Stored with the job, so it must not be reworded.
+const PREFIX: &str = "preflight warning ";
+const HAZARDS: [&str; 12] = [
+    "default-privileges",
+    "extension-privileges",
+    "filtered-cascades",
+    "filtered-values",
+    "lock-waits",
+    "owner-privileges",
+    "row-security-lost",
+    "scope",
+    "shared-keys",
+    "target-only-children",
+    "target-only-columns",
+    "write-stop-account",
+];
+
+pub(crate) fn from_checks(checks: &[Check]) -> Vec<String> {
+    let hazards = checks.iter().filter(|check| {
+        check.grade == CheckOutcome::Warning
+            && check.code != Some(Code::NotVisible)
+            && HAZARDS.contains(&check.name.as_str())
+    });
+    let notes = hazards.map(|check| {
+        let mut parts = vec![check.found.as_str(), check.means.as_str()];
+        parts.extend(check.fixes.iter().map(|fix| fix.trim_start_matches("-- ")));
+        format!("{PREFIX}{}: {}", check.name, parts.join("; "))
+    });
+    notes.collect()
+}
+
+/// Returns whether a job's note is a warning that must be shown when the job starts.
+pub fn is_hazard(note: &str) -> bool {
+    note.starts_with(PREFIX)
+}
