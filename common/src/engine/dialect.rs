@@ -12,6 +12,7 @@ use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::value_storage::{PlainStorage, ValueStorage};
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
+use crate::schema::log_gap::LogGap;
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, Omission, SchemaObject, TableSchema,
@@ -374,6 +375,11 @@ pub trait Dialect: Sync {
     fn is_binary(&self, column: &Column) -> bool {
         let _ = column;
         false
+    }
+
+    /// Returns why the change log does not cover a source table or one of its table partitions.
+    fn log_gap(&self, _table: &TableSchema) -> Option<LogGap> {
+        None
     }
 
     /// Returns whether the server's write detection covers this table.

@@ -1,6 +1,7 @@
 //! Builds a job's plan from the inspected catalog: the tables to copy, their target definitions and
 //! their partitions. Planning is deterministic for a given seed.
 
+pub mod capabilities;
 mod converted_columns;
 pub mod data_loss;
 mod generated_columns;

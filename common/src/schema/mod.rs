@@ -4,6 +4,7 @@
 pub mod access_changes;
 pub mod access_control;
 pub mod access_limits;
+pub mod log_gap;
 pub mod object_dependencies;
 mod omission;
 pub mod partition_definitions;

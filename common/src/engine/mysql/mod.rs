@@ -26,6 +26,7 @@ use super::{
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
+use crate::schema::log_gap::LogGap;
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, EndpointFacts, SchemaObject, TableSchema};
 
@@ -380,6 +381,15 @@ impl Dialect for MysqlDialect {
     /// Write detection covers only InnoDB tables.
     fn marks(&self, table: &TableSchema) -> bool {
         !table.non_transactional
+    }
+
+    fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
+        if table.non_transactional {
+            return Some(LogGap::NonTransactional);
+        }
+        // The words may also be part of the table's comment.
+        let count = |text: &str| text.matches("WITH SYSTEM VERSIONING").count();
+        (count(&table.native_options) > count(&table.comment)).then_some(LogGap::SystemVersioned)
     }
 
     fn snapshot_cost(&self) -> &'static str {

@@ -32,6 +32,7 @@ use super::{
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
+use crate::schema::log_gap::{LogGap, UNLOGGED_PARTITIONS};
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
@@ -442,11 +443,20 @@ impl Dialect for PostgresDialect {
     }
 
     fn allows_early_read_back(&self, table: &TableSchema) -> bool {
-        !{ table.native_ddl.iter() }.any(|ddl| ddl.starts_with("CREATE UNLOGGED"))
+        !is_created_unlogged(table)
+    }
+
+    fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
+        let is_unlogged = is_created_unlogged(table) && !self.is_partitioned(table);
+        (is_unlogged || table.native_options == UNLOGGED_PARTITIONS).then_some(LogGap::Unlogged)
     }
 
     fn snapshot_cost(&self) -> &'static str {
         "all workers share the snapshot; until the copy ends, VACUUM cannot remove newer dead \
          rows, and a standby needs hot_standby_feedback = on"
     }
+}
+
+fn is_created_unlogged(table: &TableSchema) -> bool {
+    { table.native_ddl.iter() }.any(|ddl| ddl.starts_with("CREATE UNLOGGED"))
 }

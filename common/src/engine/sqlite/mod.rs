@@ -19,6 +19,7 @@ use super::{
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
+use crate::schema::log_gap::LogGap;
 use crate::schema::{CanonicalType, Column, Index, TableSchema};
 
 /// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
@@ -284,6 +285,13 @@ impl Dialect for SqliteDialect {
     /// A table without a primary key cannot be WITHOUT ROWID.
     fn without_key(&self, options: &mut String) {
         options.clear();
+    }
+
+    fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
+        let definition = table.native_ddl.as_deref()?;
+        definition
+            .starts_with("CREATE VIRTUAL TABLE ")
+            .then_some(LogGap::Virtual)
     }
 
     fn snapshot_cost(&self) -> &'static str {

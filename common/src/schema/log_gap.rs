@@ -1,0 +1,33 @@
+//! The reasons why a source's change log cannot replicate a table.
+
+use serde::{Deserialize, Serialize};
+
+/// The `native_options` of a partitioned table that has an unlogged table partition.
+pub const UNLOGGED_PARTITIONS: &str = "UNLOGGED PARTITIONS";
+
+/// Why the change log does not cover a table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum LogGap {
+    /// The table, or one of the table partitions that are read through it, writes no WAL.
+    Unlogged,
+    /// The storage engine keeps the changes of failed statements, or loses rows in a restart.
+    NonTransactional,
+    /// The log mixes history rows with current ones, or has only the table's statements.
+    SystemVersioned,
+    /// The table cannot have the triggers that capture changes.
+    Virtual,
+}
+
+impl LogGap {
+    /// Returns the adjective that describes such a table.
+    pub fn label(self) -> &'static str {
+        match self {
+            LogGap::Unlogged => "unlogged",
+            LogGap::NonTransactional => "non-transactional",
+            LogGap::SystemVersioned => "system-versioned",
+            LogGap::Virtual => "virtual",
+        }
+    }
+}
