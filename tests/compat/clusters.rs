@@ -208,3 +208,23 @@ async fn the_354db363_snapshot_restores_into_a_new_cluster() {
         assert!(credentials.tokens.is_empty(), "a restore drops tokens");
     }
 }
+
+/// The cluster was killed while two jobs were resyncing (`comparing`, `replaying`) and two were
+/// reloading a table (`reloading`, `swapping`). Each target had a damaged row before, and each source
+/// has pending changes, also in a table without a key.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_resyncs_and_reloads_of_354db363_continue() {
+    let dir = unpack_fixture("354db363-recovery");
+    let variables = "ORIGINAL_PATH=/tmp/sterna-compat5 STERNA_ADDR=127.0.0.1:27085";
+    let jobs = "comparing replaying reloading swapping";
+    let commands = format!(
+        "for job in {jobs}; do /tmp/sterna complete -j $job --yes; done
+        for job in {jobs}; do /tmp/sterna wait -j $job --for completed; done"
+    );
+    if run_cluster(&dir, variables, &commands).await.is_none() {
+        return;
+    }
+    for job in jobs.split(' ') {
+        assert_migrated(&dir, &format!("{job}-src.db"), &format!("{job}-dst.db")).await;
+    }
+}
