@@ -3,6 +3,7 @@
 //! sample:
 //!
 //! - `SEEDS=1000` runs that many seeds, starting at `FROM` (default 1). `SEED=7` runs one.
+//! - `FROM=100000` selects stories that mix repair, resync, reload, failover and cutover.
 //! - `WITH='from-postgres repair|resync !rules'` counts only seeds whose labels match.
 //! - `KNOWN=1` also draws stories that trigger known bugs.
 //! - `STORY` replays outlines or saved `story.json` files, separated by semicolons.
@@ -282,6 +283,7 @@ fn fixed_bugs_stay_fixed() {
         "sqlite mariadb follow stock-target cutover",
         "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",
+        "sqlite sqlite follow append target-rows repair",
         "mariadb mariadb apply recreate target-index target-failover",
         "postgres postgres follow row-filter serial-key add-index",
         "sqlite sqlite follow row-filter cutover failback",

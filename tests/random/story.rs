@@ -75,6 +75,8 @@ pub enum Setup {
 
     // The source's schema.
     KeylessTable,
+    /// A table that the change log does not cover, such as an unlogged or MyISAM table.
+    DeferredTable,
     /// The table that the rules apply to has a generated key.
     SerialKey,
     Cascade,

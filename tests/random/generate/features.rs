@@ -28,6 +28,7 @@ pub const SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::RenameRule, 12, "!restore"),
     (Setup::MaskRule, 8, "!restore"),
     (Setup::KeylessTable, 50, ""),
+    (Setup::DeferredTable, 25, "follow|apply !from-sqlite !append !restore-point"),
     (Setup::SerialKey, 50, ""),
     (Setup::SmallPartitions, 35, ""),
     (Setup::Spool, 50, "follow|apply !to-sqlite !rules"),
@@ -67,7 +68,7 @@ pub const EVENTS: &[(Event, u64, &str)] = &[
     (Event::Kill, 3, "!restore"),
     (Event::Verify, 2, CDC),
     (Event::Repair, 2, CDC),
-    (Event::Reload, 3, RESYNC),
+    (Event::Reload, 3, "follow|apply"),
     (Event::Resync, 2, RESYNC),
     (Event::Adopt, 2, "follow|apply !append !from-sqlite !random-ddl !add-table !rename-table"),
     (Event::SourceFailover, 3, "follow|apply !append !from-sqlite !sql-not-logged"),
@@ -76,6 +77,19 @@ pub const EVENTS: &[(Event, u64, &str)] = &[
     (Event::Failback, 12, "cutover !stock-target !mask-rule"),
     (Event::Backup, 3, "!copy !sql-not-logged"),
     (Event::RestorePoint, 8, "backup !from-sqlite !stock-source !standby-source"),
+];
+
+/// The events of the recovery seeds, which draw each equally often.
+pub const RECOVERY_EVENTS: [Event; 9] = [
+    Event::Repair,
+    Event::Resync,
+    Event::Reload,
+    Event::SourceFailover,
+    Event::TargetFailover,
+    Event::Cutover,
+    Event::Failback,
+    Event::Pause,
+    Event::Kill,
 ];
 
 /// Returns whether every part of a story with these labels has what it requires.

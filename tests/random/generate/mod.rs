@@ -13,7 +13,7 @@ use test_support::data::random_values::Random;
 use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
 
 use self::common_ddl::{SchemaModel, labeled, random_schema_change};
-use self::features::{EVENTS, SETUPS, are_supported};
+use self::features::{EVENTS, RECOVERY_EVENTS, SETUPS, are_supported};
 use self::transactions::{LabeledSql, random_transaction};
 use crate::known_bugs::KnownBug;
 use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
@@ -36,6 +36,9 @@ const LATE_FAULT_POINTS: [&str; 4] = [
     "follow-before-apply",
     "follow-after-commit",
 ];
+
+/// Seeds whose stories use CDC and have a longer series of events, all from [`RECOVERY_EVENTS`].
+const RECOVERY_SEEDS: std::ops::Range<u64> = 100_000..200_000;
 
 /// Returns the engines of a seed. Any 24 consecutive seeds have every pair, and repeat the pairs
 /// with the most features.
@@ -73,7 +76,14 @@ impl Draft<'_> {
     fn with_events(seed: u64, avoided: &[KnownBug]) -> Draft<'_> {
         use Mode::{Apply, Copy, Follow, Restore};
         let mut random = Random(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-        let mode = random.pick(&[Copy, Restore, Follow, Follow, Apply, Apply, Apply]);
+        let (mode, event_count) = if RECOVERY_SEEDS.contains(&seed) {
+            (random.pick(&[Follow, Apply]), 4..8)
+        } else {
+            (
+                random.pick(&[Copy, Restore, Follow, Follow, Apply, Apply, Apply]),
+                2..6,
+            )
+        };
         let fault_point = if mode.uses_cdc() && random.below(3) == 0 {
             random.pick(&LATE_FAULT_POINTS)
         } else {
@@ -104,7 +114,7 @@ impl Draft<'_> {
         }
         draft.add_events(Stage::Copying, 0..3);
         if mode != Copy {
-            draft.add_events(Stage::Following, 2..6);
+            draft.add_events(Stage::Following, event_count);
         }
         draft
     }
@@ -129,7 +139,11 @@ impl Draft<'_> {
 
     fn add_events(&mut self, stage: Stage, count: std::ops::Range<u64>) {
         let weighted = |row: &(Event, u64, &str)| std::iter::repeat_n(row.0, row.1 as usize);
-        let events: Vec<Event> = EVENTS.iter().flat_map(weighted).collect();
+        let events: Vec<Event> = if RECOVERY_SEEDS.contains(&self.story.seed) {
+            RECOVERY_EVENTS.into()
+        } else {
+            EVENTS.iter().flat_map(weighted).collect()
+        };
         let mut missing = count.start + self.random.below(count.end - count.start);
         // The attempts are bounded, because some set-ups allow few events.
         for _ in 0..40 {

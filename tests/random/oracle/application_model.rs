@@ -75,7 +75,27 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
             sql.push("ALTER TABLE visit REPLICA IDENTITY FULL".to_owned());
         }
     }
+    if story.has(Setup::DeferredTable) {
+        let (prefix, suffix) = match kind {
+            _ if kind != story.from => ("", ""),
+            Kind::Postgres => ("UNLOGGED", ""),
+            Kind::Mariadb if story.seed % 5 > 1 => ("", "ENGINE = Aria"),
+            _ => ("", "ENGINE = MyISAM"),
+        };
+        sql.push(format!(
+            "CREATE {prefix} TABLE basket (id INTEGER PRIMARY KEY, items INT) {suffix}"
+        ));
+    }
     sql
+}
+
+/// Returns the `number`th write to the deferred table, which cannot take part in a transaction.
+pub fn basket_write(number: usize) -> [String; 3] {
+    [
+        format!("INSERT INTO basket VALUES ({number}, 0)"),
+        "UPDATE basket SET items = items + 1".to_owned(),
+        "DELETE FROM basket WHERE items > 2".to_owned(),
+    ]
 }
 
 /// Returns the statements that create the source's views, policies and privileges.

@@ -220,7 +220,10 @@ impl Run<'_> {
         let mut output = String::new();
         for _ in 0..3 {
             let repair = self.job.command(&["repair", "--plan", "repair.json"]);
-            output = run_command(repair).await?.to_string();
+            // The repair meets the backlog of a job that resumes after a pause or a kill.
+            let (repaired, caught_up) =
+                tokio::join!(Box::pin(run_command(repair)), Box::pin(self.catch_up()));
+            output = caught_up.and(repaired)?.to_string();
             if !self.is_damaged().await {
                 return self.check_bystanders().await;
             }
@@ -278,6 +281,19 @@ impl Run<'_> {
         writer.write(6).await
     }
 
+    async fn check_deferred_table(&self) -> Checked {
+        if !self.story.has(Setup::DeferredTable) {
+            return Ok(());
+        }
+        let sql = "SELECT id, items FROM basket ORDER BY id";
+        let [source, target] = self.sites.databases();
+        let (source, target) = (query(source, sql).await, query(target, sql).await);
+        if source.is_err() || source != target {
+            return Oracle::Application.reject("rows", format!("{sql}: {source:?}, {target:?}"));
+        }
+        Ok(())
+    }
+
     /// Cuts over or fails back, and moves the application.
     async fn switch_to(&mut self, side: Side) -> Checked<bool> {
         if self.active == side || (side == Side::Source && !self.job.has_reverse) {
@@ -295,6 +311,7 @@ impl Run<'_> {
         while !self.insist(&[verb, "--wait"]).await? {
             self.wait_for_replication().await?;
         }
+        self.check_deferred_table().await?;
         self.active = side;
         self.has_ddl_after_switch = false;
         let mut writer = self.application.suspend().await;

@@ -278,6 +278,10 @@ impl Run<'_> {
         // At its fault point, the job may hold locks that it otherwise releases at once.
         if self.job.hold.is_none() {
             self.bystander_writes += 1;
+            if self.story.has(Setup::DeferredTable) {
+                let write = application_model::basket_write(self.bystander_writes);
+                self.sites.database(self.active).exec(&write).await;
+            }
             for bystander in &self.bystanders {
                 let database = self.sites.database(bystander.side);
                 bystander.write(database, self.bystander_writes).await?;

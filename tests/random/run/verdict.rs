@@ -206,6 +206,12 @@ impl Run<'_> {
                 .remove(self.sites.database(bystander.side))
                 .await?;
         }
+        // After a switch, a deferred table reaches the inactive side only with the next one.
+        if self.story.has(Setup::DeferredTable) && self.has_switched() {
+            for database in self.sites.databases() {
+                database.exec(&["DELETE FROM basket"]).await;
+            }
+        }
         let source = self.sites.database(Side::Source);
         if self.story.has(Setup::DefaultPrivileges)
             && self.story.has(Setup::Grants)
