@@ -6,11 +6,13 @@ pub mod foreign_key_cascade;
 pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
+mod stale_table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::stale_table::StaleCause;
 use crate::archive::SchemaChange;
 use crate::base::id::{JobUid, Millis, TableNo};
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
@@ -137,7 +139,7 @@ pub struct Resynced {
 /// Tables that match the job's patterns but are not being replicated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UnreplicatedTables {
-    /// Suspended tables, whose changes are skipped until they are reloaded.
+    /// Suspended tables, whose changes are skipped until they are reloaded or synced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub aside: BTreeMap<TableNo, TableSuspension>,
     /// Tables created on the source after planning.
@@ -155,10 +157,13 @@ impl UnreplicatedTables {
         self.newcomers.is_empty() && self.aside.values().all(|table| table.gone)
     }
 
-    /// Adds the suspended and new tables of `other`.
+    /// Adds the suspended and new tables of `other`. The need for a reload overrides staleness.
     pub fn merge(&mut self, other: &UnreplicatedTables) {
         for (no, table) in &other.aside {
-            self.aside.entry(*no).or_insert_with(|| table.clone());
+            let known = self.aside.entry(*no).or_insert_with(|| table.clone());
+            if known.stale_cause().is_some() && table.stale_cause().is_none() {
+                known.clone_from(table);
+            }
         }
         self.recall_gone(other);
         self.newcomers.extend(other.newcomers.iter().cloned());

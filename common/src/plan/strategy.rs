@@ -36,6 +36,9 @@ pub struct PlanStrategy {
     /// Whether an automatic resync compares all tables before it writes, as a requested one does.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub plans_automatic_resyncs: bool,
+    /// Whether the job syncs stale tables by itself, and a sync also restores definitions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_tables: bool,
     /// Whether write blocks and reverse replication follow the job's scope, and the active side's
     /// triggers are dropped after each cutover attempt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -59,6 +62,7 @@ impl PlanStrategy {
             comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
             plans_automatic_resyncs: true,
+            syncs_tables: true,
             snapshot_sessions_max: None,
             retains_log: false,
             scopes_write_blocks: true,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
@@ -31,6 +32,11 @@ pub struct JobContextExtension {
     /// Whether the job has yet to adopt its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_adopting: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sync: Option<SyncContext>,
+    /// The tables that the running sync skips. Workers must not cache them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspended_tables: BTreeSet<TableNo>,
 }
 
 /// What the task for one part of a resync or repair does.

@@ -7,4 +7,5 @@ pub mod lease;
 pub mod messages;
 pub mod recovery_task;
 pub mod snapshot_task;
+pub mod table_sync;
 pub mod task;

@@ -42,7 +42,8 @@ pub enum ResyncTask {
     },
     /// Make one part of a target table equal to the source.
     Repair(ResyncPart),
-    /// Fence the `abandoned_lanes`, and store in the checkpoint what the replay needs.
+    /// Fence the `abandoned_lanes`, and store in the checkpoint what the replay needs, unless the
+    /// job's context names another [`SyncStep`](super::table_sync::SyncStep).
     Seal {
         from: StartPosition,
         snapshots: ResyncSnapshots,

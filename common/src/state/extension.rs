@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Applied, Command, Job, Phase, Rejected, State};
 use crate::base::id::{JobId, JobUid};
 use crate::protocol::context_extension::JobContextExtension;
+use crate::protocol::table_sync::SyncRequest;
 use crate::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
 
 /// Any command of the replicated state.
@@ -21,6 +22,10 @@ pub enum ExtendedCommand {
     Resync {
         job: JobId,
         overrides: RewriteOverrides,
+    },
+    SyncTables {
+        job: JobId,
+        request: SyncRequest,
     },
 }
 
@@ -40,6 +45,7 @@ impl State {
                 extension,
             } => self.submit_job(uid, *spec, extension),
             ExtendedCommand::Resync { job, overrides } => self.request_resync_with(job, overrides),
+            ExtendedCommand::SyncTables { job, request } => self.request_sync(job, request),
         }
     }
 
@@ -56,7 +62,18 @@ impl State {
             .chain(&job.extension.opposite_job);
         let origin = job.source_origin(job.rewrite.is_automatic);
         JobContextExtension {
-            options: job.extension.clone(),
+            options: JobSpecExtension {
+                overrides: job.rewrite_overrides(),
+                ..job.extension.clone()
+            },
+            sync: job.resync.as_ref().map(|sync| sync.scope.clone()),
+            suspended_tables: job
+                .apart
+                .aside
+                .keys()
+                .copied()
+                .filter(|_| job.is_resyncing())
+                .collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
             source_origin: origin

@@ -15,6 +15,7 @@ mod invariants;
 mod job;
 mod restore;
 mod staged_pages;
+mod table;
 mod verify;
 mod worker_membership;
 
@@ -39,6 +40,7 @@ pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::{StagedCatalog, StagedPlan};
+pub use self::table::{TableState, TableStatus};
 pub use self::worker_membership::Worker;
 use crate::access::{AuditRecord, Credentials};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
@@ -99,6 +101,7 @@ impl State {
             .map(|command| {
                 self.apply_extended(command).inspect(|_| {
                     self.step_snapshots();
+                    self.interrupt_cdc_for_syncs();
                     self.discard_unused_pages();
                 })
             })

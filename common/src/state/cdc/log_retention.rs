@@ -6,7 +6,7 @@ use crate::base::id::TaskNo;
 use crate::cdc::{FollowMode, StartPosition};
 use crate::protocol::task::{RetainLogTask, TaskKind};
 use crate::spec::job::VerifyMode;
-use crate::state::{Job, Phase, TaskStage};
+use crate::state::{Job, Phase, ResyncStep, TaskStage};
 
 /// The lowest configured connection limit that leaves room for the task.
 const CONNECTIONS_MIN: u32 = 4;
@@ -22,7 +22,9 @@ impl Job {
             self.phase == Phase::Copying || plan.follow == FollowMode::Live || self.is_resyncing();
         let has_bulk_work = match self.phase {
             Phase::Copying | Phase::Indexing => !self.spec.has_rows() || self.is_resyncing(),
-            Phase::Following => self.is_resyncing(),
+            Phase::Following => self
+                .resync_status()
+                .is_some_and(|it| !it.is_finished && it.step != ResyncStep::Starting),
             _ => false,
         };
         let is_used = is_required || self.spec.verify == VerifyMode::Full;

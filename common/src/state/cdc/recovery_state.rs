@@ -1,12 +1,14 @@
-//! The replicated state of a job's source failovers and resyncs.
+//! The replicated state of a job's source failovers and table syncs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::Millis;
-use crate::cdc::{Position, ResyncSnapshots};
+use crate::base::id::{Millis, TableNo};
+use crate::cdc::{Position, ResyncSnapshots, StaleCause};
 use crate::protocol::recovery_task::{ResyncPart, RewrittenRows};
+use crate::protocol::table_sync::{SyncContext, SyncOutcome, SyncRequest};
+use crate::spec::job::RewriteOverrides;
 
 /// What a job records for source failovers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ impl SourceFailover {
     }
 
     /// Replaces the position of the rows read so far with one on the job's new source server.
-    pub(super) fn restart_at(&mut self, start: Position) {
+    pub(crate) fn restart_at(&mut self, start: Position) {
         self.read_until = Some(start);
     }
 }
@@ -41,10 +43,10 @@ impl SourceFailover {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ResyncStep {
-    /// A new position is being established.
+    /// CDC is being fenced, and a resync establishes its new position.
     #[default]
     Starting,
-    /// The remaining partitions of an interrupted copy are being copied.
+    /// The remaining partitions of an interrupted copy are being copied, and missing definitions created.
     Copying,
     Repairing,
     Replaying,
@@ -62,17 +64,56 @@ pub struct ResyncStatus {
     pub rows: RewrittenRows,
 }
 
-/// The replicated state of a resync.
+/// The replicated state of a table sync.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Resync {
-    pub(super) step: ResyncStep,
+    pub step: ResyncStep,
     /// The parts that are not repaired, by lane. While starting, those of the previous resync.
-    pub(super) pending: BTreeMap<u32, ResyncPart>,
+    pub pending: BTreeMap<u32, ResyncPart>,
     /// The number of lanes that all resyncs of the job have used.
-    pub(super) lanes: u32,
+    pub lanes: u32,
     /// The number of unfinished resyncs that preceded this one.
-    pub(super) restarts: u32,
-    pub(super) parts_done: u32,
-    pub(super) rows: RewrittenRows,
-    pub(super) snapshots: ResyncSnapshots,
+    pub restarts: u32,
+    pub parts_done: u32,
+    pub rows: RewrittenRows,
+    pub snapshots: ResyncSnapshots,
+    #[serde(default, skip_serializing_if = "SyncContext::is_default")]
+    pub scope: SyncContext,
+    /// The overrides for a sync of chosen tables. Those of a resync also apply to its reloads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overrides: Option<RewriteOverrides>,
+    /// Whether any part has had permission to write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_have_written: bool,
+    /// Whether the job has never resynced, so that the target must still have every ledger row.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_ledger: bool,
+}
+
+/// The tables and ranges that await a job's next sync, besides those that its checkpoint reports.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct SyncQueue {
+    /// The checkpoint of a CDC task that started earlier does not list these tables as stale.
+    pub stale: BTreeMap<TableNo, StaleCause>,
+    pub request: Option<SyncRequest>,
+    /// The tables of `request`.
+    pub requested: BTreeSet<TableNo>,
+    pub outcome: Option<SyncOutcome>,
+    /// The number of syncs since the job last needed none.
+    pub in_a_row: u32,
+}
+
+impl SyncQueue {
+    pub fn is_unused(&self) -> bool {
+        *self == SyncQueue::default()
+    }
+
+    pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
+        let requested = self
+            .requested
+            .contains(&table)
+            .then_some(StaleCause::Requested);
+        self.stale.get(&table).copied().or(requested)
+    }
 }

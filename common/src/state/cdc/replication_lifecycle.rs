@@ -167,8 +167,8 @@ impl Job {
         let live = FollowMode::Live;
         let live = self.plan.as_ref().is_some_and(|plan| plan.follow == live);
         let more = !self.complete || self.spec.has_rows();
-        // Suspended tables must be reloaded first.
-        live && more || self.spec.adopt || !self.apart.aside.is_empty()
+        // Suspended tables must be reloaded or synced first.
+        live && more || self.spec.adopt || !self.apart.aside.is_empty() || self.needs_sync()
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.
@@ -301,9 +301,11 @@ impl Job {
         let altered =
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
         let may_have_new = altered && !self.has_legacy_plan() && self.spec.migrates_objects();
-        // The foreign keys were waiting for a table that has been dropped or excluded.
-        let waited =
-            !self.apart.aside.is_empty() && !self.spec.has_rows() && !self.spec.target.is_archive();
+        // The foreign keys were waiting for a table that has been dropped, excluded or synced.
+        let has_synced = self.syncs_tables() && self.resync.is_some();
+        let waited = (has_synced || !self.apart.aside.is_empty())
+            && !self.spec.has_rows()
+            && !self.spec.target.is_archive();
         let Some(plan) = self
             .plan
             .clone()
@@ -390,9 +392,8 @@ impl Job {
     }
 
     /// Takes over the position and the table states of a checkpoint.
-    pub(super) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
-        let known = std::mem::replace(&mut self.apart, checkpoint.apart.clone());
-        self.apart.recall_gone(&known);
+    pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
+        self.adopt_suspensions(&checkpoint.apart);
         self.followed = Some(checkpoint);
         self.revise_plan_tables();
         // The task may have started before the tables were excluded.

@@ -59,7 +59,7 @@ impl State {
     }
 
     /// Revokes the work that reads a job's source. A running reload is cancelled and queued again.
-    pub(super) fn stop_reading(&mut self, id: JobId) {
+    pub(crate) fn stop_reading(&mut self, id: JobId) {
         let now = self.now;
         let reload = self.reload_of(id);
         let reload = reload.map(|(reload, job)| (reload, job.spec.include.clone()));
@@ -151,6 +151,8 @@ impl Job {
         self.servers.get_or_insert_default().source = source.server;
         self.failover.restart_at(source.read_until);
         self.failover.cause = None;
+        // The position up to which a sync skips changes belongs to the previous server.
+        self.restart_sync();
         self.changed_hosts.source = false;
         self.spec.source_failovers = source.failovers;
         // Write counters are local to a server.

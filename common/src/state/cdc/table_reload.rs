@@ -11,13 +11,14 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, TaskNo};
 use crate::base::limits::{RELOAD_CAUGHT_UP_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
-use crate::cdc::{TableSuspension, refresh_planned_objects};
+use crate::cdc::refresh_planned_objects;
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
+use crate::state::table::transition::TableEvent;
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
 };
@@ -63,8 +64,7 @@ impl State {
         match job.phase {
             Phase::Following => job.to_reload.extend(tables),
             Phase::Failed if can_resume => {
-                job.suspend_tables(&tables, "a reload was requested");
-                job.to_reload.extend(tables);
+                job.queue_reload(tables, "a reload was requested");
                 // Any verification done so far must be repeated.
                 if job.failed_in >= Some(Phase::Following) {
                     job.failed_in = Some(Phase::Following);
@@ -156,14 +156,16 @@ impl State {
         self.log(Some(id), kind);
     }
 
-    /// Takes the next reload-related step of a job in the Following phase. Returns false if there
+    /// Starts the next table swap, sync or reload in the Following phase. Returns false if there
     /// is none.
     pub(crate) fn advance_reloads(&mut self, id: JobId) -> bool {
         if self.jobs[&id].spec.reload.is_some() {
-            self.catch_up_reload(id);
+            if !self.begin_due_sync(id) {
+                self.catch_up_reload(id);
+            }
             return true;
         }
-        if self.add_table_swap(id) {
+        if self.add_table_swap(id) || self.begin_due_sync(id) {
             return true;
         }
         self.begin_reload(id);
@@ -195,6 +197,12 @@ impl State {
             .jobs
             .get_mut(&id)
             .expect("the caller checked that the job exists");
+        let mut suspended = job.apart.aside.values().filter(|_| job.syncs_tables());
+        if let Some(suspension) = suspended.next() {
+            // A sync has found the table altered, so its copy must not be swapped in.
+            let failure = Failure::new(Code::SchemaDrift, suspension.why.clone());
+            return self.fail(id, failure);
+        }
         let is_replay = |task: &&Task| task.kind.is_follow(CdcStopPoint::Now);
         let starts: Vec<Millis> = { job.live_tasks().filter(is_replay) }
             .map(|task| task.assigned_at)
@@ -368,11 +376,7 @@ impl State {
         }
         job.to_reload
             .extend(failure.table.as_deref().map(exact_pattern));
-        let suspension = TableSuspension {
-            why: failure.what.clone(),
-            gone: false,
-        };
-        job.apart.aside.entry(table).or_insert(suspension);
+        job.record_table_event(table, TableEvent::Failed(&failure.what));
         match lease.unit {
             WorkUnit::Partition(no) => {
                 job.partitions[no.0 as usize].attempts = 0;

@@ -9,8 +9,8 @@ use crate::cdc::Position;
 use crate::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
 use crate::protocol::task::TaskKind;
 use crate::spec::job::{JobSpec, exact_pattern};
-use crate::state::cdc::resync::is_lost_position;
 use crate::state::cdc::table_reload::child_job_uid;
+use crate::state::table::resync::is_lost_position;
 use crate::state::{Ending, Job, Phase, Rejected, State};
 
 impl State {

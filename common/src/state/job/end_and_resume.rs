@@ -11,7 +11,10 @@ impl State {
     /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
     /// its open transactions.
     pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
-        if self.cutover_handles_failure(id, &failure) || self.resync_automatically(id, &failure) {
+        if self.cutover_handles_failure(id, &failure)
+            || self.resync_automatically(id, &failure)
+            || self.give_up_sync_request(id, &failure)
+        {
             return;
         }
         let job = self
@@ -121,9 +124,8 @@ impl State {
         let job = self.existing_job(id);
         if let Some(failure) = job.failure.clone() {
             job.accept_new_target(&failure);
-            // No ledger shows which repairs a new target has.
             if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
-                self.begin_resync(id, None);
+                self.repeat_sync(id);
             }
         }
         let job = self.existing_job(id);
@@ -155,7 +157,7 @@ impl State {
     pub(crate) fn restart_phase(&mut self, id: JobId, phase: Phase) {
         let job = self.existing_job(id);
         job.drop_tasks();
-        let applies_changes = !job.to_reload.is_empty() || job.is_resyncing();
+        let applies_changes = !job.to_reload.is_empty() || job.is_resyncing() || job.needs_sync();
         let phase = match phase {
             Phase::Planning => Phase::Checking,
             // Catch up first, so that any repairs are verified against the current source.

@@ -211,7 +211,6 @@ impl State {
                     TaskKind::Join(join) => self.on_tables_swapped(lease.job, join),
                     TaskKind::Drain(drain) if drain.seal => self.on_replication_fenced(lease.job),
                     TaskKind::Objects => self.on_objects_created(lease.job),
-                    TaskKind::Follow { .. } => self.on_replayed(lease.job),
                     kind if kind.pins_source() => self.on_source_pinned(lease.job, kind),
                     _ => {}
                 }
@@ -299,10 +298,12 @@ impl State {
             match job.review_rewrite() {
                 Err(failure) => return self.fail(id, failure),
                 Ok(true) => continue,
-                Ok(false) if job.batched(Job::add_resync_step) => return,
                 Ok(false) => {}
             }
             let phase = job.phase;
+            if self.advance_sync(id) {
+                continue;
+            }
             if phase == Phase::Following && (self.yield_to_cutover(id) || self.advance_reloads(id))
             {
                 return;

@@ -28,7 +28,7 @@ use self::change_address::ChangedHosts;
 use self::early_work::EarlyWork;
 use self::rewrite_plan::RewritePlan;
 use self::task_state::{OpenTasks, set_membership};
-use super::cdc::recovery_state::{Resync, SourceFailover};
+use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
@@ -140,9 +140,11 @@ pub struct Job {
     pub(crate) failover: SourceFailover,
     #[serde(default, skip_serializing_if = "ChangedHosts::is_unused")]
     pub(crate) changed_hosts: ChangedHosts,
-    /// The running or the most recent resync.
+    /// The running or the most recent table sync.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resync: Option<Box<Resync>>,
+    #[serde(default, skip_serializing_if = "SyncQueue::is_unused")]
+    pub(crate) sync_queue: Box<SyncQueue>,
     #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
     pub(crate) rewrite: RewritePlan,
     /// Whether the user has requested completion of a live job.
@@ -341,6 +343,7 @@ impl Job {
             failover: SourceFailover::default(),
             changed_hosts: ChangedHosts::default(),
             resync: None,
+            sync_queue: Box::default(),
             rewrite: RewritePlan::default(),
             complete: false,
             apart: UnreplicatedTables::default(),
@@ -538,9 +541,9 @@ impl Job {
     /// Returns the number of rows that the target's ledger must have once the copy is complete. A
     /// resync restores lost rows without their ledger rows.
     pub fn ledger_rows(&self) -> u32 {
-        match self.resync {
-            Some(_) => 0,
-            None => self.partitions.len() as u32,
+        match &self.resync {
+            Some(sync) if !sync.keeps_ledger => 0,
+            _ => self.partitions.len() as u32,
         }
     }
 

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
+use crate::cdc::StaleCause;
 use crate::protocol::context_extension::RewriteStage;
 use crate::protocol::task::{TaskKind, TaskResult};
 use crate::spec::job::{JobPurpose, RewritePreview};
@@ -42,9 +43,9 @@ impl RewritePlan {
         *self == RewritePlan::default()
     }
 
-    pub fn restart(&mut self, is_automatic: bool) {
+    pub fn restart(&mut self) {
         *self = RewritePlan {
-            is_automatic,
+            unrepaired_tables: std::mem::take(&mut self.unrepaired_tables),
             has_adopted: self.has_adopted,
             notes: std::mem::take(&mut self.notes),
             ..RewritePlan::default()
@@ -75,7 +76,7 @@ impl Job {
             .any(|plan| !plan.strategy.plans_automatic_resyncs);
         if self.rewrite.is_automatic && is_older {
             RewriteStage::Unplanned
-        } else if self.rewrite.is_approved || self.extension.overrides.allow_mass_delete {
+        } else if self.rewrite.is_approved || self.rewrite_overrides().allow_mass_delete {
             RewriteStage::Approved
         } else {
             RewriteStage::Comparing
@@ -149,7 +150,7 @@ impl Job {
         for (table, changes) in rewrite.differing.values() {
             totals.entry(*table).or_default().merge(*changes);
         }
-        totals.retain(|table, _| !self.apart.aside.contains_key(table));
+        totals.retain(|table, _| self.limits_deletions(*table));
         let verdict = self.check_deletions(totals);
         if self.is_resyncing() {
             // The parts stay pending, so a resumed job compares them again.
@@ -171,12 +172,24 @@ impl Job {
         }
     }
 
+    fn limits_deletions(&self, table: TableNo) -> bool {
+        let cause = self.running_sync().and_then(|sync| sync.scope.cause(table));
+        !self.apart.aside.contains_key(&table)
+            && match cause {
+                // The rows of a table that is not replicated may all have changed since its copy.
+                Some(StaleCause::LostPosition) if !self.spec.adopt || self.rewrite.has_adopted => {
+                    self.plan.iter().all(|plan| !plan.is_deferred(table))
+                }
+                cause => cause.is_none_or(StaleCause::needs_safeguards),
+            }
+    }
+
     fn check_deletions(
         &self,
         totals: impl IntoIterator<Item = (TableNo, PlannedChanges)>,
     ) -> Result<(), Failure> {
         match &self.plan {
-            Some(plan) if !self.extension.overrides.allow_mass_delete => {
+            Some(plan) if !self.rewrite_overrides().allow_mass_delete => {
                 let totals = BTreeMap::from_iter(totals);
                 let changes = (0..).map(|no| totals.get(&TableNo(no)).copied().unwrap_or_default());
                 let tables = plan.tables.iter().zip(changes);

@@ -458,6 +458,12 @@ impl CdcSource for MysqlConnector {
         cdc::release_source(&self.host, job).await
     }
 
+    async fn visible_end(&self) -> Result<Position> {
+        Ok(cdc::start_position_and_lag::visible_position(&self.host)
+            .await?
+            .position)
+    }
+
     async fn log_end(&self) -> Result<Position> {
         cdc::current_position(&self.host).await
     }

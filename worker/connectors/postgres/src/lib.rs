@@ -468,6 +468,12 @@ impl CdcSource for Postgres {
         source_operations::release_slot(&self.host, job).await
     }
 
+    async fn visible_end(&self) -> Result<Position> {
+        let end = self.log_end().await?;
+        cdc::slot_and_publication::wait_for_logged_commits(&self.host).await?;
+        Ok(end)
+    }
+
     async fn log_end(&self) -> Result<Position> {
         wal_end::followed_wal_end(&self.host).await
     }

@@ -1,22 +1,35 @@
-//! The tasks that begin and end the repairs of a resync. Both first take the fences of earlier
-//! writers, and then store the checkpoint from which the replay starts.
+//! The tasks before and after the repairs of a table sync. Those that store the checkpoint from which
+//! the replay starts first take the fences of earlier writers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::{Checkpoint, Resynced, StartPosition, UnreplicatedTables};
+use common::cdc::foreign_key_cascade::cascades_differ;
+use common::cdc::{
+    Checkpoint, Resynced, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
+};
+use common::plan::TablePlan;
+use common::protocol::lease::WorkUnit;
 use common::protocol::recovery_task::{RecoveryResult, ResyncTask};
+use common::protocol::table_sync::{SyncContext, SyncMode, SyncStep};
 use common::protocol::task::TaskResult;
+use common::schema::TableSchema;
+use common::schema::table_index::TableIndex;
 use connector_base::api::change_stream_and_applier::{WRITE_BASELINE_LANE, format_checkpoint};
 use connector_base::{Connector, Error, Result};
 
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
-use super::{spool, start_position};
+use super::{spool, start_position, unlogged_cascades};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::lineage;
+use crate::task::schema::sync_definitions;
 use crate::task::verify::repair::resync_part;
+
+/// An invalid baseline, after which write detection reports that it covers only the time since. Other
+/// clients may have written to the tables that were not synced.
+const DISCARDED_BASELINE: &str = "discarded";
 
 pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
     match task {
@@ -48,9 +61,161 @@ pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
                 snapshots,
                 has_unique_indexes,
             };
-            seal(ctx, &from, resynced).await.map(|()| TaskResult::Done)
+            Box::pin(run_step(ctx, from, resynced)).await
         }
     }
+}
+
+async fn run_step(
+    ctx: &TaskContext,
+    from: StartPosition,
+    resynced: Resynced,
+) -> Result<TaskResult> {
+    let contexts = &ctx.shared.contexts;
+    let (_, current) = contexts.fetch_current(ctx.lease.job, &ctx.job).await?;
+    let (sync, plan) = (current.sync.unwrap_or_default(), ctx.plan()?);
+    let step = match sync.step {
+        Some((task, step)) if ctx.lease.unit == WorkUnit::Task(task) => step,
+        // An older coordinator has added the task.
+        None if !plan.strategy.syncs_tables => SyncStep::Seal,
+        _ => {
+            return Err(Error::transient(
+                Code::Internal,
+                "the table sync is at another step",
+            ));
+        }
+    };
+    let tables: BTreeSet<TableNo> = (0..plan.tables.len() as u32)
+        .map(TableNo)
+        .filter(|no| sync.cause(*no).is_some() && !current.suspended_tables.contains(no))
+        .collect();
+    match step {
+        SyncStep::Hold => {
+            let checkpoint = Box::pin(hold(ctx, &sync, &from)).await?;
+            return Ok(TaskResult::Followed(Box::new(checkpoint)));
+        }
+        SyncStep::Prepare => {
+            let outdated = Box::pin(sync_definitions::prepare(ctx, &tables)).await?;
+            return Ok(TaskResult::SecuredLate {
+                secured: from,
+                mark: None,
+                outdated,
+            });
+        }
+        SyncStep::Finish => Box::pin(sync_definitions::finish(ctx, &tables)).await?,
+        _ if sync.mode == SyncMode::NoReplay => {}
+        _ => Box::pin(seal(ctx, &sync, &from, resynced)).await?,
+    }
+    Ok(TaskResult::Done)
+}
+
+/// Stops CDC at its checkpoint, and resumes the stale tables from the end of the log. The returned
+/// checkpoint lists as stale the tables that the sync must also cover.
+async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Result<Checkpoint> {
+    let (mut session, stored, checkpoint) = hold_fence(ctx).await?;
+    let mut checkpoint = checkpoint.unwrap_or_else(|| Checkpoint {
+        position: from.position.clone(),
+        ..Checkpoint::default()
+    });
+    // An earlier writer of the spool would continue to omit the stale tables.
+    let spooled = spool::final_end(ctx, &stored).await?;
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    let source = ctx.source()?;
+    let stale = sync.stale_tables(&checkpoint);
+    if !stale.is_empty() {
+        suspend_changed_tables(ctx, &*source, &stale, &mut checkpoint).await?;
+        capture(ctx, &*source, &plan.tables, sync, &checkpoint).await?;
+    }
+    let waiting = source.followable()?.visible_end();
+    let visible = ctx.meter.timed(WaitOn::Source, waiting).await?.order;
+    if !stale.is_empty() {
+        if spooled
+            .iter()
+            .chain([&checkpoint.position])
+            .any(|read| read.order > visible)
+        {
+            let what = "the source has logged changes that its readers do not see yet";
+            return Err(Error::transient(Code::SourceFailed, what));
+        }
+        // The replay skips the schema changes of these tables too.
+        suspend_changed_tables(ctx, &*source, &stale, &mut checkpoint).await?;
+        let cascades = unlogged_cascades(ctx, &plan.tables).await?;
+        let mut reached = BTreeSet::new();
+        for no in &stale {
+            cascades.reach(*no, &mut reached);
+        }
+        for child in reached.difference(&stale) {
+            let detail = "changes to a table that it references were skipped";
+            let suspension = TableSuspension::stale(StaleCause::MissedCascade, detail);
+            checkpoint.apart.aside.entry(*child).or_insert(suspension);
+        }
+    }
+    sync.resume_tables(&mut checkpoint, visible);
+    session
+        .commit(&[(0, format_checkpoint(&checkpoint)?)])
+        .await?;
+    Ok(checkpoint)
+}
+
+/// Leaves the `stale` tables that the source has altered or dropped to a reload.
+async fn suspend_changed_tables(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    stale: &BTreeSet<TableNo>,
+    checkpoint: &mut Checkpoint,
+) -> Result<()> {
+    let (seen, dropped) = inspect_source_tables(ctx, source, stale).await?;
+    let (plan, logs_cascades) = (ctx.plan()?, source.followable()?.logs_cascades().await?);
+    let present = TableIndex::new(&seen);
+    // CDC stops at these changes even if the job does not manage the target's definitions.
+    let affects_rows = |no: &TableNo| {
+        let planned = &plan.table(*no).source;
+        present
+            .get(&planned.schema, &planned.name)
+            .is_some_and(|now| {
+                let names = planned.columns.iter().map(|it| &it.name);
+                names.ne(now.columns.iter().map(|it| &it.name))
+                    || planned.primary_key != now.primary_key
+                    || (!logs_cascades && cascades_differ(planned, now))
+            })
+    };
+    // A plan with fixed tables is derived from the forward plan instead of this catalog.
+    let compared = stale
+        .iter()
+        .copied()
+        .filter(|_| !ctx.job.spec.has_fixed_tables());
+    let mut altered: BTreeSet<TableNo> = compared.filter(affects_rows).collect();
+    altered.extend(start_position::outdated_among(ctx, seen.clone())?);
+    for no in &altered | &dropped {
+        let why = "the table was altered or dropped while it was stale".to_owned();
+        let gone = dropped.contains(&no);
+        checkpoint
+            .apart
+            .aside
+            .insert(no, TableSuspension { why, gone });
+    }
+    Ok(())
+}
+
+/// Has the source log the changes of the stale tables, which it need not while they are suspended.
+async fn capture(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    tables: &[TablePlan],
+    sync: &SyncContext,
+    checkpoint: &Checkpoint,
+) -> Result<()> {
+    let stale = sync.stale_tables(checkpoint);
+    let (mut resumed, mut captured) = (Vec::new(), Vec::new());
+    for (no, table) in (0u32..).map(TableNo).zip(tables) {
+        resumed.extend(stale.contains(&no).then(|| table.clone()));
+        let is_captured = stale.contains(&no) || !checkpoint.apart.aside.contains_key(&no);
+        captured.push(is_captured.then(|| table.clone()));
+    }
+    let (log, job) = (source.followable()?, &ctx.job);
+    log.publish(&job.uid, &resumed, job.spec.set_replica_identity)
+        .await?;
+    log.watch(&job.uid, &captured, &Vec::from_iter(stale)).await
 }
 
 async fn fence_lanes(ctx: &TaskContext, lanes: &[u32]) -> Result<()> {
@@ -68,6 +233,10 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
         return Err(Error::transient(Code::SchemaDrift, what));
     }
     previous.apart.merge(apart);
+    previous
+        .apart
+        .aside
+        .retain(|_, it| it.stale_cause().is_none());
     let suspended: BTreeSet<TableNo> = previous.apart.aside.keys().copied().collect();
     let source = ctx.source()?;
     let mut outdated = changed_tables(ctx, &*source, &suspended).await?;
@@ -102,23 +271,10 @@ async fn changed_tables(
     source: &dyn Connector,
     suspended: &BTreeSet<TableNo>,
 ) -> Result<BTreeSet<TableNo>> {
-    let inspecting = source.source_tables(&ctx.job.spec);
-    let mut seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
-    let present: BTreeSet<String> = seen.iter().map(|table| table.full_name()).collect();
-    let planned = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
-    let (mut replicated, mut dropped) = (BTreeSet::new(), BTreeSet::new());
-    for (no, table) in planned.filter(|(no, _)| !suspended.contains(no)) {
-        match table.source.full_name() {
-            name if present.contains(&name) => replicated.insert(name),
-            _ => dropped.insert(no),
-        };
-    }
-    if let Some(no) = dropped.first().filter(|_| ctx.job.spec.has_fixed_tables()) {
-        let name = ctx.plan()?.table(*no).source.full_name();
-        let what = format!("table {name} no longer exists on the active side");
-        return Err(Error::permanent(Code::SchemaDrift, what));
-    }
-    if replicated.is_empty() && !dropped.is_empty() {
+    let planned = (0..ctx.plan()?.tables.len() as u32).map(TableNo);
+    let replicated: BTreeSet<TableNo> = planned.filter(|no| !suspended.contains(no)).collect();
+    let (seen, dropped) = inspect_source_tables(ctx, source, &replicated).await?;
+    if dropped == replicated && !dropped.is_empty() {
         let what = "the source has none of the job's tables; the resync has changed nothing";
         let mut error = Error::permanent(Code::SourceOther, what);
         error.failure = error
@@ -126,17 +282,48 @@ async fn changed_tables(
             .fix("check the source's address and the account's privileges");
         return Err(error);
     }
-    seen.retain(|table| replicated.contains(&table.full_name()));
     Ok(&dropped | &start_position::outdated_among(ctx, seen)?)
 }
 
-async fn seal(ctx: &TaskContext, from: &StartPosition, resynced: Resynced) -> Result<()> {
+/// Returns the source's definitions of `tables`, and the tables that it has dropped.
+async fn inspect_source_tables(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    tables: &BTreeSet<TableNo>,
+) -> Result<(Vec<TableSchema>, BTreeSet<TableNo>)> {
+    let inspecting = source.source_tables(&ctx.job.spec);
+    let mut seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
+    let plan = ctx.plan()?;
+    let named = tables
+        .iter()
+        .map(|no| (plan.table(*no).source.full_name(), *no));
+    let mut dropped: BTreeMap<String, TableNo> = named.collect();
+    seen.retain(|table| dropped.remove(&table.full_name()).is_some());
+    if let Some(name) = dropped
+        .keys()
+        .next()
+        .filter(|_| ctx.job.spec.has_fixed_tables())
+    {
+        let what = format!("table {name} no longer exists on the active side");
+        return Err(Error::permanent(Code::SchemaDrift, what));
+    }
+    Ok((seen, dropped.into_values().collect()))
+}
+
+async fn seal(
+    ctx: &TaskContext,
+    sync: &SyncContext,
+    from: &StartPosition,
+    resynced: Resynced,
+) -> Result<()> {
     let (mut session, _, mut checkpoint, plan) = connect_at_checkpoint(ctx, from).await?;
-    checkpoint.resynced = Some(Box::new(resynced));
-    // No table can be verified against the digest of its copy any more.
-    checkpoint.touched = (0..plan.tables.len() as u32).map(TableNo).collect();
-    // The repairs must not count as writes by other clients, and have undone any such writes.
-    let baseline = (WRITE_BASELINE_LANE, NO_BASELINE.to_owned());
+    sync.seal(&mut checkpoint, &plan, resynced);
+    // The repairs must not count as writes by other clients.
+    let baseline = match sync.mode {
+        SyncMode::NewPosition => NO_BASELINE,
+        _ => DISCARDED_BASELINE,
+    };
+    let baseline = (WRITE_BASELINE_LANE, baseline.to_owned());
     session
         .commit(&[(0, format_checkpoint(&checkpoint)?), baseline])
         .await

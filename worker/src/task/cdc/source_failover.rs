@@ -2,8 +2,9 @@
 //! server, so that the job's position is final, and has the connector prove continuity from there.
 
 use common::base::error_code::{Code, ErrorClass};
+use common::base::id::TableNo;
 use common::base::remedy::Action;
-use common::cdc::{Checkpoint, Position};
+use common::cdc::{Checkpoint, LogOrder, Position};
 use common::protocol::recovery_task::{FailoverTask, NewSource, RecoveryResult};
 use common::protocol::task::TaskResult;
 use common::schema::server_identity::ServerInstance;
@@ -47,8 +48,15 @@ async fn prove(ctx: &TaskContext, task: &FailoverTask) -> Result<String> {
         position: task.from.position.clone(),
         ..Checkpoint::default()
     });
+    let sync = ctx.job.extension.sync.as_ref();
+    let synced = sync
+        .map(|it| it.stale_tables(&checkpoint))
+        .unwrap_or_default();
     let resume = later(checkpoint.position, spool::final_end(ctx, &stored).await?);
-    if checkpoint.since.values().any(|since| *since > resume.order) {
+    // A running sync starts again on the new server, and replaces the positions of its tables.
+    let is_ahead =
+        |(no, since): (&TableNo, &LogOrder)| *since > resume.order && !synced.contains(no);
+    if checkpoint.since.iter().any(is_ahead) {
         let what = "a reloaded table is ahead of the job's position";
         return Err(Error::permanent(Code::SourceOther, what));
     }

@@ -81,6 +81,11 @@ pub trait CdcSource: Send + Sync {
     /// Returns the current end position of the change log.
     async fn log_end(&self) -> Result<Position>;
 
+    /// Like [`CdcSource::log_end`], but waits until readers see every commit before that position.
+    async fn visible_end(&self) -> Result<Position> {
+        self.log_end().await
+    }
+
     /// Returns a position after every commit that is visible now. Unlike [`CdcSource::log_end`], it
     /// writes nothing, and a stream need not reach it promptly.
     async fn written_end(&self) -> Result<Position> {

@@ -41,6 +41,10 @@ pub async fn establish_start_position(
     host: &MysqlHost,
     _work: CaptureSetupRequest,
 ) -> Result<StartPosition> {
+    visible_position(host).await
+}
+
+pub(crate) async fn visible_position(host: &MysqlHost) -> Result<StartPosition> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let identity = server_status::server_identity(&mut session).await?;
     let mut start = if session.info.mariadb {

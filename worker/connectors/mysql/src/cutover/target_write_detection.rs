@@ -24,7 +24,7 @@ struct BinlogBaseline {
     place: String,
     /// The identity of the server that writes the binlog.
     identity: String,
-    /// Whether this position replaced an earlier one that is no longer in the binlog.
+    /// Whether this position replaced an earlier one that was purged or discarded.
     #[serde(default)]
     forgot: bool,
 }
@@ -70,7 +70,7 @@ pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result
         since: server_time(&mut session).await?,
         place: oldest.unwrap_or(status.end).to_string(),
         identity,
-        forgot: before.is_some(),
+        forgot: baseline.is_some(),
     };
     Ok(serde_json::to_string(&baseline).ok())
 }

@@ -127,7 +127,7 @@ async fn create_publication_and_slot(
     let lsn = create_slot(host, session, name, is_failover, deadline).await?;
     // A standby has replayed, and so made visible, every commit before the slot's position.
     if !session.server.in_recovery {
-        wait_for_open_transactions(session, deadline).await?;
+        wait_for_open_transactions(session, deadline, &[]).await?;
     }
     Ok(StartPosition {
         position: poller.position(lsn),
@@ -302,14 +302,40 @@ async fn wait_for_backend_exit(session: &mut PgSession, pid: u64) -> Result<()> 
     }
 }
 
+/// Waits until every commit that is in the WAL now is visible.
+pub(crate) async fn wait_for_logged_commits(host: &PgEndpoint) -> Result<()> {
+    let mut session = host.open(Role::Source, PgPurpose::Ddl).await?;
+    if session.server.in_recovery {
+        return Ok(());
+    }
+    // A snapshot lists only the open transactions that are older than a finished one.
+    session
+        .scalar("SELECT pg_catalog.txid_current()::text")
+        .await?;
+    let sql = "SELECT pg_catalog.string_agg(backend_xid::text, ',') FROM pg_catalog.pg_stat_activity \
+               WHERE datname <> pg_catalog.current_database() OR state = 'idle in transaction'";
+    let listed = session.scalar(sql).await?.unwrap_or_default();
+    let unrelated: Vec<u32> = listed
+        .split(',')
+        .filter_map(|xid| xid.parse().ok())
+        .collect();
+    let deadline = Instant::now() + Duration::from_millis(limits::OPEN_TRANSACTIONS_WAIT_MS);
+    wait_for_open_transactions(&mut session, deadline, &unrelated).await
+}
+
 /// Waits for the end of all transactions now in progress. One of them may have written its commit
 /// record before the slot existed and still be invisible, so both the copy and CDC would miss it.
-async fn wait_for_open_transactions(session: &mut PgSession, deadline: Instant) -> Result<()> {
+async fn wait_for_open_transactions(
+    session: &mut PgSession,
+    deadline: Instant,
+    ignored: &[u32],
+) -> Result<()> {
     let sql = "SELECT pg_catalog.pg_current_snapshot()::text";
     let open = |text: Option<String>| -> Result<Vec<u64>> {
         Ok(XidSnapshot::parse(&text.unwrap_or_default())?.in_progress)
     };
     let mut left = open(session.scalar(sql).await?)?;
+    left.retain(|xid| !ignored.contains(&(*xid as u32)));
     while !left.is_empty() {
         if Instant::now() >= deadline {
             return Err(open_transactions_error(session, Some(&left)).await?);

@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use common::base::id::TableNo;
+use common::cdc::StaleCause;
 use common::cdc::foreign_key_cascade::project_row;
 use common::cdc::net_changes::{NetChanges, OwnedRow, TableChanges};
 use common::plan::scope::RowPredicate;
@@ -41,6 +42,8 @@ pub struct DisplacingApplier {
     /// later update may free the value and keep the holder's target-only columns.
     postponed: RowSpool,
     saved_tables: BTreeMap<TableNo, SavedTable>,
+    /// The tables outside the sync, in which the replay might not write a displaced row again.
+    unsynced_tables: BTreeSet<TableNo>,
 }
 
 /// A table whose displaced rows are saved, because a retry would lose their target-only values.
@@ -121,6 +124,7 @@ impl DisplacingApplier {
             tables,
             postponed: RowSpool::default(),
             saved_tables: BTreeMap::new(),
+            unsynced_tables: BTreeSet::new(),
         }
     }
 
@@ -132,13 +136,21 @@ impl DisplacingApplier {
     ) -> Result<DisplacingApplier> {
         let (target, mut saved_tables) = (ctx.target()?, BTreeMap::new());
         let stored = TargetTables::read(&*target, &ctx.job.spec).await?;
+        let (extension, mut unsynced_tables) = (&ctx.job.extension, BTreeSet::new());
+        let sync = extension.sync.clone().unwrap_or_default();
         for (no, table) in (0..).map(TableNo).zip(&plan.tables) {
+            let Some(cause) = sync.cause(no) else {
+                unsynced_tables.insert(no);
+                continue;
+            };
             let columns = stored
                 .find(table)
                 .map(|it| unwritten_columns(table, it))
                 .unwrap_or_default();
-            if !columns.is_empty()
-                && !ctx.job.extension.options.overrides.no_save_rows
+            // A wrong row outside the requested ranges is not written again. Without safeguards, it is
+            // not the user who has set `no_save_rows`.
+            if (!columns.is_empty() || cause == StaleCause::Requested)
+                && (!extension.options.overrides.no_save_rows || !cause.needs_safeguards())
                 && UniqueColumns::new(table).is_some_and(|it| !it.indexes.is_empty())
             {
                 let saved = SavedTable {
@@ -157,6 +169,7 @@ impl DisplacingApplier {
         }
         let mut applier = DisplacingApplier::new(inner, ApplierTables::Shared(Arc::clone(plan)));
         applier.saved_tables = saved_tables;
+        applier.unsynced_tables = unsynced_tables;
         Ok(applier)
     }
 
@@ -200,6 +213,9 @@ impl DisplacingApplier {
     }
 
     async fn displace(&mut self, changes: &NetChanges) -> Result<()> {
+        if self.unsynced_tables.contains(&changes.table) {
+            return Ok(());
+        }
         let plan = find_table_plan(&self.tables, changes.table)?;
         let unique = UniqueColumns::new(plan).filter(|_| !changes.strict && !changes.truncate);
         let Some(UniqueColumns { key, indexes }) = unique else {

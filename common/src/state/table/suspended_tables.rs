@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::TableState;
+use super::transition::TableEvent;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
@@ -23,19 +25,45 @@ impl Job {
         }
     }
 
-    /// Suspends replication of the tables that match `patterns`.
-    pub(super) fn suspend_tables(&mut self, patterns: &[String], why: &str) {
-        let Some(plan) = &self.plan else { return };
+    /// Returns the planned tables that match `patterns`, with their names.
+    fn tables_matching(&self, patterns: &[String]) -> Vec<(TableNo, String)> {
         let spec = self.spec_with_includes(patterns);
-        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
-            if spec.chooses(&table.source.full_name()) {
-                let suspension = TableSuspension {
-                    why: why.to_owned(),
-                    gone: false,
-                };
-                self.apart.aside.insert(no, suspension);
-            }
+        let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+        let named = (0u32..)
+            .map(TableNo)
+            .zip(tables.map(|table| table.source.full_name()));
+        named.filter(|(_, name)| spec.chooses(name)).collect()
+    }
+
+    /// Suspends the tables that match `patterns`, and schedules their reload.
+    pub(crate) fn queue_reload(&mut self, patterns: Vec<String>, why: &str) {
+        for (no, _) in self.tables_matching(&patterns) {
+            self.record_table_event(no, TableEvent::ReloadQueued(why));
         }
+        self.to_reload.extend(patterns);
+    }
+
+    /// Returns the source names of the tables that a reload of this job copies, as far as they are
+    /// known.
+    pub(crate) fn tables_reloaded_by(&self, reload: &Job) -> BTreeSet<String> {
+        if let Some(plan) = &reload.plan {
+            return plan
+                .tables
+                .iter()
+                .map(|table| table.source.full_name())
+                .collect();
+        }
+        let planned = self.tables_matching(&reload.spec.include);
+        let new = self
+            .apart
+            .newcomers
+            .iter()
+            .filter(|name| reload.spec.chooses(name));
+        planned
+            .into_iter()
+            .map(|(_, name)| name)
+            .chain(new.cloned())
+            .collect()
     }
 
     /// Schedules a reload of the tables that were altered between planning and the CDC start
@@ -46,14 +74,13 @@ impl Job {
         let patterns: Vec<String> =
             { tables.map(|table| exact_pattern(&table.source.full_name())) }.collect();
         if !patterns.is_empty() {
-            self.suspend_tables(&patterns, "the table was altered after the job was planned");
-            self.to_reload.extend(patterns);
+            self.queue_reload(patterns, "the table was altered after the job was planned");
         }
     }
 
     /// With `--drift apply`, schedules a reload of all altered and new tables whose last reload did
     /// not fail.
-    pub(super) fn queue_automatic_reloads(&mut self) {
+    pub(crate) fn queue_automatic_reloads(&mut self) {
         if self.spec.drift != DriftMode::Apply {
             return;
         }
@@ -81,7 +108,7 @@ impl Job {
     }
 
     /// Returns the failure for a reload of a table that may contain rows from other sources.
-    pub(super) fn shared_table_failure() -> Failure {
+    pub(crate) fn shared_table_failure() -> Failure {
         let what = "the job appends to existing target tables, and a reload would also replace the \
              rows that it did not write";
         Failure::new(Code::WrongState, what)
@@ -102,24 +129,23 @@ impl Job {
             .extend(new_tables.map(|name| exact_pattern(name)));
     }
 
-    /// Returns the suspended tables that are not known to be dropped on the source.
+    /// Returns the suspended tables that only a reload can resume.
     fn suspended_tables(&self) -> impl Iterator<Item = (&TablePlan, &TableSuspension)> {
         let known = &self.apart.aside;
         let tables = { self.plan.iter() }.flat_map(|plan| (0u32..).map(TableNo).zip(&plan.tables));
-        let suspended = tables.filter_map(move |(no, table)| Some((table, known.get(&no)?)));
-        suspended.filter(|(_, suspended)| !suspended.gone)
+        tables.filter_map(move |(no, table)| {
+            let suspension = known.get(&no)?;
+            (self.table_state(no) == TableState::Suspended).then_some((table, suspension))
+        })
     }
 
     /// Marks as dropped each suspended table that matches `patterns` but is not among the source
     /// tables `found`.
-    pub(super) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
-        let Some(plan) = &self.plan else { return };
-        let spec = self.spec_with_includes(patterns);
-        for (no, suspension) in &mut self.apart.aside {
-            let table = plan.tables.get(no.0 as usize);
-            let name = table.map(|table| table.source.full_name());
-            suspension.gone |=
-                name.is_some_and(|name| spec.chooses(&name) && !found.contains(&name));
+    pub(crate) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
+        for (no, name) in self.tables_matching(patterns) {
+            if !found.contains(&name) {
+                self.record_table_event(no, TableEvent::NotFound);
+            }
         }
     }
 
@@ -127,10 +153,7 @@ impl Job {
     /// dropped.
     pub(crate) fn release_excluded_tables(&mut self) {
         for (no, name) in self.excluded() {
-            let why = "the table was excluded".to_owned();
-            self.apart
-                .aside
-                .insert(no, TableSuspension { why, gone: true });
+            self.record_table_event(no, TableEvent::Excluded);
             self.to_reload.remove(&exact_pattern(&name));
         }
         self.apart
@@ -170,8 +193,7 @@ impl Job {
         let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
         if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
             let patterns = vec![exact_pattern(table)];
-            self.suspend_tables(&patterns, &failure.what);
-            self.to_reload.extend(patterns);
+            self.queue_reload(patterns, &failure.what);
         }
     }
 
@@ -195,8 +217,7 @@ impl Job {
         let drift = Failure::new(Code::SchemaDrift, why.clone());
         if self.recovers_from_drift(&drift) {
             let patterns: Vec<String> = below.iter().map(|name| exact_pattern(name)).collect();
-            self.suspend_tables(&patterns, &why);
-            self.to_reload.extend(patterns);
+            self.queue_reload(patterns, &why);
             return drift;
         }
         differs
@@ -219,7 +240,7 @@ impl Job {
 
     /// Adds a reload remedy to a rejected statement, because retries cannot succeed if the target
     /// table was altered or dropped.
-    pub(super) fn with_reload_remedy(&self, table: TableNo, failure: Failure) -> Failure {
+    pub(crate) fn with_reload_remedy(&self, table: TableNo, failure: Failure) -> Failure {
         let is_bare = failure.code == Code::TargetRejected && failure.fixes.is_empty();
         match self.reload_remedy(table).filter(|_| is_bare) {
             Some(reload) => {
@@ -240,7 +261,7 @@ impl Job {
     }
 
     /// Returns the failure that prevents completion while tables that should be replicated are not.
-    pub(super) fn unreplicated_tables_failure(&self) -> Option<Failure> {
+    pub(crate) fn unreplicated_tables_failure(&self) -> Option<Failure> {
         let mut left: Vec<(String, String)> = { self.suspended_tables() }
             .map(|(table, suspension)| (table.source.full_name(), suspension.why.clone()))
             .collect();

@@ -1,0 +1,73 @@
+//! The reasons why a table needs a sync, and how a checkpoint records them.
+//!
+//! A stale table is a suspended table whose reason starts with its cause. An older version therefore
+//! sees an ordinary suspension, which a reload resolves.
+
+use serde::{Deserialize, Serialize};
+
+use super::TableSuspension;
+
+/// The reason why a table's rows must be compared with the source and rewritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum StaleCause {
+    /// The user asked for a repair.
+    Requested,
+    /// A change did not match the target's rows.
+    Mismatch,
+    MissedCascade,
+    /// The change log has an event from which the changed rows cannot be derived.
+    UnusableEvent,
+    /// A value that the change log omits could not be read from the source.
+    FailedReread,
+    /// A unique value moved to another row while the table was copied.
+    UniqueConflict,
+    /// The change log does not cover the table.
+    Unlogged,
+    LostPosition,
+}
+
+impl StaleCause {
+    /// Checkpoints store these names.
+    const NAMES: [(StaleCause, &'static str); 8] = [
+        (StaleCause::Requested, "requested"),
+        (StaleCause::Mismatch, "mismatch"),
+        (StaleCause::MissedCascade, "missed_cascade"),
+        (StaleCause::UnusableEvent, "unusable_event"),
+        (StaleCause::FailedReread, "failed_reread"),
+        (StaleCause::UniqueConflict, "unique_conflict"),
+        (StaleCause::Unlogged, "unlogged"),
+        (StaleCause::LostPosition, "lost_position"),
+    ];
+
+    pub fn name(self) -> &'static str {
+        let found = Self::NAMES.into_iter().find(|(cause, _)| *cause == self);
+        found.expect("every cause has a name").1
+    }
+
+    /// Returns whether the target may have the only copy of some rows, so that the deletion limit
+    /// applies and replaced rows are saved. Otherwise the sync only repeats what the source did.
+    pub fn needs_safeguards(self) -> bool {
+        matches!(self, Self::Requested | Self::Mismatch | Self::LostPosition)
+    }
+}
+
+impl TableSuspension {
+    /// Returns a suspension that lasts until the table is synced.
+    pub fn stale(cause: StaleCause, detail: &str) -> TableSuspension {
+        TableSuspension {
+            why: format!("stale ({}): {detail}", cause.name()),
+            gone: false,
+        }
+    }
+
+    /// Returns `None` if the table was dropped or needs a reload.
+    pub fn stale_cause(&self) -> Option<StaleCause> {
+        let (stored, _) = self.why.strip_prefix("stale (")?.split_once("): ")?;
+        let (cause, _) = StaleCause::NAMES
+            .into_iter()
+            .find(|(_, name)| *name == stored)?;
+        (!self.gone).then_some(cause)
+    }
+}

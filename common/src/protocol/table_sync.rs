@@ -1,0 +1,147 @@
+//! What users request of a table sync, what its workers know about it, and how it changes the
+//! checkpoint.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::recovery_task::RewrittenRows;
+use crate::base::error_code::Failure;
+use crate::base::id::{TableNo, TaskNo};
+use crate::cdc::{Checkpoint, LogOrder, Resynced, StaleCause};
+use crate::plan::Plan;
+use crate::spec::job::RewriteOverrides;
+use crate::verify::{DifferenceKind, TableRange};
+
+/// A user's request to sync ranges of a job's tables.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SyncRequest {
+    /// The ranges of one table must not overlap.
+    pub ranges: Vec<TableRange>,
+    /// The kinds of differences to repair; empty for all.
+    pub only: Vec<DifferenceKind>,
+    pub overrides: RewriteOverrides,
+}
+
+impl SyncRequest {
+    pub fn new(
+        ranges: Vec<TableRange>,
+        only: Vec<DifferenceKind>,
+        overrides: RewriteOverrides,
+    ) -> SyncRequest {
+        SyncRequest {
+            ranges,
+            only,
+            overrides,
+        }
+    }
+}
+
+/// The progress or the result of a job's most recent [`SyncRequest`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SyncOutcome {
+    pub is_finished: bool,
+    /// The rows written so far, by source table name.
+    pub rows: BTreeMap<String, RewrittenRows>,
+    /// Where replaced rows were saved.
+    pub notes: Vec<String>,
+    /// Why the request was given up or, if it is not finished, why the job has stopped.
+    pub failure: Option<Failure>,
+}
+
+/// How a sync accounts for the changes that the source makes meanwhile.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SyncMode {
+    /// All tables are synced, and the log is replayed from a new position: a resync or an adoption.
+    #[default]
+    NewPosition,
+    /// The log is replayed from the target's checkpoint.
+    KeptPosition,
+    /// The source does not change, because writes have stopped.
+    NoReplay,
+}
+
+/// A step of a sync that concerns all of its tables. `ResyncTask` is released, so each is sent as a
+/// `Seal` task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SyncStep {
+    /// Fence CDC, and wait until every logged commit is visible on the source. Returns `Followed`.
+    Hold,
+    /// Create the definitions that the rows need. Returns `SecuredLate` with the tables to reload.
+    Prepare,
+    /// Store what the replay needs. Without a replay, only fence the abandoned lanes.
+    Seal,
+    /// Create the missing indexes and foreign keys.
+    Finish,
+}
+
+/// The scope of the running or the most recent sync of a job.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SyncContext {
+    pub mode: SyncMode,
+    /// The synced tables; empty with [`SyncMode::NewPosition`] and once the sync has finished.
+    pub tables: BTreeMap<TableNo, StaleCause>,
+    /// The request that the sync serves. It restricts the tables whose cause is `Requested`.
+    pub request: Option<SyncRequest>,
+    /// The meaning of the job's newest `Seal` task. It changes without a new revision.
+    pub step: Option<(TaskNo, SyncStep)>,
+}
+
+impl SyncContext {
+    pub(crate) fn is_default(&self) -> bool {
+        *self == SyncContext::default()
+    }
+
+    /// Returns why the table is synced, or `None` if it is not.
+    pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
+        match self.mode {
+            SyncMode::NewPosition => Some(StaleCause::LostPosition),
+            _ => self.tables.get(&table).copied(),
+        }
+    }
+
+    /// Returns the tables that are synced as a whole because their logged changes are incomplete.
+    pub fn stale_tables(&self, checkpoint: &Checkpoint) -> BTreeSet<TableNo> {
+        let is_stale = |no: TableNo, cause: StaleCause| {
+            let suspension = checkpoint.apart.aside.get(&no);
+            cause != StaleCause::Requested && suspension.is_none_or(|it| it.stale_cause().is_some())
+        };
+        let stale = self
+            .tables
+            .iter()
+            .filter(|(no, cause)| is_stale(**no, **cause));
+        stale.map(|(no, _)| *no).collect()
+    }
+
+    /// Replicates the stale tables again after `visible`, up to which every commit can be read.
+    pub fn resume_tables(&self, checkpoint: &mut Checkpoint, visible: LogOrder) {
+        for no in self.stale_tables(checkpoint) {
+            checkpoint.apart.aside.remove(&no);
+            checkpoint.since.insert(no, visible);
+        }
+    }
+
+    /// Records in the checkpoint that the tables were rewritten.
+    pub fn seal(&self, checkpoint: &mut Checkpoint, plan: &Plan, mut resynced: Resynced) {
+        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+            if self.cause(no).is_some() {
+                // The table cannot be verified against the digest of its copy any more.
+                checkpoint.touched.insert(no);
+            } else if plan.pins_copy(table) {
+                // The table is exactly at the checkpoint, so every change applies strictly.
+                resynced.snapshots.entry(no).or_default();
+            }
+        }
+        checkpoint.resynced = Some(Box::new(resynced));
+    }
+}

@@ -1,0 +1,188 @@
+//! The lifecycle of a table, and the sync that makes a target table match the source again.
+//!
+//! [`TableState`] is computed here and nowhere else. It is not stored, because the checkpoint on the
+//! target decides which tables are replicated, and its format is released.
+
+mod dropped_tables;
+pub(super) mod resync;
+mod suspended_tables;
+mod sync;
+mod sync_parts;
+mod sync_queue;
+pub(super) mod transition;
+
+use crate::base::id::{JobId, TableNo};
+use crate::cdc::StaleCause;
+use crate::state::{Job, Phase, State};
+
+/// The state of one table of a migration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TableState {
+    Copying,
+    /// The rows are copied, and the changes made meanwhile are not all applied.
+    CatchingUp,
+    Streaming,
+    /// The table awaits a sync.
+    Stale(StaleCause),
+    Syncing(StaleCause),
+    /// The table's changes are skipped until it is reloaded.
+    Suspended,
+    Reloading,
+    /// The source created the table after planning, and it is not being copied yet.
+    New,
+    /// The change log does not cover the table, so it is synced when writes stop.
+    Deferred,
+    /// The rows are copied, and the job does not replicate changes, or no longer does.
+    Copied,
+    /// The table was dropped on the source.
+    Dropped,
+    /// The table was excluded after planning.
+    Excluded,
+}
+
+impl TableState {
+    pub fn name(self) -> &'static str {
+        match self {
+            TableState::Copying => "copying",
+            TableState::CatchingUp => "catching_up",
+            TableState::Streaming => "streaming",
+            TableState::Stale(_) => "stale",
+            TableState::Syncing(_) => "syncing",
+            TableState::Suspended => "suspended",
+            TableState::Reloading => "reloading",
+            TableState::New => "new",
+            TableState::Deferred => "deferred",
+            TableState::Copied => "copied",
+            TableState::Dropped => "dropped",
+            TableState::Excluded => "excluded",
+        }
+    }
+
+    /// Returns whether a job with such a table can be in sync and can be cut over.
+    pub fn is_in_sync(self) -> bool {
+        matches!(
+            self,
+            Self::Streaming | Self::Deferred | Self::Copied | Self::Dropped | Self::Excluded
+        )
+    }
+}
+
+/// A table with its state.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TableStatus {
+    /// `None` for a table that is not in the plan yet.
+    pub no: Option<TableNo>,
+    /// The full name of the source table.
+    pub name: String,
+    pub state: TableState,
+    /// Why the table is not replicated, or why its last reload failed.
+    pub reason: Option<String>,
+}
+
+impl State {
+    /// Returns the planned tables of a job in order, followed by the new ones.
+    pub fn table_states(&self, id: JobId) -> Vec<TableStatus> {
+        let Some(job) = self.job(id) else {
+            return Vec::new();
+        };
+        let reload = self.reload_of(id).map(|(_, reload)| reload);
+        let reloaded = reload
+            .map(|it| job.tables_reloaded_by(it))
+            .unwrap_or_default();
+        let mut new = &job.apart.newcomers | &reloaded;
+        let status = |no: Option<TableNo>, name: String, state: TableState| {
+            let is_gone = matches!(state, TableState::Dropped | TableState::Excluded);
+            let is_reloading = !is_gone && reloaded.contains(&name);
+            let suspension = no.and_then(|no| job.apart.aside.get(&no));
+            let failed = job.not_reloaded.get(&name).map(|it| &it.what);
+            TableStatus {
+                no,
+                state: if is_reloading {
+                    TableState::Reloading
+                } else {
+                    state
+                },
+                reason: failed.or(suspension.map(|it| &it.why)).cloned(),
+                name,
+            }
+        };
+        let mut all = Vec::new();
+        let planned = job.plan.iter().flat_map(|plan| &plan.tables);
+        for (no, table) in (0u32..).map(TableNo).zip(planned) {
+            let (name, state) = (table.source.full_name(), job.table_state(no));
+            // A dropped table may have been created again.
+            if state != TableState::Dropped {
+                new.remove(&name);
+            }
+            all.push(status(Some(no), name, state));
+        }
+        all.extend(
+            new.into_iter()
+                .map(|name| status(None, name, TableState::New)),
+        );
+        all
+    }
+
+    /// Returns the tables that keep a job from being in sync.
+    pub fn unsynced_tables(&self, id: JobId) -> Vec<TableStatus> {
+        let mut tables = self.table_states(id);
+        tables.retain(|table| !table.state.is_in_sync());
+        tables
+    }
+}
+
+impl Job {
+    /// Returns the state of a planned table. A reload is another job, so only
+    /// [`State::table_states`] shows it.
+    pub fn table_state(&self, table: TableNo) -> TableState {
+        let (Some(plan), Some(totals)) = (&self.plan, self.totals.get(table.0 as usize)) else {
+            return TableState::Copying;
+        };
+        if let Some(suspension) = self.apart.aside.get(&table) {
+            return match suspension.stale_cause() {
+                Some(cause) if self.can_sync(table) => TableState::Stale(cause),
+                _ if !suspension.gone => TableState::Suspended,
+                _ if suspension.why == transition::EXCLUDED => TableState::Excluded,
+                _ => TableState::Dropped,
+            };
+        }
+        let phase = self.effective_phase();
+        if phase < Phase::Copying || totals.committed < totals.partitions {
+            TableState::Copying
+        } else if let Some(cause) = self.running_sync().and_then(|it| it.scope.cause(table)) {
+            TableState::Syncing(cause)
+        } else if let Some(cause) = self.sync_queue.cause(table) {
+            TableState::Stale(cause)
+        } else if !self.is_followed() || phase.is_ended() || phase == Phase::CutOver {
+            TableState::Copied
+        } else if plan.is_deferred(table) {
+            TableState::Deferred
+        } else if phase < Phase::Following {
+            TableState::CatchingUp
+        } else {
+            TableState::Streaming
+        }
+    }
+
+    /// Returns whether the job starts table syncs by itself.
+    pub(crate) fn syncs_tables(&self) -> bool {
+        self.plan.iter().any(|plan| plan.strategy.syncs_tables)
+    }
+
+    /// Returns whether the job can sync the table in place and then continue to replicate it.
+    pub(crate) fn can_sync(&self, table: TableNo) -> bool {
+        let spec = &self.spec;
+        let planned = self
+            .plan
+            .as_ref()
+            .and_then(|plan| plan.tables.get(table.0 as usize));
+        // Rewriting a column that cannot be compared would overwrite all of its original values.
+        planned.is_some_and(|it| spec.reverse.is_none() || !it.has_incomparable_column())
+            && self.is_followed()
+            && !spec.source.is_archive()
+            && !spec.target.is_archive()
+            && !self.shares_table(table)
+    }
+}

@@ -1,0 +1,96 @@
+//! The transitions that stop or resume the replication of a table.
+//!
+//! Invariant: a suspension only escalates, from stale to needing a reload to dropped. It ends only
+//! with a checkpoint, in which a sync or a table swap has resumed the table.
+
+use crate::base::id::TableNo;
+use crate::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
+use crate::state::Job;
+
+/// The stored reason that tells an excluded table from a dropped one.
+pub(super) const EXCLUDED: &str = "the table was excluded";
+
+/// What has happened to a planned table.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum TableEvent<'a> {
+    /// The rows may differ, but the definition is unchanged.
+    BecameStale(StaleCause, &'a str),
+    /// A work unit has failed on the table. An earlier reason for a reload stays.
+    Failed(&'a str),
+    /// A reload was decided for this reason, also of a table that was dropped and created again.
+    ReloadQueued(&'a str),
+    /// A reload did not find the table on the source.
+    NotFound,
+    Excluded,
+}
+
+/// Returns a table's suspension after `event`; `None` means that the table is replicated.
+fn next_suspension(
+    before: Option<TableSuspension>,
+    event: TableEvent<'_>,
+) -> Option<TableSuspension> {
+    let suspension = |why: &str, gone| TableSuspension {
+        why: why.to_owned(),
+        gone,
+    };
+    match event {
+        TableEvent::BecameStale(cause, detail) => {
+            before.or_else(|| Some(TableSuspension::stale(cause, detail)))
+        }
+        TableEvent::Failed(_) if before.iter().any(|it| it.stale_cause().is_none()) => before,
+        TableEvent::Failed(why) | TableEvent::ReloadQueued(why) => Some(suspension(why, false)),
+        TableEvent::NotFound => before.map(|it| suspension(&it.why, true)),
+        TableEvent::Excluded => Some(suspension(EXCLUDED, true)),
+    }
+}
+
+impl Job {
+    pub(crate) fn record_table_event(&mut self, table: TableNo, event: TableEvent<'_>) {
+        let after = next_suspension(self.apart.aside.remove(&table), event);
+        self.apart.aside.extend(after.map(|it| (table, it)));
+    }
+
+    /// Suspends a table until the job has synced it. Returns false, and changes nothing, if the job
+    /// cannot do that by itself.
+    pub(crate) fn mark_stale(&mut self, table: TableNo, cause: StaleCause, detail: &str) -> bool {
+        let is_possible = self.syncs_tables() && self.can_sync(table);
+        if is_possible {
+            self.record_table_event(table, TableEvent::BecameStale(cause, detail));
+            self.sync_queue.stale.entry(table).or_insert(cause);
+        }
+        is_possible
+    }
+
+    /// Takes over the table states of a checkpoint.
+    pub(crate) fn adopt_suspensions(&mut self, reported: &UnreplicatedTables) {
+        let known = std::mem::replace(&mut self.apart, reported.clone());
+        self.apart.recall_gone(&known);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_suspension_only_escalates() {
+        let stale = TableEvent::BecameStale(StaleCause::MissedCascade, "parent (a): b");
+        let after = |events: &[TableEvent<'_>]| {
+            let last = events.iter().copied().fold(None, next_suspension);
+            last.map(|it| (it.stale_cause(), it.gone))
+        };
+        assert_eq!(after(&[TableEvent::NotFound]), None);
+        assert_eq!(
+            after(&[stale]),
+            Some((Some(StaleCause::MissedCascade), false))
+        );
+        assert_eq!(
+            after(&[stale, TableEvent::Failed("altered"), stale]),
+            Some((None, false))
+        );
+        assert_eq!(
+            after(&[stale, TableEvent::NotFound, stale]),
+            Some((None, true))
+        );
+    }
+}
