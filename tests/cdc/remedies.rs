@@ -60,13 +60,13 @@ impl StoppedJob {
 #[tokio::test(flavor = "multi_thread")]
 async fn all_unsupported_tables_are_reported_at_once() {
     let mariadb = [
-        "CREATE TABLE a (id int PRIMARY KEY) ENGINE = MyISAM",
-        "CREATE TABLE b (id int PRIMARY KEY) WITH SYSTEM VERSIONING",
+        "CREATE TABLE a (id float PRIMARY KEY, up float, FOREIGN KEY (up) REFERENCES a (id) ON DELETE CASCADE)",
+        "CREATE TABLE b (id float PRIMARY KEY, up float, FOREIGN KEY (up) REFERENCES b (id) ON DELETE CASCADE)",
         "CREATE TABLE c (id float PRIMARY KEY, up float, FOREIGN KEY (up) REFERENCES c (id) ON DELETE CASCADE)",
     ];
     let sqlite = [
         "PRAGMA journal_mode = WAL",
-        "CREATE VIRTUAL TABLE a USING fts5(words)",
+        "CREATE TABLE a (rowid, oid, _rowid_)",
         "CREATE TABLE b (rowid, oid, _rowid_)",
         "CREATE TABLE c (rowid, oid, _rowid_)",
     ];

@@ -90,7 +90,7 @@ async fn mysql_family(port: u16, list_variables: &str) {
     let changes = r"UPDATE item SET note = 'é\\''' WHERE id = 1; DELETE FROM item WHERE id = 2;
         INSERT INTO item VALUES (3, 'c', '', '2023-01-01', 3); DELETE FROM visit WHERE n = 2";
     let changes = async { admin.query_drop(changes).await.expect("changed") };
-    // CDC does not support system-versioned tables.
+    // A one-time copy reads a system-versioned table in snapshot mode.
     migrate(&server, &["-x", "history"], changes).await;
     clone(&TestDir::new(), &source, &target)
         .args(&["-t", "history"])

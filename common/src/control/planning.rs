@@ -26,6 +26,8 @@ pub struct PlanningInput {
     parent: Option<Arc<Plan>>,
     /// For a verification, the migration that wrote the target, if its scope matters.
     migration: Option<(JobSpec, Arc<Plan>)>,
+    /// The plan of the CDC job that this job verifies or reverses.
+    followed: Option<Arc<Plan>>,
     shared_tables: Vec<String>,
     slots: u32,
 }
@@ -48,6 +50,14 @@ fn is_large(state: &State, id: JobId, job: &Job) -> bool {
 
 fn parent_plan<'a>(state: &'a State, job: &Job) -> Option<&'a Arc<Plan>> {
     state.job(job.spec.reload.as_ref()?.of)?.plan.as_ref()
+}
+
+fn followed_job<'a>(state: &'a State, spec: &JobSpec) -> Option<&'a Job> {
+    if let JobPurpose::Verify(options) = &spec.purpose {
+        let uid = options.following.as_ref()?;
+        return state.jobs().map(|(_, job)| job).find(|job| job.uid == *uid);
+    }
+    state.job(spec.reverse.as_ref().filter(|it| it.feeds.is_source())?.of)
 }
 
 /// Returns the filtered or appending job that a verification follows, or else the latest one with
@@ -98,6 +108,7 @@ impl PlanningInput {
             pages: state.catalog_pages(id).cloned().collect(),
             parent: parent_plan(state, job).cloned(),
             migration: verified_migration(state, &job.spec),
+            followed: followed_job(state, &job.spec).and_then(|job| job.plan.clone()),
             shared_tables: job.extension.shared_tables.clone(),
             slots: state.slots(),
         })
@@ -140,6 +151,9 @@ impl PlanningInput {
         }
         if !self.spec.purpose.is_migration() {
             let mut plan = plan_verification(catalog, &self.spec, seed, self.slots)?;
+            if let Some(followed) = &self.followed {
+                plan.skip_deferred_tables(followed);
+            }
             plan.strategy.shared_tables.extend(self.shared_tables);
             if let Some((spec, migration)) = &self.migration {
                 plan.inherit_scope(spec, migration);
@@ -149,6 +163,9 @@ impl PlanningInput {
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
         let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?;
+        if let Some(forward) = &self.followed {
+            plan.inherit_deferred_tables(forward)?;
+        }
         if plan.follow == FollowMode::Live && self.spec.reload.is_none() {
             plan.note_exclusive_tables(&self.spec);
         }

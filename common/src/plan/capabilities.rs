@@ -31,7 +31,7 @@ impl TablePlan {
 impl Plan {
     pub fn capabilities(&self, table: TableNo) -> TableCapabilities {
         TableCapabilities {
-            log_gap: self.table(table).log_gap(self.source.engine),
+            log_gap: self.log_gap(self.table(table)),
         }
     }
 

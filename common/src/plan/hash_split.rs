@@ -77,13 +77,11 @@ pub(super) fn restrict_splits(mut plan: Plan, spec: &JobSpec, writers: u32) -> P
 }
 
 /// Returns whether each class of a table without a key may have its own snapshot. Until the replay
-/// ends, the target can hold two versions of a row, which a unique index would reject. A
-/// non-transactional table would be locked once per class.
+/// ends, the target can hold two versions of a row, which a unique index would reject.
 fn can_replay_by_class(table: &TablePlan) -> bool {
     table.change_key().is_empty()
         && table.target.primary_key.is_empty()
         && !table.target.indexes.iter().any(|index| index.unique)
-        && !table.source.non_transactional
 }
 
 /// Returns the tables at either end of a foreign key with an action. CDC replays an unlogged action

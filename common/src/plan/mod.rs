@@ -4,6 +4,7 @@
 pub mod capabilities;
 mod converted_columns;
 pub mod data_loss;
+mod deferred_tables;
 mod generated_columns;
 pub mod hash_split;
 pub mod mapping;
@@ -467,6 +468,7 @@ fn finish_partitioning(
         plan.record_shared_tables(spec);
     }
     let mut plan = check_partition_limit(heaps.split_by_pages(plan, spec, writers))?;
+    plan.restrict_deferred_splits();
     if spec.copies() {
         plan.strategy.table_groups =
             table_groups::group_small_tables(&plan, spec.partition_bytes, writers);

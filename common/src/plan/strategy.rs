@@ -1,12 +1,13 @@
 //! The planner's choices on how a job's work is divided and scheduled.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
 use crate::schema::Catalog;
+use crate::schema::log_gap::LogGap;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
@@ -46,6 +47,9 @@ pub struct PlanStrategy {
     /// Whether the job creates the plan's ported objects, and updates their list during CDC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ports_objects: bool,
+    /// In reverse replication, the source names of the tables that the forward direction defers.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub inherited_log_gaps: BTreeMap<String, LogGap>,
     /// The source names of the shared tables that had no row matching their filter, or no row at all,
     /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -68,6 +72,7 @@ impl PlanStrategy {
             scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
+            inherited_log_gaps: BTreeMap::new(),
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),
         }

@@ -6,8 +6,9 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
-const HAZARDS: [&str; 12] = [
+const HAZARDS: [&str; 13] = [
     "default-privileges",
+    "deferred-tables",
     "extension-privileges",
     "filtered-cascades",
     "filtered-values",

@@ -10,6 +10,7 @@ mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
+mod deferred_tables;
 pub(crate) mod direction;
 pub mod hazard_notes;
 mod index_and_key_name_conflicts;
@@ -114,7 +115,8 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
-        if (tests_ddl || checks_planned_rows(spec)) && blocking_error(&checks).is_none() {
+        let needs_plan = tests_ddl || checks_planned_rows(spec, from.1, &tables);
+        if needs_plan && blocking_error(&checks).is_none() {
             checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
         }
     }
@@ -133,10 +135,11 @@ pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Op
     may_resync.then(|| store.check()).flatten()
 }
 
-fn checks_planned_rows(spec: &JobSpec) -> bool {
+fn checks_planned_rows(spec: &JobSpec, source: &EndpointFacts, tables: &[TableSchema]) -> bool {
     row_ownership::is_required(spec)
         || change_ownership::is_required(spec)
         || cdc_hazards::is_required(spec)
+        || deferred_tables::is_required(spec, source.engine, tables.iter())
 }
 
 /// Runs [`check_catalog`], unless the databases cannot be inspected.
@@ -166,6 +169,7 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
+        .chain(deferred_tables::check(spec, catalog))
         .collect()
 }
 

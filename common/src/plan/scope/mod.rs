@@ -127,6 +127,7 @@ impl Plan {
     /// exactly once. An idempotent replay needs a key, and would overwrite another writer's row.
     pub fn pins_copy(&self, table: &TablePlan) -> bool {
         self.follow != FollowMode::Off
+            && self.log_gap(table).is_none()
             && (table.change_key().is_empty()
                 || (table.split == TableSplit::Whole
                     && self.source.archive.is_none()

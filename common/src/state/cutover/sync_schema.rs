@@ -191,6 +191,8 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
     let mut table = table.clone();
     if active == Side::Target {
         std::mem::swap(&mut table.source, &mut table.target);
+        // The target's definition does not show the source's storage engine.
+        table.source.non_transactional = known.is_some_and(|it| it.source.non_transactional);
     }
     table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
     table

@@ -176,6 +176,7 @@ async fn suspend_changed_tables(
                 let names = planned.columns.iter().map(|it| &it.name);
                 names.ne(now.columns.iter().map(|it| &it.name))
                     || planned.primary_key != now.primary_key
+                    || start_position::has_left_log(plan.source.engine, planned, now)
                     || (!logs_cascades && cascades_differ(planned, now))
             })
     };

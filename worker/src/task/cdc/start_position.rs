@@ -14,7 +14,7 @@ use common::cdc::StartPosition;
 use common::plan::{TablePlan, mapping};
 use common::protocol::task::TaskResult;
 use common::schema::table_index::TableIndex;
-use common::schema::{Column, TableSchema};
+use common::schema::{Column, Engine, TableSchema};
 use common::spec::job::BackupChainRole;
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
@@ -166,11 +166,18 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
                 column.generated.clone_from(&planned.generated);
             }
         }
-        if !matches_plan(&planned.source, &now) {
+        if !matches_plan(&planned.source, &now)
+            || has_left_log(plan.source.engine, &planned.source, &now)
+        {
             outdated.insert(no);
         }
     }
     Ok(outdated)
+}
+
+/// Returns whether the change log has stopped covering a table, which only a new plan can defer.
+pub(super) fn has_left_log(source: Engine, planned: &TableSchema, now: &TableSchema) -> bool {
+    source.dialect().log_gap(planned).is_none() && source.dialect().log_gap(now).is_some()
 }
 
 /// Returns whether the table still has its planned columns, keys and constraints. Keys added since

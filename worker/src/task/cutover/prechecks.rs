@@ -260,6 +260,7 @@ async fn check_reverse_replication(
             Err(error) if error.class == ErrorClass::Transient => return Err(error),
             planned => planned.map_err(|error| error.failure),
         };
+        let planned = planned.and_then(|mut it| it.inherit_deferred_tables(plan).map(|()| it));
         named.push(reverse_replication_plan::check_reverse_plan(planned));
     }
     named.extend(check_omitted_columns(&omitted));

@@ -7,6 +7,7 @@ use common::base::remedy::{Action, Remedy};
 use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::CellForm;
+use common::schema::log_gap::LogGap;
 use connector_base::{Error, Result};
 
 use super::{restricted_ddl, saved_access};
@@ -31,7 +32,16 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         }
         table
     };
-    let tables = plan.tables.iter().map(for_creation).collect();
+    // Reverse replication applies no changes to these tables, so they need no transactions.
+    let is_validated = |table: &&TablePlan| {
+        ctx.job.spec.reverse.is_none() || plan.log_gap(table) != Some(LogGap::NonTransactional)
+    };
+    let tables = plan
+        .tables
+        .iter()
+        .filter(is_validated)
+        .map(for_creation)
+        .collect();
     let mut objects = plan.objects.clone();
     if ctx.job.spec.reverse.is_some() {
         // The active side is not changed before the commit point, and has these objects anyway.

@@ -101,6 +101,11 @@ async fn compare(
         return Ok(compared);
     }
     let has_log = ctx.plan()?.follow != FollowMode::Off;
+    if has_log && !writes_blocked && ctx.plan()?.log_gap(&range.table).is_some() {
+        // No log shows whether the rows were written after their sync, so the table stays unverified.
+        compared.written_since = true;
+        return Ok(compared);
+    }
     // Explaining a difference takes the change log, and therefore the plans of all tables.
     let checkpoint = match has_log {
         true => read_checkpoint(ctx).await?,

@@ -246,7 +246,7 @@ fn is_privilege_error(failed: &MysqlError) -> bool {
     failed.error.failure.code == Code::Privileges
 }
 
-/// Rechecks tables after a schema change. Returns the failure that now prevents CDC, if any, and
+/// Rechecks tables after a schema change. Returns a failure if the binlog does not cover them, and
 /// whether the binlog records foreign key cascades.
 pub async fn recheck_altered_tables(
     host: &MysqlHost,
@@ -274,14 +274,17 @@ pub async fn check_cdc_tables(
     tables: &[TableSchema],
     spec: &JobSpec,
 ) -> Result<Option<Failure>> {
-    let mut found = find_unsupported_storage(session, host, tables).await?;
+    let mut found = match spec.may_defer_tables() {
+        true => CdcBlockers::default(),
+        false => find_unsupported_storage(session, host, tables).await?,
+    };
     if !logs_cascades(session).await? {
         find_unsupported_cascades(tables, spec, &mut found);
     }
     Ok(found.into_failure())
 }
 
-/// Finds tables that prevent CDC because they do not use InnoDB or are system-versioned.
+/// Finds the tables that do not use InnoDB or are system-versioned.
 async fn find_unsupported_storage(
     session: &mut MysqlSession,
     host: &MysqlHost,

@@ -102,9 +102,12 @@ pub async fn detect_external_writes(
     let folds = session
         .query_value("SELECT @@lower_case_table_names")
         .await?;
+    // Sterna's writes to a non-transactional table are logged apart from their fence update. The
+    // cutover syncs such a table anyway.
     let names = work
         .tables
         .iter()
+        .filter(|table| !table.non_transactional)
         .map(|table| database_and_table(host, table));
     let tables = WatchedTables::new(folds.as_deref() != Some("0"), names);
     let scan = external_write_scan::scan_external_writes(

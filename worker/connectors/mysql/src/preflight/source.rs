@@ -186,8 +186,8 @@ async fn check_storage_engines(ctx: &mut MysqlCheckContext<'_>) -> Result<Check>
             format_name_list(&messages.collect::<Vec<_>>()),
         )
         .means(
-            "non-transactional tables do not support CDC; on a MySQL or MariaDB target they \
-             are created with InnoDB",
+            "changes to non-transactional tables are not replicated; on a MySQL or MariaDB target \
+             they are created with InnoDB",
         );
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }

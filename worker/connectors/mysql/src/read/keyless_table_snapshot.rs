@@ -55,7 +55,9 @@ pub async fn check_lock_privilege(
     host: &MysqlHost,
     tables: &[TableSchema],
 ) -> Result<Option<Failure>> {
-    let keyless = tables.iter().find(|table| table.change_key().is_empty());
+    let keyless = tables
+        .iter()
+        .find(|table| table.change_key().is_empty() && !table.non_transactional);
     let Some(table) = keyless.filter(|_| !session.info.mariadb) else {
         return Ok(None);
     };

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use common::schema::TableSchema;
+use common::schema::{Engine, TableSchema};
 use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -207,7 +207,9 @@ impl<'a> ExternalPublication<'a> {
             ))
         };
         let names: Vec<String> = if self.server_version.has(Feature::PublishedPartitionedTables) {
-            required.tables.iter().map(name).collect()
+            let is_logged =
+                |table: &&TableSchema| Engine::Postgres.dialect().log_gap(table).is_none();
+            required.tables.iter().filter(is_logged).map(name).collect()
         } else {
             required
                 .leaves

@@ -192,10 +192,12 @@ pub async fn open_stream(
     }))
 }
 
-/// Returns the quoted names of the tables that are not suspended.
+/// Returns the quoted names of the logged tables that are not suspended.
 fn followed_table_names(host: &PgEndpoint, request: &StreamRequest) -> Vec<String> {
     let numbered = (0u32..).map(TableNo).zip(&request.tables);
-    let followed = numbered.filter(|(no, _)| request.since.get(no) != Some(&SKIP_ALL_CHANGES));
+    let followed = numbered.filter(|(no, plan)| {
+        request.since.get(no) != Some(&SKIP_ALL_CHANGES) && prerequisites::is_logged(&plan.source)
+    });
     let names = followed.map(|(_, plan)| {
         let schema = host.schema_of(plan.source.schema.as_deref());
         crate::connection::quote::qualified(schema, &plan.source.name)

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Failure;
 use common::plan::TablePlan;
-use common::schema::{CellForm, TableSchema};
+use common::schema::{CellForm, Engine, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
@@ -38,12 +38,15 @@ pub struct CaptureOptions<'a> {
     pub publication: Option<&'a str>,
     /// Whether the user could still choose a publication for this job.
     pub suggests_publication: bool,
+    /// Whether the job syncs unlogged tables instead of replicating them.
+    pub defers_tables: bool,
 }
 
 impl CaptureOptions<'_> {
     pub fn from_spec(spec: &JobSpec) -> CaptureOptions<'_> {
         CaptureOptions {
             sets_identity: spec.set_replica_identity,
+            defers_tables: spec.may_defer_tables(),
             publication: spec.publication.as_deref(),
             suggests_publication: spec.publication.is_none()
                 && spec.reload.is_none()
@@ -125,7 +128,10 @@ pub async fn unmet_prerequisites(
         if session.server.in_recovery {
             check_standby(session, tables, &mut found).await?;
         }
-        let relations = leaf_relations(session, host, tables).await?;
+        let relations = match options.defers_tables {
+            true => leaf_relations(session, host, tables).await?,
+            false => all_leaf_relations(session, host, tables).await?,
+        };
         for relation in &relations {
             if let Some(table) = tables.get(relation.at) {
                 may_set |= check_relation(table, relation, options, &mut found);
@@ -278,8 +284,24 @@ async fn check_server(
     Ok(())
 }
 
-/// Returns the ordinary tables and leaf partitions that store the rows of `tables`.
+/// Like [`all_leaf_relations`], but only for the tables that the WAL covers.
 pub async fn leaf_relations(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    tables: &[TableSchema],
+) -> Result<Vec<LeafRelation>> {
+    let mut relations = all_leaf_relations(session, host, tables).await?;
+    relations.retain(|relation| tables.get(relation.at).is_some_and(is_logged));
+    Ok(relations)
+}
+
+/// Returns whether the WAL covers all rows of a table, according to its inspected definition.
+pub fn is_logged(table: &TableSchema) -> bool {
+    Engine::Postgres.dialect().log_gap(table).is_none()
+}
+
+/// Returns the ordinary tables and leaf partitions that store the rows of `tables`.
+pub async fn all_leaf_relations(
     session: &mut PgSession,
     host: &PgEndpoint,
     tables: &[TableSchema],

@@ -170,7 +170,10 @@ pub async fn add_to_publication(
         return Ok(());
     };
     set_identity_lock(&mut session, true).await?;
-    for plan in tables {
+    for plan in tables
+        .iter()
+        .filter(|plan| prerequisites::is_logged(&plan.source))
+    {
         // An already published table may have lost its key, so its replica identity is checked too.
         let schemas = std::slice::from_ref(&plan.source);
         let mut add =

@@ -59,6 +59,7 @@ pub async fn set_up_replication(
         sets_identity: work.sets_identity,
         publication: work.publication.as_deref(),
         suggests_publication: false,
+        defers_tables: true,
     };
     if let Some(failure) =
         prerequisites::unmet_prerequisites(&mut session, host, &schemas, options).await?
@@ -141,7 +142,9 @@ async fn create_publication(
     name: &str,
     work: &CaptureSetupRequest,
 ) -> Result<()> {
-    let plans: Vec<&TablePlan> = captured(&work.tables, &work.skipped).collect();
+    let plans: Vec<&TablePlan> = captured(&work.tables, &work.skipped)
+        .filter(|plan| prerequisites::is_logged(&plan.source))
+        .collect();
     let known: BTreeSet<String> = plans.iter().map(|plan| source_name(host, plan)).collect();
     let mut statements = vec![create_publication_sql(session, name)];
     let no_tables = plans.is_empty().then_some(&plans[..]);

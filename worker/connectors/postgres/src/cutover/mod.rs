@@ -70,7 +70,10 @@ const IS_WRITE_LOCK: &str = "l.locktype = 'relation' AND l.granted AND l.mode IN
 /// `CdcSource::identify`.
 pub async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Result<()> {
     let mut session = host.open_new(Role::Source, PgPurpose::Ddl).await?;
-    for table in tables.iter().filter(|table| table.primary_key.is_empty()) {
+    for table in tables
+        .iter()
+        .filter(|table| table.primary_key.is_empty() && crate::cdc::prerequisites::is_logged(table))
+    {
         let name = qualified(host.schema_of(table.schema.as_deref()), &table.name);
         let sql = format!("ALTER TABLE {name} REPLICA IDENTITY FULL");
         session.run(&sql).await?;

@@ -137,11 +137,15 @@ impl PostgresChecker<'_> {
         (!list.is_empty()).then(|| format!("ARRAY[{}]::text[]", list.join(", ")))
     }
 
-    /// Returns the ordinary tables and leaf partitions that store the rows of the job's tables.
+    /// Returns the ordinary tables and leaf partitions that store the rows that the job must
+    /// replicate.
     pub async fn leaf_relations(&mut self) -> Result<Vec<LeafRelation>> {
         if self.relations.is_empty() {
             let (host, tables) = (self.host, &self.request.tables);
-            self.relations = prerequisites::leaf_relations(&mut self.session, host, tables).await?;
+            self.relations = match self.request.spec.may_defer_tables() {
+                true => prerequisites::leaf_relations(&mut self.session, host, tables).await?,
+                false => prerequisites::all_leaf_relations(&mut self.session, host, tables).await?,
+            };
         }
         Ok(self.relations.clone())
     }

@@ -344,7 +344,7 @@ async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
         .filter(|relation| relation.persistence != "p");
     let unlogged: Vec<String> = unlogged.map(|relation| relation.name.clone()).collect();
     if unlogged.is_empty() {
-        return Ok(checker.passed(name, "no table is unlogged"));
+        return Ok(checker.passed(name, "no replicated table is unlogged"));
     }
     let found = format!("unlogged tables: {}", format_name_list(&unlogged));
     let check = checker.cdc_unavailable(

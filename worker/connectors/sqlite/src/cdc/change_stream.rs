@@ -65,7 +65,8 @@ impl SqliteChangeStream {
         let is_utf16 = session.is_utf16().await?;
         let numbered = (0u32..).map(TableNo).zip(&request.tables);
         let captures = numbered.map(|(no, table)| {
-            let followed = request.since.get(&no) != Some(&SKIP_ALL_CHANGES);
+            let followed =
+                request.since.get(&no) != Some(&SKIP_ALL_CHANGES) && super::is_capturable(table);
             followed.then(|| table_capture(table)).transpose()
         });
         let captures = captures.collect::<Result<_>>()?;

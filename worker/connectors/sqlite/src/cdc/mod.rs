@@ -88,11 +88,9 @@ pub async fn check_cdc_support(path: &Path, tables: &[TableSchema]) -> Result<Cd
         return unusable(Failure::new(Code::LogUnusable, what).fix(fix));
     }
     let mut found = CdcBlockers::default();
-    for table in tables {
+    for table in tables.iter().filter(|table| !is_virtual(table)) {
         let name = &table.name;
-        let what = if is_virtual(table) {
-            "is a virtual table, on which SQLite does not allow the triggers that CDC needs"
-        } else if table.primary_key.is_empty() && rowid_name(table).is_none() {
+        let what = if table.primary_key.is_empty() && rowid_name(table).is_none() {
             "has no primary key and its column names shadow the rowid, so CDC cannot identify \
              its rows"
         } else if table.columns.len() >= COLUMNS_MAX {
@@ -135,7 +133,7 @@ async fn install_capture(
 ) -> Result<StartPosition> {
     let numbered = (0u32..).zip(&work.tables);
     let captures = numbered
-        .filter(|(table, _)| !work.skipped.contains(&TableNo(*table)))
+        .filter(|(table, plan)| !work.skipped.contains(&TableNo(*table)) && is_capturable(plan))
         .map(|(table, plan)| Ok((table, table_capture(plan)?)))
         .collect::<Result<Vec<_>>>()?;
     let current = &work.current;
@@ -191,6 +189,11 @@ async fn install_capture(
     })
 }
 
+/// SQLite allows no triggers on a virtual table, so the job syncs it when writes stop.
+fn is_capturable(plan: &TablePlan) -> bool {
+    !is_virtual(&plan.source)
+}
+
 fn table_capture(plan: &TablePlan) -> Result<TableCapture> {
     TableCapture::new(plan).ok_or_else(|| {
         let what = format!(
@@ -212,7 +215,8 @@ pub async fn update_captured_tables(
 ) -> Result<()> {
     let captures = tables
         .iter()
-        .map(|table| table.as_ref().map(table_capture).transpose());
+        .map(|table| table.as_ref().filter(|plan| is_capturable(plan)))
+        .map(|table| table.map(table_capture).transpose());
     let captures: Vec<Option<TableCapture>> = captures.collect::<Result<_>>()?;
     let mut session = open_session(path, OpenMode::Write).await?;
     let result = async {

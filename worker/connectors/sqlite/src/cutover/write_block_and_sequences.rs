@@ -498,13 +498,16 @@ impl WriteBlocker for SqliteConnector {
         let gaps = if unblockable.is_empty() {
             Check::passed(name, work.end, work.gaps("DDL", ""))
         } else {
-            Check::failed(
-                name,
-                work.end,
-                Code::CheckFound,
-                format_name_list(&unblockable),
-            )
-            .means(
+            let found = format_name_list(&unblockable);
+            // Only the source can be blocked by another method.
+            let check = if role == CutoverRole::Old && work.end == CheckScope::Source {
+                Check::failed(name, work.end, Code::CheckFound, found)
+                    .fix("-- stop the writers by hand or with a hook: see `stop` in [cutover]")
+            } else {
+                Check::warning(name, work.end, Code::CheckFound, found)
+                    .fix("-- make sure that applications write only to the active side")
+            };
+            check.means(
                 "writes to these virtual tables cannot be blocked, because SQLite does \
                      not allow triggers on them",
             )

@@ -303,7 +303,9 @@ impl<'a> ApplyBuffer<'a> {
     /// Buffers row changes of the current source transaction, and flushes at the memory limit.
     pub async fn add_batch(&mut self, source: &dyn Connector, batch: ChangeBatch) -> Result<()> {
         let no = batch.table;
-        if self.keyless.skips(source, no)? || self.checkpoints.pending.apart.aside.contains_key(&no)
+        if self.session.is_deferred(no)
+            || self.keyless.skips(source, no)?
+            || self.checkpoints.pending.apart.aside.contains_key(&no)
         {
             return Ok(());
         }

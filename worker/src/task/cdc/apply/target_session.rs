@@ -68,6 +68,12 @@ impl<'a> ApplySession<'a> {
         })
     }
 
+    /// Returns whether the table is synced when writes stop, so that its logged changes are ignored.
+    pub fn is_deferred(&self, no: TableNo) -> bool {
+        let table = self.tables.get(&no);
+        table.is_some_and(|table| self.plan.log_gap(&table.plan).is_some())
+    }
+
     /// Replaces the connection after an error. Fails if the task has lost the fence.
     pub async fn reconnect(&mut self, ctx: &TaskContext) -> Result<()> {
         let (applier, _) = connect(ctx, ApplierTables::Shared(Arc::clone(&self.plan))).await?;

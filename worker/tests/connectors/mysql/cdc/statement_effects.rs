@@ -105,9 +105,6 @@ async fn observed_effect(fixture: &BinlogFixture, after: Position, end: &Positio
     loop {
         let event = timeout(DEADLINE, stream.next()).await.expect("in time");
         let position = match event {
-            Err(error) if error.failure.code == common::base::error_code::Code::LogUnusable => {
-                return "refused".to_owned();
-            }
             Err(error) => panic!("{error}"),
             Ok(ChangeEvent::Begin(_)) => continue,
             Ok(ChangeEvent::Rows(batch)) => {

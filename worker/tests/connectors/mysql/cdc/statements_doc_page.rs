@@ -23,7 +23,6 @@ fn effect_label(effect: &str) -> String {
         "columns" => "**column change**",
         "metadata" => "**metadata change**",
         "rows" => "**reload**",
-        "refused" => "**unsupported**",
         "-" => "n/a",
         _ => "**new table**",
     };

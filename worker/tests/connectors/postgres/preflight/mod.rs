@@ -230,7 +230,7 @@ async fn missing_cdc_privileges_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keyless_and_unlogged_tables_are_reported() {
     let server = create_passing_database("check_tables");
-    let scenario = PostgresCheckContext::new(server, "check_tables", Role::Source);
+    let mut scenario = PostgresCheckContext::new(server, "check_tables", Role::Source);
     server.sql("check_tables", "CREATE TABLE keyless (a int)");
     scenario
         .assert_fix_works("keyless-tables", CheckOutcome::Failed)
@@ -239,8 +239,10 @@ async fn keyless_and_unlogged_tables_are_reported() {
         "check_tables",
         "CREATE UNLOGGED TABLE fleeting (id int PRIMARY KEY)",
     );
+    // Only a one-time copy does without CDC because of such a table.
+    scenario.spec.follow = FollowMode::Auto;
     scenario
-        .assert_fix_works("storage", CheckOutcome::Failed)
+        .assert_fix_works("storage", CheckOutcome::Warning)
         .await;
 }
 

@@ -99,7 +99,9 @@ impl TableIdCache {
                 let what = "cannot parse a table map event in the binlog";
                 return Err(Error::permanent(Code::SourceFailed, what));
             };
-            let table = names.find(database, table);
+            let table = names
+                .find(database, table)
+                .filter(|no| names.is_covered(*no));
             let misfit = match table {
                 Some(table) => rows.find_mismatch(table, data)?,
                 None => None,

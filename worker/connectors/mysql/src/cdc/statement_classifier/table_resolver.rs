@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::plan::naming::is_shadow_table;
+use common::schema::Engine;
 use common::spec::job::JobSpec;
 
 use crate::load::metadata_tables::METADATA_TABLES;
@@ -15,6 +16,8 @@ pub struct TableResolver {
     tables: HashMap<(String, String), TableNo>,
     /// The tables by lower-case name, which several can share on a case-sensitive server.
     folded: HashMap<(String, String), Vec<TableNo>>,
+    /// The tables that the binlog does not cover. Only their DDL is reported.
+    deferred: BTreeSet<TableNo>,
     /// Whether the server compares table names case-insensitively.
     ignores_case: bool,
     /// The job's source database, in which new tables can be selected.
@@ -35,6 +38,7 @@ impl TableResolver {
         let mut names = TableResolver {
             tables: HashMap::new(),
             folded: HashMap::new(),
+            deferred: BTreeSet::new(),
             ignores_case,
             database: database.to_owned(),
             selection,
@@ -53,6 +57,9 @@ impl TableResolver {
                 .or_default()
                 .push(TableNo(no as u32));
             names.tables.insert(key, TableNo(no as u32));
+            if table.log_gap(Engine::Mysql).is_some() {
+                names.deferred.insert(TableNo(no as u32));
+            }
         }
         names
     }
@@ -60,6 +67,11 @@ impl TableResolver {
     pub fn find(&self, schema: &str, name: &str) -> Option<TableNo> {
         let key = (self.normalize_case(schema), self.normalize_case(name));
         self.tables.get(&key).copied()
+    }
+
+    /// Returns whether the table's row changes are decoded.
+    pub(crate) fn is_covered(&self, table: TableNo) -> bool {
+        !self.deferred.contains(&table)
     }
 
     /// Finds the tables with a lower-case name, regardless of the server's case sensitivity.

@@ -7,18 +7,16 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{Millis, TableNo};
 use common::cdc::Position;
+use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{
     DdlEffect, DdlEvidence, SchemaChangeEvent, is_change_skipped,
 };
-use connector_base::{Error, Result};
 
 use super::transaction_buffer::{DriftNotice, EventGroup};
 use super::{BinlogChangeStream, estimate_commit_ms};
 use crate::cdc::indirect_writes::StoredPrograms;
-use crate::cdc::prerequisites;
 use crate::cdc::statement_classifier::{AffectedTables, DmlStatement};
 
 impl BinlogChangeStream {
@@ -82,6 +80,7 @@ impl BinlogChangeStream {
             }
             if let Some(programs) = &self.programs {
                 tables = programs.affected_tables(&self.names, written)?;
+                tables.retain(|table| self.names.is_covered(*table));
             }
         }
         let touched = AffectedTables {
@@ -166,8 +165,14 @@ impl BinlogChangeStream {
         if touched.tables.is_empty() && touched.new.is_empty() {
             return Ok(false);
         }
-        if touched.cascades || touched.effect == DdlEffect::Rows {
-            self.recheck_tables(&mut touched).await?;
+        if touched.cascades
+            && !touched.tables.is_empty()
+            && !crate::cdc::logs_cascades(&self.host).await?
+        {
+            (touched.effect, touched.added) = (DdlEffect::Rows, None);
+            touched.why =
+                "a foreign key was added whose cascaded changes are not written to the binlog"
+                    .to_owned();
         }
         let mut names: Vec<String> = touched
             .tables
@@ -192,33 +197,5 @@ impl BinlogChangeStream {
             why: touched.why,
         });
         Ok(true)
-    }
-
-    /// Fails if the altered tables no longer support CDC. Requires a reload if a new foreign key
-    /// has cascades that the binlog does not record.
-    async fn recheck_tables(&mut self, touched: &mut AffectedTables) -> Result<()> {
-        if touched.tables.is_empty() {
-            return Ok(());
-        }
-        let tables: Vec<_> = touched
-            .tables
-            .iter()
-            .map(|no| self.decoder.source(*no))
-            .collect();
-        let (found, logs_cascades) =
-            prerequisites::recheck_altered_tables(&self.host, &tables).await?;
-        if let Some(mut failure) = found {
-            debug_assert_eq!(failure.code, Code::LogUnusable);
-            failure.what = format!("{} (since binlog position {})", failure.what, self.cursor);
-            let class = ErrorClass::Permanent;
-            return Err(Error { class, failure });
-        }
-        if touched.cascades && !logs_cascades {
-            (touched.effect, touched.added) = (DdlEffect::Rows, None);
-            touched.why =
-                "a foreign key was added whose cascaded changes are not written to the binlog"
-                    .to_owned();
-        }
-        Ok(())
     }
 }

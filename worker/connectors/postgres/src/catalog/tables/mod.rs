@@ -6,6 +6,7 @@ mod native_ddl;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::schema::log_gap::UNLOGGED_PARTITIONS;
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
     PartialIndex, PartitionRole, TableSchema,
@@ -138,8 +139,24 @@ pub async fn read_tables(
         }
         columns.retain(|oid, _| parents.contains(oid));
     }
-
+    if flatten {
+        mark_unlogged_partitions(&relations, &mut found);
+    }
     Ok(found)
+}
+
+/// Marks the partitioned tables above each unlogged table partition. Both lists have parents first.
+fn mark_unlogged_partitions(relations: &[RelationRow], tables: &mut [CatalogTable]) {
+    let mut marked: BTreeSet<u32> = BTreeSet::new();
+    for (relation, found) in relations.iter().zip(tables).rev() {
+        let is_marked = marked.contains(&relation.oid);
+        if is_marked {
+            UNLOGGED_PARTITIONS.clone_into(&mut found.table.native_options);
+        }
+        if relation.partition && (is_marked || found.unlogged) {
+            marked.extend(&relation.parents);
+        }
+    }
 }
 
 async fn read_batch_columns(

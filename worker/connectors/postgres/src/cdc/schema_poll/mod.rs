@@ -28,6 +28,7 @@ use super::catalog_lookup::StreamCatalog;
 use super::decode::tuple_decoder::describe_columns;
 use super::external_publication::ExternalPublication;
 use super::position::{self, PolledCatalogState};
+use super::prerequisites::is_logged;
 use super::standby;
 use super::wal_end::current_wal_end;
 use crate::catalog::table_queries::query_as;
@@ -101,6 +102,8 @@ struct PolledTable {
     is_made: bool,
     is_partition: bool,
     is_published: bool,
+    /// True if any relation that stores the table's rows is unlogged.
+    is_unlogged: bool,
     /// True if the table may have been truncated on a server that does not publish TRUNCATE.
     may_have_new_file: bool,
     /// False if different rows may have shared a value of the planned change key.
@@ -234,7 +237,7 @@ impl SchemaPoller {
         let PolledPublication::External(name) = &self.publication else {
             return None;
         };
-        (seen.found && !seen.is_made && !seen.is_published).then(|| {
+        (seen.found && !seen.is_made && !seen.is_unlogged && !seen.is_published).then(|| {
             let statement =
                 format!("publication {name} was altered or stopped including the table");
             let reason = "changes of the table may be missing from the replication stream";
@@ -255,10 +258,15 @@ impl SchemaPoller {
             let tables_changed =
                 ![String::new(), answer.objects.clone()].contains(&self.state.tables_hash);
             (known.snapshot, known.tables_hash) = (answer.seen, answer.objects);
-            for seen in answer.tables {
+            for mut seen in answer.tables {
                 let Some(plan) = plans.get(seen.no as usize) else {
                     continue;
                 };
+                if !is_logged(&plan.source) {
+                    // Only the definition matters, because the rows are synced when writes stop.
+                    (seen.is_published, seen.is_unlogged) = (true, false);
+                    (seen.may_have_new_file, seen.came, seen.now) = (false, None, None);
+                }
                 let before = self.state.partitions.get(&seen.no);
                 let mut found = self.detect_publication_gap(&seen);
                 if found.is_none() {
@@ -390,6 +398,9 @@ fn detect_table_change(
     }
     if seen.is_made || (seen.is_renamed && (tables_changed || !seen.is_published)) {
         return rows("the table was replaced by another table with the same name");
+    }
+    if seen.is_unlogged {
+        return rows("the table or one of its table partitions is now unlogged");
     }
     if !seen.is_published && seen.came.is_some() {
         return rows("a table partition was added, which this server version does not publish");

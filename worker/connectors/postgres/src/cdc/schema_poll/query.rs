@@ -47,7 +47,7 @@ pub fn in_own_publication(name: &str, version: ServerVersion) -> String {
 }
 
 /// Returns an SQL condition that holds if a DBA's publication has delivered all changes of table `t`
-/// since the previous poll. A table that is not published by name can also be made unlogged.
+/// since the previous poll.
 pub fn in_external_publication(
     publication: ExternalPublication<'_>,
     version: ServerVersion,
@@ -55,8 +55,7 @@ pub fn in_external_publication(
     let is_old = |xid: &str| format!("NOT (SELECT {} FROM w)", new(xid));
     format!(
         "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR ({} AND t.no NOT IN (SELECT h.no FROM h \
-         JOIN pg_class c ON c.oid = h.oid WHERE c.relkind = 'r' AND (c.relpersistence <> 'p' OR c.oid \
-         IN ({}))))",
+         WHERE h.relkind = 'r' AND h.oid IN ({})))",
         for_published_relations(version, |oid| publication.stayed_published_sql(oid, is_old)),
         publication.filtered_tables_sql()
     )
@@ -104,13 +103,14 @@ pub fn poll_query<'a>(
          coalesce(t.touched, false) AS is_touched, coalesce(t.renamed, false) AS is_renamed, coalesce(t.made, false) AS is_made, \
          coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, a.made_again, \
          {may_have_new_file} AS may_have_new_file, \
+         t.no IN (SELECT h.no FROM h WHERE h.relkind = 'r' AND h.relpersistence <> 'p') AS is_unlogged, \
          {has_key} AS has_key, a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
          coalesce(json_agg(json_build_array(b.attname, format_type(b.atttypid, b.atttypmod), b.attgenerated <> \
          '') ORDER BY b.attnum), '[]') FROM pg_attribute b WHERE b.attrelid = t.oid AND b.attnum > 0 AND NOT \
          b.attisdropped) END AS columns, y.types, l.before, l.now, l.came FROM t \
          LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no) o WHERE {all} \
          OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
-         NULL OR o.now IS NOT NULL OR NOT o.has_key) AS tables",
+         NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged) AS tables",
         list.join(", ")
     )
 }
@@ -189,7 +189,7 @@ fn tables_cte() -> String {
          ALL SELECT f.no, i.inhrelid, f.came OR {}, CASE WHEN f.came THEN f.xid ELSE i.xmin END, CASE \
          WHEN f.came THEN f.command ELSE i.cmin::text::int8 END FROM w, f JOIN t ON t.no = f.no AND \
          t.whole JOIN pg_inherits i ON i.inhparent = f.oid), h AS MATERIALIZED (SELECT f.*, c.relkind, \
-         c.relfilenode, c.xmin AS changed_by, {} \
+         c.relpersistence, c.relfilenode, c.xmin AS changed_by, {} \
          AND age(c.relfrozenxid) BETWEEN 0 AND w.age AS rewritten FROM w, f JOIN pg_class c ON c.oid = \
          f.oid)",
         new("c.xmin"),
