@@ -179,15 +179,16 @@ async fn masked_values_are_not_spooled() {
     let setup = CdcSetup::new(engine, engine).options(mask);
     let held = held_job(setup, &copy.at("worker-mid-load")).await;
     let fixture = held.expect("PostgreSQL is always available");
-    // Spooling would have started after ten seconds.
-    let has_waited = |status: &Value| {
-        status["now_ms"].as_u64()
-            > status["phase_since_ms"]
-                .as_u64()
-                .map(|since| since + 20_000)
-    };
-    fixture.until("twenty seconds of copying", has_waited).await;
-    assert_eq!(spooled_rows(&fixture.target).await, 0);
+    let update = "UPDATE wl_uniq SET v = v WHERE id = (SELECT min(id) FROM wl_uniq) \
+                  RETURNING pg_current_wal_insert_lsn()::text";
+    let changed_at = query_strings(&fixture.source, update).await.remove(0);
+    fixture.until_logged("wl_uniq, whose rule hides data").await;
+    let table = spool_table(&fixture.target).await;
+    let ends_before = format!(
+        "SELECT (substring(mark from '[0-9A-F]+/[0-9A-F]+')::pg_lsn <= '{changed_at}')::text \
+         FROM {table} WHERE lane = 65535"
+    );
+    assert_eq!(query_strings(&fixture.target, &ends_before).await, ["true"]);
 }
 
 /// Final verification must find the changes in flight although the source has discarded them.
@@ -199,7 +200,11 @@ async fn a_one_time_copy_is_verified_with_the_spool() {
         copy.at("worker-mid-load"),
         keys.at("foreign-keys-midway")
     );
-    let setup = CdcSetup::new(engine, engine).mode("point-in-time");
+    // A rule that hides nothing leaves the spool enabled.
+    let rename = "table = [{ name = 'wl_uniq', column = [{ name = 'v', rename = 'w' }] }]";
+    let setup = CdcSetup::new(engine, engine)
+        .mode("point-in-time")
+        .options(rename);
     let fixture = held_job(setup, &faults)
         .await
         .expect("MariaDB is always available");

@@ -217,3 +217,37 @@ async fn new_sqlite_table_leaves_the_other_tables_blocked() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
+    const RULE: &str = "[[table]]\nname = 'customer'\nrename = 'client'";
+    for engine in [Engine::PostgresPrepared, Engine::Mariadb] {
+        let dir = TestDir::new();
+        let pair = DatabasePair::new([engine; 2], &dir)
+            .await
+            .expect("available");
+        let (source, target) = (&pair.source, &pair.target);
+        let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULE, &[]).await;
+        fixture.switch("cutover").await;
+        target
+            .exec(&[
+                "ALTER TABLE bill ADD note varchar(9) DEFAULT 'none'",
+                "CREATE TABLE tag (id int PRIMARY KEY)",
+                "INSERT INTO tag VALUES (1)",
+                "UPDATE client SET name = 'new' WHERE id = 1",
+            ])
+            .await;
+        until("the changes to reach the source", short_wait(), || async {
+            let columns = table_columns(source).await.join(",");
+            (columns.contains("bill note") && columns.contains("tag id")).then_some(())
+        })
+        .await;
+        for verb in ["reverse", "cutover"] {
+            fixture.until_ready(verb).await;
+            fixture.switch(verb).await;
+        }
+        let rows = "SELECT DISTINCT note FROM bill, tag, customer WHERE customer.name = 'new'";
+        assert_eq!(query_strings(source, rows).await, ["none"]);
+        fixture.complete().await;
+    }
+}

@@ -45,20 +45,29 @@ pub fn converts_rows(plan: &Plan) -> bool {
 }
 
 /// Returns whether reverse replication can also replicate schema changes: both sides must have the
-/// same dialect, names and values, and the job must own the target's rows.
+/// same dialect, schemas and values, and the job must own the target's rows. Tables with renames are
+/// [exempt](TablePlan::is_exempt_from_mirroring).
 pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
     // With another default schema, the target's unrelated tables would appear to be the source's.
     let moves_schema =
         plan.source.engine.facts().has_schemas && naming::default_schema_rename(spec).is_some();
-    let has_same_names = spec.rules.is_empty()
-        && spec.schema_map.is_empty()
+    let has_same_values = if spec.rules.is_empty() {
+        !converts_rows(plan)
+    } else {
+        let is_replicable = |table: &TablePlan| {
+            table.differs_only_in_names()
+                && (table.rule.is_none() || !spec.excludes(&table.target.full_name()))
+        };
+        plan.strategy.syncs_tables && is_same_engine(plan) && plan.tables.iter().all(is_replicable)
+    };
+    let has_same_names = spec.schema_map.is_empty()
         && !moves_schema
         && plan.source.folds_names == plan.target.folds_names;
     has_same_names
         && plan.strategy.overlaps_phases
         && spec.casts.is_empty()
         && !spec.shares_tables()
-        && !converts_rows(plan)
+        && has_same_values
         && !flavors_differ(&plan.source, &plan.target)
 }
 
@@ -202,21 +211,30 @@ pub fn replication_job_spec(
         reverse: Some(reverse),
         ..spec.clone()
     };
+    match (to_source, stream.mirrors_schema() && spec.rules.is_empty()) {
+        (true, true) => stream.exchange_ends(),
+        (true, false) => invert_spec(&mut stream, plan, &tables),
+        (false, true) => {}
+        (false, false) => restrict_spec(&mut stream, plan, &tables),
+    }
     if stream.mirrors_schema() {
-        if to_source {
-            stream.exchange_ends();
-            stream.cutover.stop = spec.cutover.stop.clone();
-        }
         stream.include.clone_from(&spec.include);
         stream.exclude.clone_from(&spec.exclude);
+        if to_source {
+            stream.cutover.stop = spec.cutover.stop.clone();
+        }
+        if to_source && !spec.include.is_empty() {
+            let renamed = stream.rules.iter().map(|rule| exact_pattern(&rule.table));
+            stream.include.extend(renamed);
+        }
         // Applications do not notice when reverse replication stops, so it never waits for the user.
         (stream.drift, stream.set_replica_identity) = (DriftMode::Apply, true);
-        return stream;
     }
-    if to_source {
-        invert_spec(&mut stream, plan, &tables);
-        return stream;
-    }
+    stream
+}
+
+/// Limits a job in the original direction to `tables`, which exist on both sides.
+fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     let names: Vec<String> = { tables.iter() }
         .map(|table| table.source.full_name())
         .collect();
@@ -234,7 +252,6 @@ pub fn replication_job_spec(
         // The target's columns were created for these values, so their types are safe.
         stream.accept.push(LossAcceptance::implied(Loss::TypeCast));
     }
-    stream
 }
 
 fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {

@@ -7,7 +7,8 @@ use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{CellForm, Engine};
-use crate::spec::job::FollowMode;
+use crate::spec::job::{FollowMode, JobSpec};
+use crate::spec::transform_rules::ColumnRule;
 
 /// The capabilities of one planned table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -18,6 +19,36 @@ pub struct TableCapabilities {
 }
 
 impl TablePlan {
+    /// Returns whether a rule keeps rows or values from the target. The spool, which is on the target
+    /// and holds source rows, must not receive the changes of such a table.
+    pub fn hides_data(&self) -> bool {
+        let hides = |it: &ColumnRule| it.drop || it.mask.is_some() || !it.null_if.is_empty();
+        self.has_filter() || self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
+    }
+
+    /// Returns whether the table has the same rows and column types on both sides, under any names.
+    pub(crate) fn differs_only_in_names(&self) -> bool {
+        let Some(rule) = &self.rule else {
+            // A foreign key to a renamed table can cost a table its native definition.
+            let is_rebuilt = self.shaped.iter().any(|it| it.native_ddl.is_none());
+            return self.form == CellForm::Native && !is_rebuilt;
+        };
+        let only_renames = |it: &ColumnRule| {
+            *it == ColumnRule {
+                column: it.column.clone(),
+                rename: it.rename.clone(),
+                ..ColumnRule::default()
+            }
+        };
+        rule.filter.is_none() && rule.computed.is_empty() && rule.columns.iter().all(only_renames)
+    }
+
+    /// Returns whether reverse replication mirrors the schema, but neither alters nor reloads this
+    /// table. A definition that is rebuilt through a rule would lack parts of the original one.
+    pub fn is_exempt_from_mirroring(&self, spec: &JobSpec) -> bool {
+        spec.mirrors_schema() && self.rule.is_some()
+    }
+
     /// Returns why the change log of a `source` engine does not cover the table's rows.
     pub fn log_gap(&self, source: Engine) -> Option<LogGap> {
         let dialect = source.dialect();

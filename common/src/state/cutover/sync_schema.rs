@@ -13,6 +13,7 @@ use crate::cutover::{CutoverOperation, Side, schema_changes};
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::task::{CdcStopPoint, TaskKind};
+use crate::schema::TableSchema;
 use crate::state::{Job, Phase, State, TableTotals};
 
 impl State {
@@ -142,6 +143,10 @@ impl State {
         let numbers =
             BTreeMap::from_iter(numbered.map(|(no, table)| (table.source.full_name(), no)));
         for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
+            // A table with a rule is exempt from mirroring, and may have another name here.
+            if table.rule.is_some() {
+                continue;
+            }
             let no = numbers.get(&table.source.full_name()).copied();
             let no = no.unwrap_or(TableNo(plan.tables.len() as u32));
             let table = as_planned_forward(table, job.authority, plan.tables.get(no.0 as usize));
@@ -193,6 +198,10 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
         std::mem::swap(&mut table.source, &mut table.target);
         // The target's definition does not show the source's storage engine.
         table.source.non_transactional = known.is_some_and(|it| it.source.non_transactional);
+        // Its foreign keys may reference renamed tables.
+        if let Some(shaped) = &mut table.shaped {
+            TableSchema::clone_from(shaped, &table.target);
+        }
     }
     table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
     table

@@ -96,7 +96,12 @@ pub async fn resolve_schema_change(
     {
         return Ok(settled);
     }
-    if spec.drift == DriftMode::Stop {
+    let is_exempt = |no: &TableNo| {
+        buffer
+            .plan(*no)
+            .is_some_and(|it| it.is_exempt_from_mirroring(spec))
+    };
+    if spec.drift == DriftMode::Stop || drift.tables.iter().any(is_exempt) {
         return Err(drift_error_with_remedies(ctx, buffer, drift, &affected));
     }
     let suspensions = affected.into_iter().map(|(no, present)| {
@@ -200,10 +205,11 @@ async fn try_adopt_definition(
     no: TableNo,
     present: &TableSchema,
 ) -> Result<Option<SchemaChangeOutcome>> {
-    let applies_drift = ctx.job.spec.drift == DriftMode::Apply;
     let Some(before) = buffer.plan(no).map(TablePlan::without_bounds) else {
         return Ok(None);
     };
+    let is_exempt = before.is_exempt_from_mirroring(&ctx.job.spec);
+    let applies_drift = ctx.job.spec.drift == DriftMode::Apply && !is_exempt;
     let table = match replan_table(ctx, buffer, &before, present) {
         Ok(now) if buffer.cascades.actions_differ(&before.source, &now.source) => return Ok(None),
         Ok(table) => table,
@@ -216,7 +222,7 @@ async fn try_adopt_definition(
     let altered = |table| Ok(Some(SchemaChangeOutcome::Altered(no, Box::new(table))));
     let freed = dropped_unique_key(&before.source, &table.source);
     if drift.effect == DdlEffect::Beside {
-        return match has_same_row_layout(&before.source, &table.source) {
+        return match !is_exempt && has_same_row_layout(&before.source, &table.source) {
             true if indexes_and_constraints::is_enabled(ctx)? => {
                 let is_done =
                     indexes_and_constraints::alter_in_place(ctx, buffer, &before, &table).await?;

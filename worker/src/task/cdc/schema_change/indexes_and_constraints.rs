@@ -196,7 +196,10 @@ fn find_redefined_tables(
         let present = present.get(&before.source.full_name())?;
         // Column changes are handled when they appear in the change log.
         let is_followed = !buffer.checkpoint().apart.aside.contains_key(&no);
-        if !is_followed || !has_same_columns(&before.source, present) {
+        if !is_followed
+            || before.is_exempt_from_mirroring(&ctx.job.spec)
+            || !has_same_columns(&before.source, present)
+        {
             return None;
         }
         // Planning takes time in proportion to the number of tables, so avoid it if the only

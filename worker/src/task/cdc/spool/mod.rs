@@ -5,6 +5,7 @@
 //!
 //! - The spool continues the target's checkpoint without a gap, and ends between two transactions.
 //! - A position is confirmed to the source only after the spool or the checkpoint covers it.
+//! - The spool holds no change of a table whose rule hides data; it ends before the first one.
 //! - Only the holder of the spool's fence appends. A spool is opened under the CDC fence, so a CDC
 //!   task that finds it closed knows that nothing reads the source on the job's behalf.
 
@@ -30,15 +31,15 @@ use crate::runtime::work_unit_context::TaskContext;
 /// The spool's last position, which is known once its replay has nearly reached it.
 pub type SpoolEnd = Arc<OnceLock<LogOrder>>;
 
-/// Returns whether a job may have a spool. Rules may hide data that the spool would reveal, and a
-/// file target has only one writer.
+/// Returns whether a job may have a spool. A file target has only one writer, and older workers
+/// ignore the spool of a job with rules.
 fn is_supported(ctx: &TaskContext) -> bool {
-    let is_possible = ctx.plan().is_ok_and(|plan| {
+    ctx.plan().is_ok_and(|plan| {
         plan.strategy.retains_log
             && !plan.target.engine.facts().is_file
             && plan.target.archive.is_none()
-    });
-    is_possible && ctx.job.spec.rules.is_empty()
+            && (plan.strategy.syncs_tables || ctx.job.spec.rules.is_empty())
+    })
 }
 
 /// Takes over the spool, if `head` shows that it is open. Returns its changes after `request.after`,

@@ -7,8 +7,8 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::{limits, retry};
 use common::cdc::{LogState, Position, StartPosition};
+use common::plan::TablePlan;
 use common::protocol::task::{RetainLogTask, TaskResult};
-use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 use connector_base::shared::connection::connection_limit::is_scarce;
 use connector_base::{Connector, Error, Result};
 use tokio::sync::watch;
@@ -46,7 +46,10 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
         position: task.from.position.clone(),
         is_read: false,
     });
-    let may_spool = super::is_supported(ctx) && ctx.job.spec.spool;
+    let hides_all = ctx
+        .plan()
+        .is_ok_and(|plan| plan.tables.iter().all(TablePlan::hides_data));
+    let may_spool = super::is_supported(ctx) && ctx.job.spec.spool && !hides_all;
     if super::is_supported(ctx) {
         // An earlier attempt may have spooled the log that the source no longer has.
         while let Err(error) = find_spool_end(ctx, &needed).await {
@@ -145,7 +148,7 @@ async fn keep_spooling(
         let ended = spool(ctx, source, task, needed).await;
         needed.send_modify(|needed| needed.is_read = false);
         let error = match ended {
-            Ok(change) => break format!("a schema change of {}", change.name),
+            Ok(change) => break change,
             Err(error) if is_log_lost(&error) || error.class == ErrorClass::Fenced => {
                 return Err(error);
             }
@@ -180,7 +183,7 @@ async fn spool(
     source: &dyn Connector,
     task: &RetainLogTask,
     needed: &watch::Sender<Needed>,
-) -> Result<SchemaChangeEvent> {
+) -> Result<String> {
     let (mut cdc_session, request) = open_for_spooling(ctx, &task.from, &task.apart).await?;
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
     writer.announce(&mut *cdc_session).await?;

@@ -1,12 +1,12 @@
 //! Appends a change stream to the spool. Each target transaction holds whole source transactions.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::base::error_code::Code;
+use common::base::id::TableNo;
 use common::cdc::Position;
-use connector_base::api::change_stream_and_applier::{
-    ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS, SchemaChangeEvent,
-};
+use connector_base::api::change_stream_and_applier::{ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS};
 use connector_base::{ChangeStream, Connector, Error, Result, StreamRequest, TargetApplier};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -67,6 +67,8 @@ pub struct SpoolWriter {
     head: SpoolHead,
     frame: Frame,
     frame_bytes: usize,
+    /// The names of the source stream's tables whose rules hide data.
+    hidden: BTreeMap<TableNo, String>,
 }
 
 impl SpoolWriter {
@@ -88,6 +90,7 @@ impl SpoolWriter {
                 events: Vec::new(),
             },
             frame_bytes: 0,
+            hidden: BTreeMap::new(),
             head: SpoolHead {
                 is_open: true,
                 next_row,
@@ -119,6 +122,11 @@ impl SpoolWriter {
         source: &dyn Connector,
         request: &StreamRequest,
     ) -> Result<Box<dyn ChangeStream>> {
+        for (no, table) in (0..).map(TableNo).zip(&request.tables) {
+            if table.hides_data() {
+                self.hidden.insert(no, table.source.full_name());
+            }
+        }
         let request = StreamRequest {
             after: self.head.end.clone(),
             ..request.clone()
@@ -126,26 +134,31 @@ impl SpoolWriter {
         source.followable()?.changes(request).await
     }
 
-    /// Appends `changes` until a schema change, which is not stored. Calls `on_commit` with each new
-    /// end of the spool.
+    /// Appends `changes` up to one that must not be stored, and describes that one. Calls `on_commit`
+    /// with each new end of the spool.
     pub async fn append(
         mut self,
         changes: Box<dyn ChangeStream>,
         on_commit: impl Fn(&Position),
-    ) -> Result<SchemaChangeEvent> {
+    ) -> Result<String> {
         let mut reading = BackgroundReader::start(changes);
         let (mut committed, mut committed_at) = (self.head.end.order, Instant::now());
         loop {
             let event = match reading.next().await? {
                 ChangeEvent::Begin(origin) => SpooledEvent::Begin(origin.xid, origin.order),
                 ChangeEvent::Rows(batch) => {
+                    if let Some(name) = self.hidden.get(&batch.table) {
+                        return Ok(format!("a change of {name}, whose rule hides data"));
+                    }
                     self.frame_bytes += batch.rows.bytes();
                     SpooledEvent::Rows(Box::new(batch.into()))
                 }
                 ChangeEvent::Commit { position, at } => SpooledEvent::Commit(position, at),
                 ChangeEvent::Idle { position } => SpooledEvent::Idle(position),
                 // The source still has everything after the last commit.
-                ChangeEvent::Drift(change) => return Ok(change),
+                ChangeEvent::Drift(change) => {
+                    return Ok(format!("a schema change of {}", change.name));
+                }
             };
             let is_between_transactions = self.push(event);
             let is_due = is_between_transactions

@@ -39,6 +39,16 @@ impl<'a> ScopeGuard<'a> {
         let mut tables = BTreeMap::new();
         for (no, table) in reloaded {
             let plan = live.get(no.0 as usize).unwrap_or(table);
+            if plan.is_exempt_from_mirroring(&ctx.job.spec) {
+                let what = format!(
+                    "table {} has a rule, so it cannot be reloaded after a cutover",
+                    plan.source.full_name()
+                );
+                let fix = "make the same change on the inactive side, and resync the job";
+                return Err(Error::refused(
+                    Failure::new(Code::WrongState, what).fix(fix),
+                ));
+            }
             let scope = row_scope::deletable_rows(ctx, plan)?;
             if !scope.is_all() {
                 let guarded = LiveTable {
