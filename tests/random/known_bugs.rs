@@ -96,12 +96,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "definitions",
     },
     KnownBug {
-        summary: "a new table with a cascading key fails every later scheduled backup",
-        trigger: "scheduled-backup backup add-table|random-ddl from-mariadb|random-ddl",
-        example: "mariadb sqlite restore scheduled-backup backup add-table",
-        symptoms: "backup ST2012",
-    },
-    KnownBug {
         summary: "a reload after a cutover removes its table from the source's publications",
         trigger: "source-publication cutover reload|alter-table",
         example: "postgres postgres follow source-publication cutover reload",

@@ -59,7 +59,7 @@ impl TableCopy {
         SchemaChange {
             tables: self.tables.values().cloned().collect(),
             effect: SchemaChangeEffect::Copied,
-            statement: "copied again after a schema change".to_owned(),
+            statement: "copied again".to_owned(),
             position: self.to.clone(),
             at: self.until,
             is_exact: true,

@@ -18,7 +18,7 @@ use connector_archive::incremental::parent_validation;
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep};
 
-use super::incremental::{ParentBackup, find_chain_ends, resolve_parent};
+use super::incremental::{ParentBackup, find_chain_ends, resolve_parent, retains_log};
 use super::{find_job_backup, require_archive_url, validate_backup_name};
 use crate::cli::{BackupCreateArgs, CloneArgs, GlobalArgs};
 use crate::commands::clone_and_follow::{self, report_outcome, run_options};
@@ -163,8 +163,10 @@ fn with_role(spec: &JobSpec, role: BackupChainRole) -> JobSpec {
 impl BackupRun<'_> {
     /// Continues the current chain, or starts a new one if it is older than `interval` or broken.
     async fn scheduled(&self, interval: Duration) -> Step<u8> {
+        let (mut last, mut is_expired) = (None, false);
         let continued = async {
             let ends = find_chain_ends(&self.spec, &self.secrets).await?;
+            last = Some(ends.current.clone());
             let began = self.parent(&ends.current).await?.chain_began;
             if Duration::from_millis(current_time().0.since(began.0)) >= interval {
                 return Ok(None);
@@ -176,9 +178,10 @@ impl BackupRun<'_> {
             }
             self.incremental(None).await.map(Some)
         };
-        match Box::pin(continued).await {
+        let continued = Box::pin(continued).await;
+        match continued {
             Ok(Some(backup)) => return self.report(backup).await,
-            Ok(None) => {}
+            Ok(None) => is_expired = true,
             Err(Interruption::Failed(failure))
                 if IncrementalBase::is_unusable_after(&failure)
                     || failure.code == Code::ArchiveDamaged =>
@@ -187,7 +190,44 @@ impl BackupRun<'_> {
             }
             Err(interruption) => return Err(interruption),
         }
-        self.full(true).await
+        match (Box::pin(self.full(true)).await, last) {
+            (Err(Interruption::Failed(cause)), Some(last)) if cause.code == Code::LogUnusable => {
+                // The old chain still serves the other tables.
+                if is_expired {
+                    match Box::pin(self.incremental(None)).await {
+                        Ok(backup) => backup.job.mark_reported(),
+                        Err(Interruption::Failed(failure)) => self.note(&failure.what),
+                        Err(reported) => return Err(reported),
+                    }
+                }
+                Box::pin(self.full_without_log(cause, &last)).await
+            }
+            (outcome, _) => outcome,
+        }
+    }
+
+    /// Backs up a snapshot, because `cause` keeps a running schedule from using the change log for all
+    /// tables. Fails afterwards if the source retains its log for a chain that still ends at `last`.
+    async fn full_without_log(&self, mut cause: Failure, last: &str) -> Step<u8> {
+        let warning = format!(
+            "warning: taking a full backup from a snapshot; times between backups cannot be \
+             restored for all tables: {}",
+            cause.what
+        );
+        output::print_note(false, &warning);
+        let is_stuck = find_chain_ends(&self.spec, &self.secrets).await?.current == last;
+        let mut spec = self.spec.clone();
+        (spec.chain, spec.follow) = (None, FollowMode::Auto);
+        let backup = self.run_job(spec, None).await?;
+        if is_stuck && retains_log(&self.spec, &self.secrets).await? {
+            backup.job.mark_reported();
+            cause.what.push_str(
+                "\na full backup was saved, but the source may still retain its change log for a \
+                 chain that cannot continue",
+            );
+            return Err(cause.into());
+        }
+        self.report(backup).await
     }
 
     async fn full(&self, keeps_log: bool) -> Step<u8> {
@@ -257,17 +297,24 @@ impl BackupRun<'_> {
         };
         for _ in 0..INCREMENTALS_MAX {
             // If the copy fails, the changes of the other tables are still backed up.
-            let copy_failure = match Box::pin(self.copy_outdated_tables(&mut parent)).await {
-                Ok(()) => None,
-                Err(Interruption::Failed(failure)) => Some(failure),
-                Err(reported) => return Err(reported),
+            let (mut is_fresh, mut copy_failure) =
+                match Box::pin(self.copy_tables(&mut parent)).await {
+                    Ok(is_fresh) => (is_fresh, None),
+                    Err(Interruption::Failed(failure)) => (false, Some(failure)),
+                    Err(reported) => return Err(reported),
+                };
+            let backup = loop {
+                let role = BackupChainRole::Since(parent.base.clone());
+                match self.run_job(with_role(&self.spec, role), None).await {
+                    // A copied table may have a cascading key to one of the others.
+                    Err(Interruption::Failed(failure))
+                        if failure.code == Code::LogUnusable && parent.base.copy.is_some() =>
+                    {
+                        (parent.base.copy, is_fresh, copy_failure) = (None, false, Some(failure));
+                    }
+                    outcome => break outcome?,
+                }
             };
-            let backup = self
-                .run_job(
-                    with_role(&self.spec, BackupChainRole::Since(parent.base)),
-                    None,
-                )
-                .await?;
             let name =
                 find_job_backup(&self.spec.target, &self.secrets, &backup.job.status.uid).await;
             let missing = || {
@@ -277,7 +324,10 @@ impl BackupRun<'_> {
                 )
             };
             parent = self.parent(&name.ok_or_else(missing)?).await?;
-            if parent.outdated.is_empty() && !backup.job.is_stale {
+            if parent.outdated.is_empty()
+                && !backup.job.is_stale
+                && (is_fresh || parent.deferred.is_empty())
+            {
                 return Ok(backup);
             }
             backup.job.mark_reported();
@@ -286,7 +336,7 @@ impl BackupRun<'_> {
                 failure.what = format!(
                     "{}\nbackup {saved} holds the changes of all tables except {}",
                     failure.what,
-                    list(&parent.outdated)
+                    list(&(&parent.outdated | &parent.deferred))
                 );
                 return Err(failure.into());
             }
@@ -301,21 +351,18 @@ impl BackupRun<'_> {
             .into())
     }
 
-    /// Gives `parent` a copy of its outdated tables, unless it has none or they no longer exist.
-    async fn copy_outdated_tables(&self, parent: &mut ParentBackup) -> Step<()> {
+    /// Gives `parent` a copy of its outdated and deferred tables, unless it has none or they no longer
+    /// exist. Returns false if an earlier run began that copy.
+    async fn copy_tables(&self, parent: &mut ParentBackup) -> Step<bool> {
+        let tables = &parent.outdated | &parent.deferred;
         let name = &parent.base.backup;
         let mut spec = with_role(
             &self.spec,
             BackupChainRole::CopiesFor(parent.base.keeper.clone()),
         );
         spec.target.url = backup_url(&spec.target.url, &format!("{name}/{COPIES_FOLDER}"));
-        spec.include = parent
-            .outdated
-            .iter()
-            .map(|table| exact_pattern(table))
-            .collect();
-        spec.rules
-            .retain(|rule| parent.outdated.contains(&rule.table));
+        spec.include = tables.iter().map(|table| exact_pattern(table)).collect();
+        spec.rules.retain(|rule| tables.contains(&rule.table));
         let find_copy = async || {
             let archive = StoreFolder::open(&self.spec.target, &self.secrets)
                 .map_err(|error| error.failure)?;
@@ -323,12 +370,13 @@ impl BackupRun<'_> {
                 .await
                 .map_err(|error| error.failure)
         };
-        let needs_copy = !parent.outdated.is_empty() && find_copy().await?.is_none();
+        let needs_copy = !tables.is_empty() && find_copy().await?.is_none();
         self.cancel_copy(needs_copy.then_some(&spec)).await?;
+        let is_fresh = needs_copy && !self.copy_dir.exists();
         if needs_copy {
             self.note(&format!(
-                "copying tables that were altered or created: {}",
-                list(&parent.outdated)
+                "copying tables that are new, altered or not in the change log: {}",
+                list(&tables)
             ));
             match self.run_job(spec, Some(&self.copy_dir)).await {
                 Ok(copy) => copy.job.mark_reported(),
@@ -337,10 +385,10 @@ impl BackupRun<'_> {
                 Err(interruption) => return Err(interruption),
             }
         }
-        if !parent.outdated.is_empty() {
+        if !tables.is_empty() {
             parent.base.copy = find_copy().await?.map(Box::new);
         }
-        Ok(())
+        Ok(is_fresh)
     }
 
     /// Ends the copy job of an earlier run, which may hold a replication slot, unless `resumed` continues

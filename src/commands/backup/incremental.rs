@@ -10,6 +10,7 @@ use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, latest_selection};
 use connector_archive::incremental::log_retention_markers::{ChainEnds, LogRetentionMarkers};
 use connector_archive::incremental::parent_validation;
+use connector_archive::store::schema_file::BackupSchema;
 use connector_base::shared::connection::secrets::Secrets;
 
 use crate::output;
@@ -22,6 +23,8 @@ pub struct ParentBackup {
     pub chain_began: ArchiveTimestamp,
     /// The source tables that need a new copy.
     pub outdated: BTreeSet<String>,
+    /// The source tables that the change log does not cover, which every backup copies.
+    pub deferred: BTreeSet<String>,
 }
 
 /// Returns the last backups of the chains in the job's series that must be continued.
@@ -36,6 +39,12 @@ pub async fn find_chain_ends(spec: &JobSpec, secrets: &Secrets) -> Result<ChainE
     found
         .await
         .map_err(|error| advise_full_backup(error.failure, spec))
+}
+
+/// Returns whether a source retains its change log until a chain of the archive continues.
+pub async fn retains_log(spec: &JobSpec, secrets: &Secrets) -> Result<bool> {
+    let markers = LogRetentionMarkers::of(&spec.target, secrets).map_err(|error| error.failure)?;
+    markers.retains_any().await.map_err(|error| error.failure)
 }
 
 fn advise_full_backup(failure: Failure, spec: &JobSpec) -> Failure {
@@ -64,7 +73,13 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
         );
         return Err(Failure::new(Code::LogUnusable, what).fix(spec.full_backup()));
     }
+    let schema = BackupSchema::read(&last.folder, &last.manifest)
+        .await
+        .map_err(|error| advise_full_backup(error.failure, spec))?;
+    let deferred = schema.deferred_tables().map(|it| it.source().full_name());
+    let deferred = BTreeSet::from_iter(deferred);
     Ok(ParentBackup {
+        deferred: &deferred - &last.manifest.table_changes.dropped,
         base: IncrementalBase {
             backup: last.name.clone(),
             keeper: JobUid(first.manifest.job.clone()),

@@ -115,3 +115,31 @@ async fn no_gap_lies_between_two_chains() {
     }
     chain.assert_continues().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_outside_the_change_log_do_not_end_a_schedule() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    let source = &chain.source;
+    source
+        .exec(&["CREATE UNLOGGED TABLE cache AS SELECT 1 AS n"])
+        .await;
+    chain.create(HOURLY).ok().await;
+    source.exec(&["UPDATE a SET n = 1"]).await;
+    let (moment, expected) = (chain.moment().await, dump(source));
+    source.exec(&["UPDATE cache SET n = 2"]).await;
+    chain.create(HOURLY).ok().await;
+    assert_eq!(dump(&chain.restore(&[]).await.1), dump(source));
+    let (restore, restored) = chain.restore(&["--to-time", &moment]).await;
+    assert!(restore.to_string().contains("does not cover"), "{restore}");
+    assert_eq!(dump(&restored), expected);
+
+    source
+        .exec(&["CREATE TABLE keyless AS SELECT 1 AS n"])
+        .await;
+    chain.create(HOURLY).ok().await;
+    assert_eq!(dump(&chain.restore(&[]).await.1), dump(source));
+    source
+        .exec(&["ALTER TABLE keyless ADD PRIMARY KEY (n)"])
+        .await;
+    chain.assert_continues().await;
+}

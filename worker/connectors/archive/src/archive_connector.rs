@@ -199,6 +199,7 @@ impl ArchiveConnector {
             .map(|table| table.schema.clone())
             .collect();
         let mut notes: Vec<String> = backup.describe_chain().into_iter().collect();
+        notes.extend(backup.describe_deferred_tables());
         notes.extend(backup.gaps.check(
             schema,
             spec,

@@ -16,6 +16,9 @@ pub fn layout_change(
     planned: &TableSchema,
     now: &TableSchema,
 ) -> Option<String> {
+    if engine.dialect().log_gap(planned).is_some() != engine.dialect().log_gap(now).is_some() {
+        return Some("started or stopped logging its changes".to_owned());
+    }
     layout_difference(planned, now)?;
     let mut now = now.clone();
     mapping::prepare_canonical_read(&mut now, spec, engine, engine);

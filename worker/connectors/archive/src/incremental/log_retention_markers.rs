@@ -66,6 +66,11 @@ impl LogRetentionMarkers {
         unless_denied(self.0.remove(vec![marker_path(job)]).await)
     }
 
+    /// Returns whether a source retains its change log for any backup in the archive.
+    pub async fn retains_any(&self) -> Result<bool> {
+        Ok(!self.marked_jobs().await?.is_empty())
+    }
+
     async fn marked_jobs(&self) -> Result<BTreeSet<JobUid>> {
         let entries = self.0.list(MARKERS_PREFIX).await?;
         let job = |entry: &ListedObject| JobUid::parse(entry.path.rsplit_once('/')?.1);

@@ -10,6 +10,7 @@ use common::base::id::{JobUid, PartitionNo, TableNo};
 use common::engine::archive::{self, BackupRef};
 use common::protocol::task::PartitionRun;
 use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 
 use super::incremental_merge::{self, ChainChangeFile, IncrementalChanges};
@@ -59,6 +60,7 @@ struct OpenCopy {
 async fn open_copies(
     incrementals: &[ChainLink],
     schema: &BackupSchema,
+    gaps: &SchemaGaps,
 ) -> Result<BTreeMap<String, Arc<OpenCopy>>> {
     let mut pending =
         BTreeSet::from_iter(schema.tables.iter().map(|table| table.schema.full_name()));
@@ -68,7 +70,12 @@ async fn open_copies(
         else {
             continue;
         };
-        let tables = Vec::from_iter(copy.tables.keys().filter_map(|table| pending.take(table)));
+        let is_last = first_incremental + 1 == incrementals.len();
+        let usable = copy
+            .tables
+            .keys()
+            .filter(|table| !is_last || !gaps.copied_later.contains(*table));
+        let tables = Vec::from_iter(usable.filter_map(|table| pending.take(table)));
         if tables.is_empty() {
             continue;
         }
@@ -158,7 +165,7 @@ impl OpenBackup {
         let full = links.remove(0);
         Ok(OpenBackup {
             name,
-            copies: Arc::new(open_copies(&links, &schema).await?),
+            copies: Arc::new(open_copies(&links, &schema, &gaps).await?),
             schema: Arc::new(schema),
             gaps: Arc::new(gaps),
             folder: full.folder,
@@ -255,6 +262,30 @@ impl OpenBackup {
             "{} consists of the full backup {full} plus the changes in {others}",
             archive::describe_backup_ref(&self.name)
         ))
+    }
+
+    /// Returns notes that give the time of the rows of the tables that the change log does not cover.
+    pub(crate) fn describe_deferred_tables(&self) -> Vec<String> {
+        let Some(full) = self.manifest.as_deref().filter(|it| it.to.is_some()) else {
+            return Vec::new();
+        };
+        let mut by_time: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for table in self.schema.deferred_tables() {
+            let name = table.schema.full_name();
+            let copy = self.copies.get(&name).map_or(full, |copy| &copy.manifest);
+            by_time
+                .entry(copy.began.to_string())
+                .or_default()
+                .push(name);
+        }
+        let notes = by_time.iter().map(|(time, names)| {
+            format!(
+                "the change log does not cover these tables, so their rows are from a copy that \
+                 began at {time} and may not match the other tables: {}",
+                format_name_list(names)
+            )
+        });
+        notes.collect()
     }
 
     /// Returns the changes to `table` since its full backup or copy, or `None` if there are none.

@@ -24,6 +24,9 @@ pub struct SchemaGaps {
     uncertain: Vec<SchemaChange>,
     /// The tables and other objects whose definitions changed at an unknown time between the two backups.
     redefined: Vec<String>,
+    /// The tables that the change log does not cover, and whose copy in the last backup follows the
+    /// recovery point. They are restored from the copy before it.
+    pub(super) copied_later: BTreeSet<String>,
 }
 
 impl SchemaGaps {
@@ -107,7 +110,9 @@ pub fn within(
     let (earlier, later) = changes.split_at(passed.min(changes.len()));
     let copied = tables_with(&changes, SchemaChangeEffect::Copied);
     let dropped = tables_with(earlier, SchemaChangeEffect::Dropped);
-    let outdated = outdated_after(&parent_manifest.table_changes.outdated | &copied, earlier);
+    let mut pending = &copied - &tables_with(earlier, SchemaChangeEffect::Copied);
+    let copied_later = revert_deferred((&parent, parent_manifest), &mut schema, &mut pending);
+    let outdated = outdated_after(&parent_manifest.table_changes.outdated | &pending, earlier);
     schema
         .tables
         .retain(|table| !dropped.contains(&table.source().full_name()));
@@ -122,6 +127,7 @@ pub fn within(
     let mut has_later_definitions = false;
     let mut gaps = SchemaGaps {
         outdated,
+        copied_later,
         uncertain: later
             .iter()
             .filter(|change| !change.is_exact)
@@ -161,6 +167,28 @@ pub fn within(
     schema.objects = merge_objects(parent.objects, schema.objects, has_later_definitions);
     schema.accounts = parent.accounts.or(schema.accounts);
     (schema, gaps)
+}
+
+/// Removes from `pending` the tables that are copied only because the change log does not cover them,
+/// and gives them the parent's definitions. Returns their names in the backup.
+fn revert_deferred(
+    (parent, manifest): (&BackupSchema, &Manifest),
+    schema: &mut BackupSchema,
+    pending: &mut BTreeSet<String>,
+) -> BTreeSet<String> {
+    let mut reverted = BTreeMap::new();
+    for table in parent.deferred_tables() {
+        let name = table.source().full_name();
+        if manifest.table_changes.continues(&name) && pending.remove(&name) {
+            reverted.insert(table.schema.full_name(), table);
+        }
+    }
+    for table in &mut schema.tables {
+        if let Some(&before) = reverted.get(&table.schema.full_name()) {
+            table.clone_from(before);
+        }
+    }
+    reverted.into_keys().collect()
 }
 
 /// Returns the tables that are outdated after `changes`, given those that were `outdated` before.

@@ -65,6 +65,15 @@ impl ArchivedTable {
 }
 
 impl BackupSchema {
+    /// Returns the tables that the source's change log does not cover. Each backup copies them.
+    pub fn deferred_tables(&self) -> impl Iterator<Item = &ArchivedTable> {
+        self.tables.iter().filter(|table| {
+            let (dialect, source) = (self.engine.dialect(), table.source());
+            let has_rows = table.form != CellForm::Native || !dialect.is_partitioned(source);
+            has_rows && dialect.log_gap(source).is_some()
+        })
+    }
+
     /// Reads the schema file of the complete backup in `folder`.
     pub async fn read(folder: &StoreFolder, manifest: &Manifest) -> Result<BackupSchema> {
         BackupSchema::parse(&manifest.schema.path, &folder.read(&manifest.schema).await?)
