@@ -5,13 +5,17 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{JobId, TableNo, WorkerId};
-use common::cdc::{CdcAvailability, Checkpoint, DriftMode, FollowMode, TableSuspension};
+use common::cdc::{
+    CdcAvailability, Checkpoint, DriftMode, FollowMode, StaleCause, TableSuspension,
+};
 use common::protocol::lease::Lease;
 use common::protocol::messages::{WorkOrder, worker_directives};
+use common::protocol::recovery_task::{RecoveryResult, RewrittenRows};
+use common::protocol::table_sync::SyncStep;
 use common::protocol::task::{CdcStopPoint, SchemaCheckResult, TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
 use common::spec::job::DroppedTablePolicy;
-use common::state::{Command, EventKind, Intent, Phase, TaskStage};
+use common::state::{Command, EventKind, Intent, Phase, TableState, TaskStage};
 use common::verify::SchemaDifference;
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
@@ -131,7 +135,30 @@ impl ReloadCluster {
         self.model.apply(command).is_ok()
     }
 
+    fn sync_result(&self, job: JobId, task: &TaskKind) -> TaskResult {
+        let job = self.model.state.job(job).expect("the job exists");
+        match job.sync_step() {
+            _ if task.resync_part().is_some() => {
+                TaskResult::Recovered(Box::new(RecoveryResult::Repaired {
+                    rows: RewrittenRows::default(),
+                    snapshot: None,
+                    read_until: None,
+                }))
+            }
+            Some((_, SyncStep::Hold)) => TaskResult::Followed(Box::default()),
+            Some((_, SyncStep::Prepare)) => TaskResult::SecuredLate {
+                secured: cluster_model::start_position(),
+                mark: None,
+                outdated: BTreeSet::new(),
+            },
+            _ => TaskResult::Done,
+        }
+    }
+
     fn default_result(&self, job: JobId, task: &TaskKind) -> TaskResult {
+        if matches!(task, TaskKind::Resync(_)) {
+            return self.sync_result(job, task);
+        }
         let mut result = self.model.task_result(task, true);
         if let TaskResult::Inspected(catalog) = &mut result {
             if self.has_new_table {
@@ -477,4 +504,39 @@ fn job_fails_if_new_tables_keep_appearing_during_completion() {
         let checks = job.tasks().filter(|(_, task)| is_check(&task.kind));
         assert_eq!(checks.count(), expected, "{drift:?}");
     }
+}
+
+#[test]
+fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
+    let (table, cause) = (TableNo(1), StaleCause::UnusableEvent);
+    let mut cluster = ReloadCluster::following(DriftMode::Apply);
+    let mut checkpoint = Checkpoint {
+        position: cluster_model::position(1 << 40),
+        ..Checkpoint::default()
+    };
+    checkpoint.apart.aside.insert(
+        table,
+        TableSuspension::stale(cause, "a statement was logged"),
+    );
+    cluster.run_until_idle(&|_, task| {
+        task.moves_target()
+            .then(|| Ok(TaskResult::Followed(Box::new(checkpoint.clone()))))
+    });
+    assert_eq!(cluster.phase(JOB), Phase::Failed);
+    let unsynced = cluster.model.state.unsynced_tables(JOB);
+    let states: Vec<_> = unsynced.iter().map(|it| (it.no, it.state)).collect();
+    assert_eq!(states, [(Some(table), TableState::Stale(cause))]);
+
+    let resume = Command::SetIntent {
+        job: JOB,
+        intent: Intent::Run,
+    };
+    cluster.model.apply(resume).expect("the job has failed");
+    cluster.run_until_idle(NO_OVERRIDE);
+    let state = &cluster.model.state;
+    assert_eq!(state.unsynced_tables(JOB), []);
+    assert_eq!(state.jobs().count(), 1, "no reload was started");
+    let tasks = state.job(JOB).expect("the job exists").tasks();
+    let parts = tasks.filter_map(|(_, task)| Some(task.kind.resync_part()?.table));
+    assert_eq!(parts.collect::<BTreeSet<_>>(), BTreeSet::from([table]));
 }

@@ -14,6 +14,7 @@ use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::task::{CdcStopPoint, TaskKind};
 use crate::schema::TableSchema;
+use crate::state::table::transition::TableEvent;
 use crate::state::{Job, Phase, State, TableTotals};
 
 impl State {
@@ -142,6 +143,7 @@ impl State {
         let numbered = (0u32..).map(TableNo).zip(&plan.tables);
         let numbers =
             BTreeMap::from_iter(numbered.map(|(no, table)| (table.source.full_name(), no)));
+        let mut events = Vec::new();
         for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
             // A table with a rule is exempt from mirroring, and may have another name here.
             if table.rule.is_some() {
@@ -157,12 +159,13 @@ impl State {
                     job.totals.push(TableTotals::default());
                 }
             }
-            match unreplicated.aside.get(&mirrored_no) {
-                Some(suspension) if suspension.gone => {
-                    job.apart.aside.insert(no, suspension.clone())
-                }
-                _ => job.apart.aside.remove(&no),
-            };
+            events.push((
+                no,
+                TableEvent::Mirrored(unreplicated.aside.get(&mirrored_no)),
+            ));
+        }
+        for (no, event) in events {
+            job.record_table_event(no, event);
         }
         job.revision += 1;
         job.reindex();

@@ -22,6 +22,8 @@ pub(crate) enum TableEvent<'a> {
     /// A reload did not find the table on the source.
     NotFound,
     Excluded,
+    /// The checkpoint of reverse replication has this suspension of the table.
+    Mirrored(Option<&'a TableSuspension>),
 }
 
 /// Returns a table's suspension after `event`; `None` means that the table is replicated.
@@ -39,6 +41,7 @@ fn next_suspension(
         }
         TableEvent::Failed(_) if before.iter().any(|it| it.stale_cause().is_none()) => before,
         TableEvent::Failed(why) | TableEvent::ReloadQueued(why) => Some(suspension(why, false)),
+        TableEvent::Mirrored(reported) => reported.filter(|it| it.gone).cloned(),
         TableEvent::NotFound => before.map(|it| suspension(&it.why, true)),
         TableEvent::Excluded => Some(suspension(EXCLUDED, true)),
     }
