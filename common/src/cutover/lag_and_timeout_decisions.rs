@@ -139,8 +139,8 @@ pub fn check_lag(state: &State, view: &ClusterView, (id, job): (JobId, &Job)) ->
     }
 }
 
-/// Estimates the write downtime of a cutover in milliseconds, from the lag, the data to verify and
-/// the number of tables. Large objects are excluded, because their current number is unknown.
+/// Estimates the write downtime of a cutover in milliseconds, from the lag, the data to sync and
+/// verify, and the number of tables. Large objects are excluded, because their number is unknown.
 pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
     let (stream, job) = state.stream_of(id)?;
     let lag_ms = follow_status(stream, job, Some(view))?.lag_ms?;
@@ -151,7 +151,8 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
         .map(|no| plan.table(*no).source.bytes_estimate)
         .sum();
     let counters_ms = plan.tables.len() as u64 * DOWNTIME_PER_TABLE_MS;
-    Some(BASE_DOWNTIME_MS + lag_ms + bytes / VERIFIED_BYTES_PER_MS + counters_ms)
+    let sync_ms = plan.final_sync_ms(&job.final_sync_tables());
+    Some(BASE_DOWNTIME_MS + lag_ms + sync_ms + bytes / VERIFIED_BYTES_PER_MS + counters_ms)
 }
 
 /// Fixed overhead of the cutover steps, measured on a busy two-core machine.

@@ -168,7 +168,11 @@ impl Job {
         let live = self.plan.as_ref().is_some_and(|plan| plan.follow == live);
         let more = !self.complete || self.spec.has_rows();
         // Suspended tables must be reloaded or synced first.
-        live && more || self.spec.adopt || !self.apart.aside.is_empty() || self.needs_sync()
+        live && more
+            || self.spec.adopt
+            || !self.apart.aside.is_empty()
+            || self.needs_sync()
+            || !self.final_sync_tables().is_empty()
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.
@@ -260,8 +264,8 @@ impl Job {
         self.add_follow(to)
     }
 
-    /// Adds the next task of the Following phase: continuous replication, the final catch-up, then
-    /// indexes, foreign keys and other objects. Returns false when all are done.
+    /// Adds the next task of the Following phase: continuous replication, the final catch-up and
+    /// sync, then indexes, foreign keys and other objects. Returns false when all are done.
     pub(crate) fn add_following(&mut self) -> bool {
         if !self.should_finish() {
             return self.add_follow(CdcStopPoint::Open);
@@ -277,10 +281,13 @@ impl Job {
         if self.spec.has_rows() && self.has_legacy_plan() {
             return false;
         }
+        if self.add_final_sync_step() {
+            return true;
+        }
         let last = self.live_tasks().last();
         match last.map(|task| task.kind.first_member()) {
             // AUTO_INCREMENT values have advanced since they were first set.
-            Some(TaskKind::Follow { .. }) => {
+            Some(TaskKind::Follow { .. } | TaskKind::Resync(_)) => {
                 let before = self.tasks.len();
                 self.add_for_tables(|table| TaskKind::Index { table });
                 // The source may have dropped every table.
@@ -288,7 +295,8 @@ impl Job {
             }
             // Foreign keys come after indexes, because a referenced unique index may be new.
             Some(TaskKind::Index { .. }) => {
-                self.add_final_foreign_keys() || self.add_final_objects()
+                let has_postponed = self.add_postponed_foreign_keys();
+                self.add_final_foreign_keys() || has_postponed || self.add_final_objects()
             }
             _ => self.add_final_objects(),
         }
@@ -314,8 +322,9 @@ impl Job {
             return false;
         };
         let before = self.tasks.len();
+        let postponed = plan.tables_with_postponed_keys();
         for (table, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
-            let has_keys = !planned.target.foreign_keys.is_empty();
+            let has_keys = !planned.target.foreign_keys.is_empty() && !postponed.contains(&table);
             // Skip tables that were dropped or renamed on the source, since another table may now
             // use their constraint names.
             if has_keys && !self.apart.aside.contains_key(&table) {

@@ -29,7 +29,8 @@ pub enum CutoverStep {
     Holding,
     /// Writes are blocked on the old side.
     Closing,
-    /// The remaining changes from the old side are applied to the new side.
+    /// The remaining changes from the old side are applied to the new side, and the deferred tables
+    /// are synced.
     Draining,
     /// Rows are verified while neither side accepts writes.
     Proving,

@@ -90,6 +90,12 @@ impl State {
         };
         let irreversible = self.jobs[&id].irreversibility_check(&attempt);
         attempt.found = [self.proof(id)].into_iter().chain(irreversible).collect();
+        if let Some(plan) = &self.jobs[&stream].plan {
+            let tables = self.jobs[&stream].final_sync_tables();
+            attempt
+                .found
+                .extend(plan.check_final_sync(&self.jobs[&id].spec, &tables));
+        }
         let is_failed = |check: &Check| check.grade == CheckOutcome::Failed;
         if !dry_run && attempt.found.iter().any(is_failed) {
             return Err(Rejected::Refused(cutover_refusal(&attempt.found)));

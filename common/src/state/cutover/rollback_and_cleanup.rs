@@ -145,6 +145,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("a cutover has a replication job");
+        fed.abandon_sync();
         if stream != id {
             fed.drop_step_tasks();
         }

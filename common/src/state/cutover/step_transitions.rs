@@ -174,7 +174,7 @@ impl State {
                 job.add_cutover_task(CutoverOperation::Settle);
                 self.add_stream_task(id, CutoverOperation::RejectLateDdl);
             }
-            CutoverStep::Looking => self.add_drain_task(stream, DrainMode::CheckLateWrites),
+            CutoverStep::Looking => self.begin_late_write_check(stream),
             CutoverStep::Opening => job.add_cutover_task(CutoverOperation::Open { side: to }),
             CutoverStep::Switching => job.add_hook(HookKind::Switch, to),
             CutoverStep::Releasing => job.add_release_tasks(),
@@ -256,6 +256,11 @@ impl State {
             Some(cutover) if cutover.step == CutoverStep::Defining => {
                 self.add_schema_sync_tasks(id)
             }
+            Some(cutover) if cutover.step == CutoverStep::Draining => {
+                let stream = cutover.stream;
+                let stream = self.existing_job(stream);
+                stream.add_final_sync_step() || stream.batched(Job::add_postponed_foreign_keys)
+            }
             Some(cutover) if cutover.step == CutoverStep::Releasing => {
                 cutover.record_downtime(now);
                 job.add_deferred_actions()
@@ -278,6 +283,13 @@ impl State {
             seal: to == DrainMode::CatchUpAndFence,
             look: to == DrainMode::CheckLateWrites,
         })));
+    }
+
+    /// Scans the change log, and compares the tables that it does not cover.
+    fn begin_late_write_check(&mut self, stream: JobId) {
+        self.add_drain_task(stream, DrainMode::CheckLateWrites);
+        let stream = self.existing_job(stream);
+        stream.add_blocked_comparisons(stream.final_sync_tables());
     }
 
     /// Stops replication once the new side has all changes and is fenced against further ones.

@@ -196,6 +196,12 @@ impl Job {
     /// Adds the verification tasks that run while writes are blocked, when every mismatch is a real
     /// difference.
     pub(super) fn add_cutover_verification(&mut self, were_compared: bool) {
+        let (synced, mut others) = (self.final_sync_tables(), self.last_proofs(were_compared));
+        others.retain(|table| !synced.contains(table));
+        self.add_blocked_comparisons(synced.into_iter().chain(others));
+    }
+
+    pub(super) fn add_blocked_comparisons(&mut self, tables: impl IntoIterator<Item = TableNo>) {
         let (Some(checkpoint), Some(start)) = (&self.followed, &self.secured) else {
             return;
         };
@@ -203,7 +209,7 @@ impl Job {
             position: checkpoint.position.clone(),
             identity: start.identity.clone(),
         };
-        for table in self.last_proofs(were_compared) {
+        for table in tables {
             let totals = &mut self.totals[table.0 as usize];
             (totals.unread, totals.verified, totals.written_since) = (1, false, false);
             self.add_task(TaskKind::Compare {

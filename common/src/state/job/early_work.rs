@@ -83,6 +83,10 @@ impl State {
             _ => return false,
         }
         job.set_task_stage(no, TaskStage::Dropped);
+        if job.is_resyncing() {
+            // A cutover drives the rounds of its final sync.
+            self.advance_cutover(lease.job);
+        }
         self.advance(lease.job);
         true
     }

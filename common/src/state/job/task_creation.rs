@@ -217,9 +217,9 @@ impl Job {
         if archived || self.spec.has_rows() || later || !self.apart.aside.is_empty() {
             return false;
         }
-        let mut any = false;
+        let (postponed, mut any) = (plan.tables_with_postponed_keys(), false);
         for (table, target) in (0u32..).map(TableNo).zip(&plan.tables) {
-            if !target.target.foreign_keys.is_empty() {
+            if !target.target.foreign_keys.is_empty() && !postponed.contains(&table) {
                 self.add_task(TaskKind::ForeignKeys { table });
                 any = true;
             }

@@ -4,6 +4,7 @@
 //! target decides which tables are replicated, and its format is released.
 
 mod dropped_tables;
+mod final_sync;
 pub(super) mod resync;
 mod suspended_tables;
 mod sync;

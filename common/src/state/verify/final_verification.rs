@@ -94,6 +94,7 @@ impl Job {
         let changed = self.followed.as_ref().is_some_and(changed);
         self.unmoved.contains(&table)
             && !changed
+            && !self.plan.iter().any(|plan| plan.is_deferred(table))
             && !self.spec.has_rows()
             && !self.shares_table(table)
     }
@@ -158,6 +159,14 @@ impl Job {
             .map(|(_, table)| table.source.full_name())
             .collect();
         missing.retain(|key| key.kind != "foreign_key" || !with_notes.contains(&key.object));
+        if let Some(plan) = self
+            .plan
+            .as_ref()
+            .filter(|_| self.phase != Phase::Verifying)
+        {
+            let postponed = plan.source_names(plan.tables_with_postponed_keys());
+            missing.retain(|key| key.kind != "foreign_key" || !postponed.contains(&key.object));
+        }
         if self.phase == Phase::Verifying && !missing.is_empty() {
             return Err(missing_key_constraints::missing_keys_failure(
                 &missing,

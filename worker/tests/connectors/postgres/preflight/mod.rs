@@ -240,7 +240,7 @@ async fn keyless_and_unlogged_tables_are_reported() {
         "CREATE UNLOGGED TABLE fleeting (id int PRIMARY KEY)",
     );
     // Only a one-time copy does without CDC because of such a table.
-    scenario.spec.follow = FollowMode::Auto;
+    scenario.follow = FollowMode::Auto;
     scenario
         .assert_fix_works("storage", CheckOutcome::Warning)
         .await;
