@@ -5,7 +5,7 @@
 use mysql_async::Row;
 use mysql_async::prelude::Queryable;
 use test_support::oracle::{self, leftovers, row_diff, schema_dumps};
-use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir};
+use test_support::processes::sterna_command::{self, CommandOutput, Sterna, TestDir};
 use test_support::test_env::{Database, Kind, TestEnv, connect_mysql};
 
 const TABLE: &str = "CREATE TABLE t (id INT PRIMARY KEY, v INT)";
@@ -303,4 +303,20 @@ async fn postgres_keeps_objects_with_outside_dependents() {
     target.exec(&[removal]).await;
     recreate("{item,part}").ok().await;
     assert_same_in_postgres(&source, &target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_object_that_the_target_rejects_can_be_excluded_on_resume() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "rejected").await;
+    let target = lab.database(Kind::Postgres, "rejected_copy").await;
+    // The target can create this view, but not fill it.
+    let view = "CREATE MATERIALIZED VIEW ratio AS SELECT 1 / v AS r FROM t";
+    source.exec(&[TABLE, ROW, view, "UPDATE t SET v = 0"]).await;
+    let copy = |args: &[&str]| sterna_command::clone(&lab.dir, &source.url, &target.url).args(args);
+    let failed = copy(&[]).run().await;
+    assert_ne!(failed.code, 0, "{failed}");
+    let refused = copy(&["-x", "t"]).run().await;
+    assert!(refused.stderr.contains("ST1011"), "{refused}");
+    copy(&["-x", "materialized view *"]).ok().await;
 }

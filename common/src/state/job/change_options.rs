@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::id::JobId;
+use crate::schema::SchemaObject;
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
 use crate::spec::job_file::diff_throttle;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
@@ -69,6 +70,7 @@ impl State {
             job.apply_options(spec);
             if (leaves || adds) && job.plan.is_some() {
                 job.release_excluded_tables();
+                job.release_excluded_objects();
                 // A CDC task reads the excluded tables only at startup, so replace it.
                 self.stop_continuous_cdc(id);
                 self.advance(id);
@@ -122,6 +124,46 @@ impl Job {
             spec.choose(plan.source.engine, tables)
         });
         chosen.unwrap_or_default()
+    }
+
+    /// Returns whether each exclusion that `spec` adds matches a planned object and no table.
+    fn excludes_only_objects(&self, spec: &JobSpec) -> bool {
+        let Some(plan) = self.plan.as_ref().filter(|_| self.syncs_tables()) else {
+            return false;
+        };
+        let objects = plan
+            .objects
+            .iter()
+            .chain(plan.ported.iter().map(|it| &it.source));
+        let matched = BTreeSet::from_iter(objects.filter_map(|object| spec.excluding(object)));
+        let mut added = spec
+            .exclude
+            .iter()
+            .filter(|it| !self.spec.exclude.contains(it));
+        let mut names = plan.tables.iter().map(|table| table.source.full_name());
+        added.all(|pattern| matched.contains(pattern.as_str()))
+            && names.all(|name| spec.excludes(&name) == self.spec.excludes(&name))
+    }
+
+    /// Removes the excluded objects from the plan. A CDC job keeps its triggers and events there,
+    /// because it must drop those that it has already created before it applies changes again.
+    fn release_excluded_objects(&mut self) {
+        let (is_followed, spec) = (self.is_followed(), &self.spec);
+        let Some(plan) = self.plan.as_mut().filter(|plan| plan.strategy.syncs_tables) else {
+            return;
+        };
+        let (plan, mut notes) = (Arc::make_mut(plan), BTreeSet::new());
+        let mut stays = |object: &SchemaObject| {
+            let is_excluded = spec.excluding(object).is_some();
+            notes.extend(is_excluded.then(|| format!("{} is excluded", object.title())));
+            !is_excluded || (is_followed && ["trigger", "event"].contains(&object.kind.as_str()))
+        };
+        for objects in plan.former.iter_mut().chain([&mut plan.objects]) {
+            objects.retain(&mut stays);
+        }
+        plan.ported.retain(|object| stays(&object.source));
+        notes.retain(|note| !plan.notes.contains(note));
+        plan.notes.extend(notes);
     }
 
     /// Returns the include patterns of `spec` that the job does not have yet.
@@ -219,7 +261,9 @@ impl Job {
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()
                     && !self.spec.target.is_archive();
-                grows && is_copied && is_own && self.is_followed() && !self.is_cutting_over()
+                let is_in_time = (is_copied && self.is_followed())
+                    || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
+                grows && is_in_time && is_own && !self.is_cutting_over()
             }
             ("tables.include", _) => self.allows_new_includes(spec),
             // A spool that exists is still replayed.

@@ -59,6 +59,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
 async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     let mut objects = plan.objects.clone();
+    // The plan of a CDC job keeps the triggers that were excluded later.
+    objects.retain(|object| ctx.job.spec.excluding(object).is_none());
     // Skip views that the source has replaced with tables, which the target already has.
     let tables = plan.tables.iter().map(|table| table.target.full_name());
     let tables: BTreeSet<String> = tables.collect();
