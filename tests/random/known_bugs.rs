@@ -108,12 +108,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "definitions",
     },
     KnownBug {
-        summary: "after a cutover and a failover, the next switch is refused for good",
-        trigger: "cutover failback target-failover|source-failover",
-        example: "mariadb mariadb follow auto-resync rename-rule cutover catch-up target-failover catch-up failback",
-        symptoms: "ST7002 dead end",
-    },
-    KnownBug {
         summary: "a unique value that moves during a copy into an existing table stops the job",
         trigger: "small-partitions truncate|append",
         example: "mariadb postgres follow small-partitions truncate @worker-before-begin@1 \

@@ -160,13 +160,12 @@ async fn a_new_target_is_accepted_only_with_every_committed_partition() {
             relay.fail_over(standby.port);
         }
         third.release();
-        assert_fails(&job.finish(short_wait()).await, "ST3011");
-
-        let resumed = clone().spawn().finish(short_wait()).await;
+        let finished = job.finish(short_wait()).await;
         if loses {
-            assert_fails(&resumed, "ST3011");
+            assert_fails(&finished, "ST3011");
+            assert_fails(&clone().spawn().finish(short_wait()).await, "ST3011");
         } else {
-            resumed.expect_ok();
+            finished.expect_ok();
             assert_eq!(standby.sql(name, "SELECT count(*) FROM item").trim(), "900");
         }
     }

@@ -39,8 +39,13 @@ fn describe_outage(id: JobId, job: &Job, view: &ClusterView) -> Option<String> {
         .map(|progress| progress.progressed_at);
     let left_ms = { job.spec.max_outage_ms }.saturating_sub(view.now.since(outage.since));
     let (left, what) = (format_seconds(left_ms), &outage.failure.what);
+    let awaited = if job.awaits_source() {
+        "the new source server"
+    } else {
+        "an unreachable database"
+    };
     { progressed_at <= Some(outage.retry_at) }
-        .then(|| format!("an unreachable database, for up to {left} more: {what}"))
+        .then(|| format!("{awaited}, for up to {left} more: {what}"))
 }
 
 /// Describes the blockers that workers report for the job's work units or, if there are none, a

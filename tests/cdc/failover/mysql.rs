@@ -242,7 +242,18 @@ async fn refuses_lost_commits(kind: Kind) {
     servers.pair.detach_replica().await;
     insert_rows(primary, 0..3).await;
     servers.until_replicating(&cluster, 102).await;
+    // A read-only replica may still receive the transactions.
+    replica.exec(&["SET GLOBAL read_only = ON"]).await;
     servers.route_to(replica);
+    let waits = |status: &Value| {
+        status["waits_for"]
+            .to_string()
+            .contains("new source server")
+    };
+    cluster
+        .wait_status(JOB, "the outage", short_wait(), waits)
+        .await;
+    replica.exec(&["SET GLOBAL read_only = OFF"]).await;
     until_refused(&cluster, "lacks transactions").await;
 
     insert_rows(replica, 10..20).await;

@@ -26,7 +26,11 @@ impl State {
     ) -> Result<Applied, Rejected> {
         self.job_mut(id)?.check_reconciled()?;
         if self.job_mut(id)?.phase == Phase::CutOver {
-            return self.complete_after_cutover(id, lift);
+            let applied = self.complete_after_cutover(id, lift)?;
+            if let Ok(job) = self.job_mut(id) {
+                job.expire_server_pins();
+            }
+            return Ok(applied);
         }
         let job = self.job_mut(id)?;
         let refused = |what: String| Err(Rejected::WrongState(what));

@@ -1,11 +1,15 @@
-//! Continues CDC on the server that has replaced the source.
+//! Continues a job on the server that has replaced its source or target.
 //!
 //! A work unit that finds another server stops all reading. One task then proves that the new server
 //! has every change that the job has read, and retains every change that it still needs. Only then
 //! is the job pinned to that server.
+//!
+//! A new target needs no such task. Its ledger and checkpoint were committed with the rows, so the
+//! job continues from them, and stops if a partition or the change log that it needs is missing.
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, PartitionNo};
+use crate::base::remedy::Remedy;
 use crate::cdc::Position;
 use crate::protocol::lease::Lease;
 use crate::protocol::recovery_task::{FailoverTask, NewSource};
@@ -20,16 +24,19 @@ impl State {
     /// Returns whether a work unit's failure leads to a failover rather than to the end of its job.
     pub(crate) fn starts_failover(&self, lease: Lease, failure: &Failure) -> bool {
         let id = self.replicating_job(lease.job);
-        failure.code == Code::SourceOther
-            && self
-                .jobs
-                .get(&lease.job)
-                .is_some_and(|job| job.ending.is_none())
+        let can_continue = |job: &Job| match failure.code {
+            Code::SourceOther => job.can_fail_over(),
+            Code::TargetOther => job.can_change_target(failure),
+            _ => false,
+        };
+        self.jobs
+            .get(&lease.job)
+            .is_some_and(|job| job.ending.is_none())
             && self.cutover_owner(id).is_none()
             && self
                 .jobs
                 .get(&id)
-                .is_some_and(|job| job.can_fail_over(self.now))
+                .is_some_and(|job| can_continue(job) && job.can_change_server(self.now))
     }
 
     /// Returns the parent of a reload, and any other job itself.
@@ -47,15 +54,38 @@ impl State {
         if !self.starts_failover(lease, &failure) {
             return Err(Rejected::WrongState("the job cannot fail over".to_owned()));
         }
-        self.return_unit(lease)?;
+        let unit = self.return_unit(lease)?;
         let (id, now) = (self.replicating_job(lease.job), self.now);
         let failover = &mut self.job_mut(id)?.failover;
         failover.recent.retain(|at| now.since(*at) < FLAPPING_MS);
         failover.recent.push(now);
-        failover.cause = Some(failure.what);
+        if failure.code == Code::TargetOther {
+            let (epoch, attempt) = (lease.epoch, failover.recent.len() as u16);
+            self.continue_on_new_target(id, &failure);
+            self.log(
+                Some(id),
+                EventKind::Retry {
+                    unit,
+                    epoch,
+                    attempt,
+                    failure,
+                },
+            );
+        } else {
+            failover.cause = Some(failure.what);
+        }
         self.stop_reading(id);
         self.restart_phase(id, self.jobs[&id].phase);
         Ok(Applied::Done)
+    }
+
+    /// Accepts another target server if `failure` reports one.
+    pub(crate) fn continue_on_new_target(&mut self, id: JobId, failure: &Failure) {
+        let job = self.existing_job(id);
+        job.accept_new_target(failure);
+        if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
+            self.repeat_sync(id);
+        }
     }
 
     /// Revokes the work that reads a job's source. A running reload is cancelled and queued again.
@@ -94,10 +124,29 @@ impl Job {
         self.failover.cause.is_some() || self.is_starting_resync()
     }
 
-    fn can_fail_over(&self, now: Millis) -> bool {
+    fn can_change_server(&self, now: Millis) -> bool {
         let recent = self.failover.recent.iter();
         let is_flapping =
             recent.filter(|at| now.since(**at) < FLAPPING_MS).count() >= FAILOVERS_MAX;
+        (Phase::Copying..=Phase::Verifying).contains(&self.phase)
+            && self.ending.is_none()
+            && self.restored.is_none()
+            && !self.awaits_source()
+            && !is_flapping
+    }
+
+    /// A target that has lost commits is reported without the remedy to resume. An automatic resync
+    /// is preferred, because it also restores the indexes that a failover may have lost.
+    fn can_change_target(&self, failure: &Failure) -> bool {
+        let resyncs = self.spec.auto_resync && self.can_resync();
+        self.syncs_tables()
+            && self.spec.purpose.is_migration()
+            && !resyncs
+            && failure.remedies().iter().any(Remedy::continues_job)
+            && !self.changed_hosts.may_explain(failure)
+    }
+
+    fn can_fail_over(&self) -> bool {
         let has_unknown_reads = self.phase == Phase::Copying
             && self.failover.read_until.is_none()
             && self.partitions.iter().any(|partition| {
@@ -110,11 +159,6 @@ impl Job {
             });
         self.plan.iter().any(|plan| plan.can_fail_over())
             && self.secured.is_some()
-            && (Phase::Copying..=Phase::Verifying).contains(&self.phase)
-            && self.ending.is_none()
-            && self.restored.is_none()
-            && !self.awaits_source()
-            && !is_flapping
             && !has_unknown_reads
     }
 

@@ -1,6 +1,6 @@
 //! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
-use crate::base::error_code::{Code, Failure};
+use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::{ResolveUnit, TaskKind};
@@ -123,10 +123,7 @@ impl State {
         let now = self.now;
         let job = self.existing_job(id);
         if let Some(failure) = job.failure.clone() {
-            job.accept_new_target(&failure);
-            if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
-                self.repeat_sync(id);
-            }
+            self.continue_on_new_target(id, &failure);
         }
         let job = self.existing_job(id);
         let phase = job.failed_in.take().unwrap_or(Phase::Checking);

@@ -555,6 +555,12 @@ impl Job {
             .filter(|_| self.phase != Phase::CutOver)
     }
 
+    /// Makes the workers discard the servers that they pinned before the cutover. The commit point
+    /// does not, because fetching the plan again would prolong the write stop.
+    pub(crate) fn expire_server_pins(&mut self) {
+        self.revision += u32::from(self.phase == Phase::CutOver);
+    }
+
     /// Accepts a new target server when the job continues after `failure`. The ledger and
     /// checkpoint are committed with the rows, so they show what that server lacks.
     pub(crate) fn accept_new_target(&mut self, failure: &Failure) {

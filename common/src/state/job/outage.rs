@@ -1,4 +1,4 @@
-//! Waits for an unreachable database instead of failing the job.
+//! Waits for an unreachable database, or a replica that is not ready, instead of failing the job.
 //!
 //! During an outage, the whole job backs off and its work units keep their attempts. The outage ends
 //! with the next finished work unit.
@@ -41,7 +41,10 @@ impl Job {
                 )
             }),
         };
-        (class, failure.code) == (ErrorClass::Transient, Code::Unreachable)
+        // The replica may still catch up or be promoted.
+        let awaits_replica = failure.code == Code::SourceOther && self.awaits_source();
+        class == ErrorClass::Transient
+            && (failure.code == Code::Unreachable || awaits_replica)
             && self.spec.max_outage_ms > 0
             && self.plan.is_some()
             && self.ending.is_none()
