@@ -9,7 +9,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::objects::omission_script::OmissionScript;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
-use common::status::{JobStatus, JobsStatus, SpecStatus};
+use common::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
 use proto::v1::jobs_client::JobsClient;
@@ -190,6 +190,15 @@ impl ClusterClient {
             .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
             .await?;
         decode_reply(&reply.into_inner())
+    }
+
+    /// Like [`ClusterClient::job_status`], with the state of each table.
+    pub async fn extended_status(&self, name: &str) -> Result<(JobStatus, JobStatusExtension)> {
+        let reply = self
+            .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
+            .await?
+            .into_inner();
+        Ok((decode_reply(&reply)?, decode_reply(&reply)?))
     }
 
     /// Returns the job's current options.

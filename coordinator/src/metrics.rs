@@ -35,6 +35,9 @@ const TICK_HISTOGRAM: (&str, &str) = (
     "Time that the leader spent computing the commands of one scheduling tick",
 );
 
+/// Name and help text of a gauge that the released [`Metric`] cannot list.
+const TABLE_STATES: (&str, &str) = ("sterna_tables", "Number of the job's tables in each state");
+
 macro_rules! metrics {
     ($( $name:ident = $text:literal, $kind:ident: $help:literal; )*) => {
         /// A gauge or counter that the coordinator exports.
@@ -172,21 +175,26 @@ impl Collector for StateCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
         let stats = self.0.consensus.figures();
         let in_doubt = self.0.consensus.with_state(|state| self.1.observe(state));
-        for metric in Metric::ALL {
+        let listed = Metric::ALL.iter().map(|metric| {
             let samples = self.samples(*metric, &stats, &in_doubt);
+            ((metric.as_str(), metric.help()), metric.kind(), samples)
+        });
+        let tables = self.0.consensus.with_state(table_state_samples);
+        for ((name, help), kind, samples) in
+            listed.chain([(TABLE_STATES, MetricType::Gauge, tables)])
+        {
             if samples.is_empty() {
                 continue;
             }
             // The encoder adds `_total` to counters by itself.
-            let name = metric.as_str();
             let name = name.strip_suffix("_total").unwrap_or(name);
-            let mut family = encoder.encode_descriptor(name, metric.help(), None, metric.kind())?;
+            let mut family = encoder.encode_descriptor(name, help, None, kind)?;
             for (mut labels, value) in samples {
                 // Prometheus has its own label `job`, and renames Sterna's to `exported_job`.
                 let job = labels.iter().find(|(label, _)| *label == "job");
                 labels.extend(job.map(|(_, name)| ("migration", name.clone())));
                 let series = family.encode_family(&labels)?;
-                match metric.kind() {
+                match kind {
                     MetricType::Counter => ConstCounter::new(value).encode(series)?,
                     _ => ConstGauge::new(value).encode(series)?,
                 }
@@ -351,6 +359,20 @@ impl StateCollector {
             .map(|(name, count)| (vec![("state", (*name).to_owned())], f64::from(count)))
             .collect()
     }
+}
+
+fn table_state_samples(state: &State) -> Samples {
+    let mut counts = BTreeMap::<Labels, f64>::new();
+    for (id, job) in newest_of_each_name(state) {
+        for table in status::JobStatusExtension::from_state(state, id)
+            .table_states
+            .into_values()
+        {
+            let labels = vec![("job", job.spec.name.clone()), ("state", table.state)];
+            *counts.entry(labels).or_default() += 1.0;
+        }
+    }
+    counts.into_iter().collect()
 }
 
 fn flag(is_set: bool) -> f64 {

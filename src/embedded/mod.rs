@@ -396,7 +396,7 @@ async fn watch_job(
         let mut status = client.job_status(&spec.name).await?;
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
-        progress.print_hazards(&mut status.notes);
+        progress.print_hazards(&mut status);
         progress.update(&status);
         let long = status.phase == Phase::Copying && started.elapsed() >= CONTROL_HINT_DELAY;
         if let Some(hint) = hint.take_if(|_| long) {

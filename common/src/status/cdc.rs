@@ -15,7 +15,7 @@ use crate::protocol::messages::UnitProgress;
 use crate::protocol::task::{CdcStopPoint, TaskKind};
 use crate::schema::{ForeignKey, TableSchema};
 use crate::spec::job::FollowMode;
-use crate::state::{Intent, Job, Phase, Task, TaskStage};
+use crate::state::{Intent, Job, Phase, State, TableState, Task, TaskStage};
 
 /// The stage that a job's CDC has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,6 +107,18 @@ pub fn estimated_lag_ms(id: JobId, job: &Job, view: &ClusterView) -> Option<u64>
     };
     let since_stop = view.now.since(stopped_at.max(job.phase_since));
     Some(view.lag_since(id).unwrap_or(since_stop))
+}
+
+/// Like [`follow_status`], which describes only the change stream, but the job is in sync only if
+/// every table is.
+pub fn replication_status(
+    state: &State,
+    id: JobId,
+    view: Option<&ClusterView>,
+) -> Option<FollowStatus> {
+    let mut follow = follow_status(id, state.job(id)?, view)?;
+    follow.in_sync = follow.in_sync && state.unsynced_tables(id).is_empty();
+    Some(follow)
 }
 
 /// Returns the job's CDC status, or `None` if the job does not use CDC.
@@ -222,7 +234,6 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
     let Some(plan) = &job.plan else {
         return Vec::new();
     };
-    let failed = |table: &str| job.not_reloaded.get(table);
     let mut notes = Vec::new();
     let mut tasks = job.tasks().map(|(_, task)| &task.kind);
     if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
@@ -232,7 +243,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
                 .to_owned(),
         );
     }
-    let (to_drop, excluded) = (job.to_drop(), job.excluded());
+    let to_drop = job.to_drop();
     let detached = detach_dropped_partitions::partitions_to_detach(
         &job.spec,
         plan.target.engine,
@@ -247,39 +258,40 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
             continue;
         }
         let table = table.source.full_name();
-        let state = match (entry.gone, failed(&table)) {
-            (true, _) if excluded.contains_key(no) => {
+        let state = match (job.table_state(*no), job.not_reloaded.get(&table)) {
+            (TableState::Stale(_), _) => "awaits a sync".to_owned(),
+            (TableState::Excluded, _) => {
                 let keys = foreign_key_advice(plan, &plan.table(*no).target);
                 format!(
                     "is no longer replicated: the target table is left unchanged and is not \
                      verified{keys}"
                 )
             }
-            (true, _) if job.dropped.contains(no) => {
+            (TableState::Dropped, _) if job.dropped.contains(no) => {
                 "no longer exists on the source and was dropped on the target".to_owned()
             }
-            (true, _) if to_drop.contains(no) => {
+            (TableState::Dropped, _) if to_drop.contains(no) => {
                 "no longer exists on the source and will be dropped on the target when the \
                  job completes"
                     .to_owned()
             }
-            (true, _) if detached.contains(no) => {
+            (TableState::Dropped, _) if detached.contains(no) => {
                 "no longer exists on the source; on the target, the table partition is \
                  detached and kept as a standalone table"
                     .to_owned()
             }
-            (true, _) => kept_table_note(job, plan.table(*no)),
-            (false, Some(failure)) if job.spec.shares_tables() => format!(
+            (TableState::Dropped, _) => kept_table_note(job, plan.table(*no)),
+            (_, Some(failure)) if job.spec.shares_tables() => format!(
                 "is no longer replicated: {}; exclude the table, or cancel the job, delete the rows \
                  that it added, alter the target and start again",
                 failure.what
             ),
-            (false, Some(failure)) => format!(
+            (_, Some(failure)) => format!(
                 "could not be reloaded: {}; fix the cause, then run: {}",
                 failure.what,
                 job.spec.reload_command(&table)
             ),
-            (false, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
+            (_, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
         };
         notes.push(format!("{table} {state} ({})", entry.why));
     }
@@ -353,12 +365,21 @@ fn foreign_key_advice(plan: &Plan, parent: &TableSchema) -> String {
 }
 
 /// Returns the error or warning that is delaying replication, if any.
-pub(super) fn cdc_bottleneck(job: &Job, follow: Option<&FollowStatus>) -> Option<String> {
+pub(super) fn cdc_bottleneck(
+    state: &State,
+    (id, job): (JobId, &Job),
+    follow: Option<&FollowStatus>,
+) -> Option<String> {
     let follow = follow.filter(|_| !job.phase.is_ended())?;
     if let Some((_, task)) = unfinished_cdc_task(job)
         && let (TaskStage::Waiting { .. }, Some(failure)) = (&task.stage, &task.last_failure)
     {
         return Some(format!("replication failed and will be retried: {failure}"));
+    }
+    // Without a running task, the cause is elsewhere, such as a missing worker.
+    let is_running = job.phase == Phase::Following && follow.lag_bytes.is_some();
+    if follow.warning.is_none() && is_running && !follow.in_sync {
+        return state.describe_unsynced_tables(id);
     }
     follow.warning.clone()
 }

@@ -11,6 +11,7 @@ mod failure_json;
 pub mod progress;
 mod resync;
 mod stall;
+mod table_states;
 mod throttle;
 mod verification_method_and_notes;
 mod verify_results_and_exit_code;
@@ -18,7 +19,9 @@ mod verify_results_and_exit_code;
 use serde::{Deserialize, Serialize};
 
 pub use self::bottleneck::{NO_FREE_SLOT, NO_WORKER};
-pub use self::cdc::{FollowStage, FollowStatus, estimated_lag_ms, follow_status};
+pub use self::cdc::{
+    FollowStage, FollowStatus, estimated_lag_ms, follow_status, replication_status,
+};
 pub use self::cutover::{
     CutoverStatus, ReverseStatus, StepDuration, cutover_status, is_reverse_replication_stopped,
 };
@@ -26,6 +29,7 @@ pub use self::event_json::{event_details, event_to_json, event_unit};
 pub use self::failure_json::failure_to_json;
 pub use self::resync::ResyncProgress;
 pub use self::stall::{Stall, stall};
+pub use self::table_states::{JobStatusExtension, TableStateStatus};
 pub use self::throttle::ThrottleStatus;
 pub use self::verification_method_and_notes::VerificationBasis;
 pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus, has_differences};
@@ -41,7 +45,7 @@ use crate::protocol::lease::{Epoch, TxnId, WorkUnit};
 use crate::schema::ported_object::{ObjectStatus, PortedObject};
 use crate::spec::job::JobSpec;
 use crate::state::{
-    CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TaskStage,
+    CopyConsistency, Intent, Job, PartitionStage, Phase, RetiredJob, State, TableState, TaskStage,
 };
 use crate::throttle::ThrottleSettings;
 
@@ -406,7 +410,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
             tables[table.0 as usize].rows_in_flight += progress.rows;
         }
     }
-    let follow = follow_status(id, job, view).map(Box::new);
+    let follow = replication_status(state, id, view).map(Box::new);
     let sum = |field: fn(&TableStatus) -> u64| tables.iter().map(field).sum();
     // The state's clock advances only when a Raft entry is applied.
     let now = view.map_or(state.now(), |view| view.now.max(state.now()));
@@ -434,7 +438,7 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
         verified: job.phase == Phase::Completed && tables.iter().all(|t| t.verified || t.gone),
         source_proof: job.source_proof,
         limited_by: throttle::describe_throttling(state, job, throttle.as_deref(), now)
-            .or_else(|| cdc::cdc_bottleneck(job, follow.as_deref()))
+            .or_else(|| cdc::cdc_bottleneck(state, (id, job), follow.as_deref()))
             .or_else(|| {
                 bottleneck::describe_bottleneck((id, job), follow.as_deref(), &busy, state, view)
             }),
@@ -496,8 +500,12 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
         .map(TableNo)
         .zip(plan.tables.iter().zip(&job.totals));
     let to_drop = job.to_drop();
-    let is_dropped =
-        |no: TableNo| { job.apart.aside.get(&no) }.is_some_and(|suspension| suspension.gone);
+    let is_dropped = |no: TableNo| {
+        matches!(
+            job.table_state(no),
+            TableState::Dropped | TableState::Excluded
+        )
+    };
     let status = pairs.map(|(no, (table, totals))| TableStatus {
         name: table.source.full_name(),
         target: table.target.full_name(),

@@ -296,10 +296,18 @@ impl AdminService {
             let job = state.retired_job(&request.job)?;
             Some(json_reply(&status::retired_job_status(state, job)))
         };
-        match self.shared.consensus.with_state(retired) {
-            Some(reply) => Ok(reply),
-            None => Ok(json_reply(&self.job_status(self.find_job(&request.job)?)?)),
+        if let Some(reply) = self.shared.consensus.with_state(retired) {
+            return Ok(reply);
         }
+        let id = self.find_job(&request.job)?;
+        let read = |state: &State| {
+            let job = state.job(id)?;
+            let status = |view: &_| status::job_status(state, id, job, Some(view));
+            let extension = status::JobStatusExtension::from_state(state, id);
+            Some(extension.beside(self.shared.with_view(status)))
+        };
+        let found = self.shared.consensus.with_state(read);
+        Ok(json_reply(&found.ok_or_else(|| no_such_job(&request.job))?))
     }
 
     async fn show_spec(&self, request: v1::GetJobRequest) -> Reply {

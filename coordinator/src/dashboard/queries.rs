@@ -11,7 +11,9 @@ use common::plan::preflight_result::Check;
 use common::protocol::lease::WorkUnit;
 use common::state::{Event, EventKind, Intent, Job, Phase, State};
 use common::status::progress::{is_copied, mean_row_bytes, table_progress, total_progress};
-use common::status::{self, FollowStatus, JobStatus, TableStatus};
+use common::status::{
+    self, FollowStatus, JobStatus, JobStatusExtension, TableStateStatus, TableStatus,
+};
 use common::verify::TableVerdict;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -51,7 +53,9 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
                 Query::Samples => proto::to_json(&samples(state, view)),
                 Query::Jobs => proto::to_json(&job_list(state, view)),
                 Query::Job(name) => proto::to_json(&summarize(state, view, status(name)?)),
-                Query::Tables(name, filter) => proto::to_json(&table_page(&status(name)?, filter)),
+                Query::Tables(name, filter) => {
+                    proto::to_json(&table_page(state, &status(name)?, filter))
+                }
                 Query::Partitions(name) if state.retired_job(name).is_some() => {
                     proto::to_json(&PartitionMap::default())
                 }
@@ -116,8 +120,8 @@ fn rows_compared(verdict: &TableVerdict) -> u64 {
 
 /// Returns the status of the job's replication or, after a cutover, of its reverse replication.
 fn replication(state: &State, view: &ClusterView, id: JobId) -> Option<FollowStatus> {
-    let (id, job) = state.stream_of(id).filter(|(_, it)| !it.phase.is_ended())?;
-    status::follow_status(id, job, Some(view))
+    let (id, _) = state.stream_of(id).filter(|(_, it)| !it.phase.is_ended())?;
+    status::replication_status(state, id, Some(view))
 }
 
 /// A job's status without the parts that grow with the number of tables.
@@ -245,6 +249,9 @@ pub struct TablePage {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TableRow {
     pub state: TableState,
+    /// Set while the job replicates changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<TableStateStatus>,
     pub percent: u64,
     #[serde(flatten)]
     pub table: TableStatus,
@@ -286,7 +293,11 @@ fn page_rows(limit: Option<usize>) -> usize {
     limit.unwrap_or(PAGE_ROWS).clamp(1, PAGE_ROWS_MAX)
 }
 
-fn table_page(status: &JobStatus, filter: &TableFilter) -> TablePage {
+fn table_page(state: &State, status: &JobStatus, filter: &TableFilter) -> TablePage {
+    let states = JobStatusExtension::from_state(state, status.id);
+    let is_replicating = matches!(status.phase, Phase::Following | Phase::CutOver);
+    let replication =
+        |table: &TableStatus| states.state_of(status, table).filter(|_| is_replicating);
     let search = filter.search.trim().to_lowercase();
     let verdict = |at: usize| status.verify.as_ref()?.tables.get(at);
     let mut found: Vec<_> = { status.tables.iter().enumerate() }
@@ -294,11 +305,13 @@ fn table_page(status: &JobStatus, filter: &TableFilter) -> TablePage {
         .map(|(at, table)| (table_state(table, verdict(at)), table))
         .collect();
     found.sort_by_key(|((state, _), table)| (*state, Reverse(table.bytes_estimated), &table.name));
+    found.sort_by_key(|(_, table)| replication(table).is_none_or(|it| it.in_sync));
     let limit = page_rows(filter.limit);
     let page = found.iter().skip(filter.offset).take(limit);
     let rows = page.map(|&((state, percent), table)| TableRow {
         state,
         percent,
+        replication: replication(table).cloned(),
         table: table.clone(),
     });
     TablePage {

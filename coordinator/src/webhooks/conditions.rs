@@ -133,7 +133,7 @@ fn observe(
     (id, job): (JobId, &Job),
     view: &ClusterView,
 ) -> Condition {
-    let follow = || status::follow_status(id, job, Some(view));
+    let follow = || status::replication_status(state, id, Some(view));
     let condition = match event {
         NotifyEvent::Failed => failure(job),
         NotifyEvent::Differences => differences(job),

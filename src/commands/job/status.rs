@@ -6,7 +6,7 @@ use common::base::count_formatting::format_seconds;
 use common::base::error_code::Failure;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::state::{Intent, Phase};
-use common::status::JobStatus;
+use common::status::{JobStatus, JobStatusExtension};
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
 use crate::cluster_client::{ClusterClient, poll_interval};
@@ -27,10 +27,10 @@ pub async fn run(
         output::print_note(global.quiet, &omission_file::describe(path));
     }
     loop {
-        let status = client.job_status(&args.job.job).await?;
+        let (status, states) = client.extended_status(&args.job.job).await?;
         match global.output {
-            OutputFormat::Json => output::print_json(&status)?,
-            OutputFormat::Table => output::print_line(&render_text(&status))?,
+            OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
+            OutputFormat::Table => output::print_line(&render_text(&status, &states))?,
         }
         if !args.watch || status.phase.is_ended() {
             return Ok(0);
@@ -43,7 +43,7 @@ pub async fn run(
 }
 
 /// Renders a job's status as text.
-fn render_text(status: &JobStatus) -> String {
+fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     let mut lines = vec![
         format!("job         {}  ({})", status.job, status.id),
         format!("phase       {}", describe_phase(status)),
@@ -77,7 +77,7 @@ fn render_text(status: &JobStatus) -> String {
         lines.push(String::new());
         lines.push(match &status.verify {
             Some(verify) => verify_report::render_tables(status, verify),
-            None => render_tables(status),
+            None => render_tables(status, states),
         });
     }
     if let Some(failure) = &status.failure {
@@ -149,7 +149,7 @@ fn describe_phase(status: &JobStatus) -> String {
     text
 }
 
-fn render_tables(status: &JobStatus) -> String {
+fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     let rows = status.tables.iter().map(|table| {
         let yes = |done: bool| if done { "yes" } else { "-" }.to_owned();
         vec![
@@ -160,6 +160,10 @@ fn render_tables(status: &JobStatus) -> String {
             output::format_bytes(table.bytes_copied),
             yes(table.indexed),
             yes(table.verified),
+            states
+                .state_of(status, table)
+                .map_or("-", |it| it.state.as_str())
+                .to_owned(),
             table
                 .cut
                 .as_ref()
@@ -174,6 +178,7 @@ fn render_tables(status: &JobStatus) -> String {
         "#BYTES",
         "INDEXED",
         "VERIFIED",
+        "STATE",
         "SPLIT",
     ];
     output::render_table(&headers, rows.collect())

@@ -8,8 +8,8 @@ use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
 use common::state::Phase;
-use common::status::JobStatus;
 use common::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
+use common::status::{FollowStage, JobStatus};
 use common::throttle::Kind;
 use tokio::time::Instant;
 use worker::preflight::hazard_notes::is_hazard;
@@ -129,9 +129,16 @@ impl ProgressDisplay {
     }
 
     /// Prints each warning about data loss or harm once, even if progress is disabled, and removes it
-    /// from `notes` so that the final report does not repeat it.
-    pub fn print_hazards(&mut self, notes: &mut Vec<String>) {
-        for note in notes.iter().filter(|note| is_hazard(note)) {
+    /// from the notes so that the final report does not repeat it.
+    pub fn print_hazards(&mut self, status: &mut JobStatus) {
+        // While no changes are applied, a warning means that the source may lose its change log.
+        let waiting = status
+            .follow
+            .as_ref()
+            .filter(|it| matches!(it.stage, FollowStage::Secured | FollowStage::Standing));
+        let spool = waiting.and_then(|it| Some(format!("warning: {}", it.warning.as_ref()?)));
+        let notes = &mut status.notes;
+        for note in notes.iter().filter(|note| is_hazard(note)).chain(&spool) {
             if self.printed_hazards.insert(note.clone()) {
                 match self.format {
                     ProgressFormat::None => output::print_note(self.is_quiet, note),

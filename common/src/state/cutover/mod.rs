@@ -52,7 +52,6 @@ impl State {
         dry_run: bool,
         switch: Option<SwitchProgress>,
     ) -> Result<Applied, Rejected> {
-        let now = self.now;
         let job = self.job_mut(id)?;
         let before = job.cutover.as_deref();
         let replaces_attempt = switch.is_some() && !dry_run && job.has_failing_hook();
@@ -86,7 +85,7 @@ impl State {
                 mirrored: self.jobs[&stream].spec.mirrors_schema(),
                 ..switch
             }),
-            ..CutoverAttempt::new(round, to, stream, now)
+            ..CutoverAttempt::new(round, to, stream, self.now)
         };
         let irreversible = self.jobs[&id].irreversibility_check(&attempt);
         attempt.found = [self.proof(id)].into_iter().chain(irreversible).collect();
@@ -109,6 +108,7 @@ impl State {
             job.drop_waiting_trigger_removal();
         }
         attempt.dropped = job.apart.aside.keys().copied().collect();
+        job.expire_server_pins();
         job.cutover = Some(Box::new(attempt));
         let kind = EventKind::CutoverAsked { round, to, dry_run };
         self.log(Some(id), kind);
@@ -136,8 +136,10 @@ impl State {
                 "a source failover is in progress; wait for it to finish",
             ));
         }
-        if job.spec.mirrors_schema() && !job.apart.is_all_followed() {
-            return Err(wrong_state(UNREPLICATED_TABLES));
+        // Reverse replication with fixed tables reports the others in `tables-left-behind`.
+        let must_be_in_sync = stream == id || job.spec.mirrors_schema() || job.needs_sync();
+        if must_be_in_sync && let Some(tables) = self.describe_unsynced_tables(stream) {
+            return Err(wrong_state(format!("{UNREPLICATED_TABLES}; {tables}")));
         }
         Ok(stream)
     }
@@ -340,7 +342,7 @@ impl Job {
         if self.authority == to {
             return Err(wrong_state(format!("the {to} is already the active side")));
         }
-        if !self.apart.is_all_followed() {
+        if self.phase == Phase::CutOver && !self.apart.is_all_followed() {
             return Err(wrong_state(UNREPLICATED_TABLES));
         }
         Ok(())

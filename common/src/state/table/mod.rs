@@ -126,6 +126,19 @@ impl State {
         all
     }
 
+    /// Names the first of the [`State::unsynced_tables`], if there are any.
+    pub(crate) fn describe_unsynced_tables(&self, id: JobId) -> Option<String> {
+        const NAMES_MAX: usize = 5;
+        let tables = self.unsynced_tables(id);
+        let shown = tables.iter().take(NAMES_MAX);
+        let mut names =
+            Vec::from_iter(shown.map(|it| format!("{} ({})", it.name, it.state.name())));
+        if tables.len() > NAMES_MAX {
+            names.push(format!("and {} more", tables.len() - NAMES_MAX));
+        }
+        (!names.is_empty()).then(|| format!("unsynchronized tables: {}", names.join(", ")))
+    }
+
     /// Returns the tables that keep a job from being in sync.
     pub fn unsynced_tables(&self, id: JobId) -> Vec<TableStatus> {
         let mut tables = self.table_states(id);

@@ -49,11 +49,16 @@ fn table_row(row: &TableRow) -> Markup {
         TableState::Waiting | TableState::Dropped => Tone::Idle,
         TableState::Copied | TableState::Indexed | TableState::Verified => Tone::Good,
     };
+    let state = match &row.replication {
+        Some(it) if it.in_sync => badge(tone, &it.state),
+        Some(it) => badge(Tone::Busy, &it.state),
+        None => badge(tone, &word(row.state)),
+    };
     let table = &row.table;
     html! {
         tr {
             th.name scope="row" { bdi { (table.name) } }
-            td { (badge(tone, &word(row.state))) }
+            td { (state) }
             td.bar { (progress_bar(&table.name, row.percent)) " " (row.percent) " %" }
             td.number { (format_count(table.rows_copied + table.rows_in_flight)) }
             td.number { (format_count(table.rows_estimated)) }

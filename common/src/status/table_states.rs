@@ -1,0 +1,74 @@
+//! The state of each table, as further keys in the JSON of a [`JobStatus`].
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobStatus, TableStatus};
+use crate::base::id::JobId;
+use crate::state::{Phase, State};
+
+/// Additions to [`JobStatus`]. Older coordinators send none.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct JobStatusExtension {
+    /// By the table's name on the active side. Empty unless the job is a migration.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub table_states: BTreeMap<String, TableStateStatus>,
+}
+
+/// The JSON form of a [`TableState`](crate::state::TableState).
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TableStateStatus {
+    pub state: String,
+    pub in_sync: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+}
+
+impl JobStatusExtension {
+    /// Returns the states of the job's tables or, after a cutover, those of its reverse replication.
+    pub fn from_state(state: &State, id: JobId) -> JobStatusExtension {
+        let Some(job) = state.job(id).filter(|job| job.spec.purpose.is_migration()) else {
+            return JobStatusExtension::default();
+        };
+        let stream = state.stream_of(id).filter(|_| job.phase == Phase::CutOver);
+        // A table that was created again follows the dropped one, and replaces it here.
+        let tables = state.table_states(stream.map_or(id, |(stream, _)| stream));
+        let entries = tables.into_iter().map(|table| {
+            let status = TableStateStatus {
+                state: table.state.name().to_owned(),
+                in_sync: table.state.is_in_sync(),
+                reason: table.reason,
+            };
+            (table.name, status)
+        });
+        JobStatusExtension {
+            table_states: entries.collect(),
+        }
+    }
+
+    /// Returns the state of one of the tables in `job`.
+    pub fn state_of(&self, job: &JobStatus, table: &TableStatus) -> Option<&TableStateStatus> {
+        let is_reversed =
+            job.phase == Phase::CutOver && job.authority.is_some_and(|side| !side.is_source());
+        let renamed = self.table_states.get(&table.target).filter(|_| is_reversed);
+        renamed.or_else(|| self.table_states.get(&table.name))
+    }
+
+    /// Returns a value that serializes as `status` with the further keys.
+    pub fn beside(self, status: JobStatus) -> impl Serialize {
+        #[derive(Serialize)]
+        struct Extended {
+            #[serde(flatten)]
+            status: JobStatus,
+            #[serde(flatten)]
+            extension: JobStatusExtension,
+        }
+        Extended {
+            status,
+            extension: self,
+        }
+    }
+}
