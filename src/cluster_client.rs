@@ -8,7 +8,9 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::objects::omission_script::OmissionScript;
+use common::protocol::table_sync::SyncRequest;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
+use common::state::RepairOwner;
 use common::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
@@ -366,6 +368,29 @@ impl ClusterClient {
         };
         self.call(async |mut admin: AdminStub| admin.resync_job(request.clone()).await)
             .await
+    }
+
+    /// Returns the CDC jobs that have the databases of `repair`, or the uid `verified`.
+    pub async fn repair_owners(
+        &self,
+        repair: &JobSpec,
+        verified: &str,
+    ) -> Result<Vec<RepairOwner>> {
+        let request = v1::JobRequest {
+            job: verified.to_owned(),
+            options: proto::to_json(repair),
+        };
+        let get = async |channel: Link| jobs_stub(channel).get_repair_owners(request.clone()).await;
+        decode_reply(self.try_each(&get).await?.get_ref())
+    }
+
+    pub async fn sync_tables(&self, job: &str, request: &SyncRequest) -> Result<()> {
+        let request = v1::JobRequest {
+            job: job.to_owned(),
+            options: proto::to_json(request),
+        };
+        let sync = async |channel: Link| jobs_stub(channel).sync_tables(request.clone()).await;
+        self.try_each(&sync).await.map(drop)
     }
 
     /// Opens a stream of events, with one JSON object in each message.

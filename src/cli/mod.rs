@@ -103,6 +103,15 @@ impl GlobalArgs {
         (!self.cluster.is_empty()).then_some(self.cluster.as_slice())
     }
 
+    /// Returns these options with `addresses`, unless they specify a cluster.
+    #[must_use]
+    pub(crate) fn or_cluster(&self, addresses: &[String]) -> GlobalArgs {
+        GlobalArgs {
+            cluster: self.specified_cluster().unwrap_or(addresses).to_vec(),
+            ..self.clone()
+        }
+    }
+
     /// Returns the specified coordinator addresses, or else the default address.
     pub fn cluster(&self) -> Vec<String> {
         self.specified_cluster()

@@ -23,6 +23,9 @@ pub struct RepairPlan {
     /// The tables in which a row that only the target has may belong to another writer.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shared_tables: Vec<String>,
+    /// The coordinators that ran the verification, unless it ran in its own process.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cluster: Vec<String>,
     pub ranges: Vec<PlannedRange>,
 }
 
@@ -44,6 +47,7 @@ pub fn write(
     spec: &JobSpec,
     verify: &VerifyStatus,
     shared_tables: &[String],
+    cluster: Vec<String>,
 ) -> Result<()> {
     let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
         range: found.range.clone(),
@@ -59,6 +63,7 @@ pub fn write(
             ..spec.clone()
         },
         shared_tables: shared_tables.to_vec(),
+        cluster,
         ranges: verify.differing.iter().map(range).collect(),
     };
     let text = serde_json::to_string_pretty(&plan)

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
-use common::spec::job::{JobSpec, RewriteOverrides, RewritePreview};
+use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::Phase;
 use common::status::{JobStatus, NO_WORKER};
 use connector_base::shared::connection::secrets::Secrets;
@@ -66,8 +66,8 @@ pub struct RunOptions<'a> {
     pub overrides: RewriteOverrides,
     /// Makes a verification job the dry run of a resync.
     pub preview: Option<RewritePreview>,
-    /// For a repair, the tables whose target rows are of unknown ownership.
-    pub shared_tables: &'a [String],
+    /// The further options of a repair.
+    pub repair: Option<&'a JobSpecExtension>,
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.
@@ -126,6 +126,9 @@ pub async fn run_job(
     .await?;
     // Make suggested commands usable from another terminal while the job runs.
     cluster_address_in_hints::set_cluster_address(Some(embedded.addresses().join(",")));
+    if options.spec.purpose.is_migration() {
+        dir.publish_address(&embedded.addresses().join(","));
+    }
     let driving = async {
         let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
         let end =
@@ -146,6 +149,7 @@ pub async fn run_job(
         failure = embedded.wait_for_failure() => Err(failure),
     };
     cluster_address_in_hints::set_cluster_address(None);
+    state_dir::withdraw_address(dir.path());
     progress.finish();
     if let Ok(WatchOutcome::Stopped(..)) = &end {
         output::print_note(global.quiet, "stopping: rolling back uncommitted work …");

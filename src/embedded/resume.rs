@@ -172,8 +172,7 @@ pub async fn start_or_resume(
     let has_read_source = before.as_ref().is_some_and(has_read_source);
     let known = submitted.as_ref().map(|submitted| &submitted.spec);
     let mut next = choose_start_action(before.as_ref(), known, spec);
-    // A repair receives its overrides when it is submitted.
-    if next != StartAction::Submit && !options.overrides.is_default() {
+    if next != StartAction::Submit && needs_new_job(options) {
         next = StartAction::Replace;
     }
     tracing::info!(?next, state_dir = %dir.path().display(), "starting the job");
@@ -212,6 +211,11 @@ pub async fn start_or_resume(
     let replaced = before.as_ref().filter(|_| next == StartAction::Replace);
     let submitting = submit(client, dir, (spec, options), replaced, progress);
     submitting.await.map(|()| false)
+}
+
+/// A repair receives its overrides and its CDC job when it is submitted.
+fn needs_new_job(options: &RunOptions<'_>) -> bool {
+    !options.overrides.is_default() || options.repair.is_some_and(|repair| repair.knows_cdc_job)
 }
 
 fn has_read_source(job: &JobStatus) -> bool {
@@ -304,9 +308,8 @@ async fn submit(
         reported: false,
     };
     dir.save(Some(submitted))?;
-    let mut extension = JobSpecExtension::default();
+    let mut extension: JobSpecExtension = options.repair.cloned().unwrap_or_default();
     extension.overrides = options.overrides;
-    extension.shared_tables = options.shared_tables.to_vec();
     extension.preview.clone_from(&options.preview);
     if spec.adopt || options.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {
         extension.opposite_job = state_dir::find_opposite_job(spec).map(JobUid);

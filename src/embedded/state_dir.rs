@@ -4,6 +4,7 @@
 //! The lock on the embedded coordinator's store prevents concurrent use. Verifications and repairs
 //! use subdirectories, so they never interfere with the migration's job.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use common::base::error_code::{Code, Failure};
@@ -17,6 +18,8 @@ use crate::output::error::{Result, io_failure};
 use crate::private_files;
 
 const METADATA_FILE: &str = "clone.json";
+/// Holds the address of the embedded coordinator while a migration runs.
+const ADDRESS_FILE: &str = "address";
 
 /// Contents of `clone.json`: the source and target to which a state directory belongs, and its last
 /// job. Contains no passwords.
@@ -123,7 +126,15 @@ impl StateDir {
 
     /// Returns the directory in which the embedded coordinator stores its Raft log.
     pub fn coordinator_dir(&self) -> PathBuf {
-        self.path.join("coordinator")
+        coordinator_dir(&self.path)
+    }
+
+    /// Lets other commands find the running job, which itself does not need the file.
+    pub fn publish_address(&self, address: &str) {
+        if let Err(error) = private_files::write(&self.path.join(ADDRESS_FILE), address.as_bytes())
+        {
+            tracing::info!(%error, "could not record the coordinator's address");
+        }
     }
 
     pub fn submitted(&self) -> Option<&SubmittedJob> {
@@ -179,6 +190,18 @@ impl StateDir {
     }
 }
 
+pub fn coordinator_dir(dir: &Path) -> PathBuf {
+    dir.join("coordinator")
+}
+
+pub fn published_address(dir: &Path) -> Option<String> {
+    std::fs::read_to_string(dir.join(ADDRESS_FILE)).ok()
+}
+
+pub fn withdraw_address(dir: &Path) {
+    let _ = std::fs::remove_file(dir.join(ADDRESS_FILE));
+}
+
 fn link_path(path: &Path) -> Option<PathBuf> {
     let path = std::path::absolute(path).ok()?;
     Some(
@@ -224,15 +247,27 @@ pub fn find_opposite_job(spec: &JobSpec) -> Option<String> {
     Some(metadata.submitted?.uid)
 }
 
+/// Returns the state directories of this user's unfinished jobs that satisfy the predicate.
+pub fn unfinished_dirs(is_it: impl Fn(&SubmittedJob) -> bool) -> BTreeSet<PathBuf> {
+    let is_wanted = |job: &SubmittedJob| !job.reported && is_it(job);
+    let dirs = all_dirs().filter(|(_, known)| known.submitted.as_ref().is_some_and(is_wanted));
+    dirs.map(|(dir, _)| dir).collect()
+}
+
+fn all_dirs() -> impl Iterator<Item = (PathBuf, StateDirMetadata)> {
+    let all = base_dir()
+        .ok()
+        .and_then(|base| std::fs::read_dir(base).ok());
+    all.into_iter().flatten().flatten().filter_map(|entry| {
+        let metadata = read_metadata(&entry.path())?;
+        Some((entry.path().canonicalize().ok()?, metadata))
+    })
+}
+
 fn find_matching(
     is_it: impl Fn(&StateDirMetadata, &SubmittedJob) -> bool,
 ) -> Option<(PathBuf, StateDirMetadata)> {
-    let all = std::fs::read_dir(base_dir().ok()?).ok()?;
-    let mut all = all.flatten().filter_map(|entry| {
-        let metadata = read_metadata(&entry.path())?;
-        Some((entry.path().canonicalize().ok()?, metadata))
-    });
-    all.find(|(_, known)| {
+    all_dirs().find(|(_, known)| {
         known
             .submitted
             .as_ref()

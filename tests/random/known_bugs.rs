@@ -78,12 +78,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "ST6001|rows|restored rows",
     },
     KnownBug {
-        summary: "a repair during CDC writes rows that CDC then inserts again",
-        trigger: "verify|repair keyless-table|pause|kill",
-        example: "postgres postgres follow keyless-table verify pause repair",
-        symptoms: "ST6001|rows",
-    },
-    KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",

@@ -284,6 +284,7 @@ fn fixed_bugs_stay_fixed() {
         "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",
         "mariadb mariadb follow auto-resync cutover catch-up target-failover catch-up failback",
+        "postgres postgres follow keyless-table verify pause repair",
         "mariadb sqlite restore scheduled-backup backup add-table",
         "sqlite sqlite follow append target-rows repair",
         "mariadb mariadb apply recreate target-index target-failover",

@@ -57,6 +57,7 @@ async fn verify_and_repair(lab: &TestEnv, verify: Sterna) {
     let verified = verify.args(&["--plan", &plan]).run().await;
     assert!(verified.stderr.contains("ST6001"), "{verified}");
     Sterna::new(lab.dir.path(), &["repair", "--plan", &plan])
+        .env("XDG_STATE_HOME", &lab.dir.file("home"))
         .args(&[
             "--only",
             "missing",
@@ -120,13 +121,17 @@ async fn filters_select_the_same_rows_in_sql() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tenants_that_arrive_later_are_left_alone() {
     let (lab, source, target) = tenants(Kind::Postgres).await;
-    lab.follow_until_synced(&source, &target, &FILTER).await;
+    let job = || lab.follow(&source, &target, &FILTER);
+    let mut running = job().env("XDG_STATE_HOME", &lab.dir.file("home")).spawn();
+    running.wait_output("in sync", short_wait()).await;
     target.exec(&[OTHER_TENANTS, DAMAGE[0], DAMAGE[1]]).await;
     verify_and_repair(
         &lab,
         command(&lab, "verify", &source, &target).args(&FILTER),
     )
     .await;
+    running.signal("INT");
+    running.finish(short_wait()).await;
     for mode in ["truncate", "recreate", "append"] {
         let refused = lab
             .clone(&source, &target, &FILTER)
@@ -135,8 +140,8 @@ async fn tenants_that_arrive_later_are_left_alone() {
             .await;
         assert!(refused.stderr.contains("ST3001"), "{refused}");
     }
-    let job = || lab.follow(&source, &target, &FILTER);
-    let mut reloading = job().args(&["--reload", "t"]).spawn();
+    source.exec(&[RENAME_COLUMN]).await;
+    let mut reloading = job().args(&["--drift", "apply"]).spawn();
     reloading
         .wait_output("outside the job's scope", short_wait())
         .await;

@@ -287,8 +287,7 @@ pub const REPAIR_ROWS: u64 = 500_000;
 /// source lacks most rows.
 pub(crate) const DELETED_ROWS_MAX: u64 = 100;
 pub(crate) const DELETED_PERCENT_MAX: u64 = 25;
-/// The largest table that a resync stages in a temporary file, in order to repair it from one read. A
-/// larger table without a key is reloaded.
+/// A job of an older version reloads a larger table without a key instead of repairing it.
 pub const STAGED_TABLE_BYTES_MAX: u64 = 4 << 30;
 /// Number of times that differing rows are rechecked before they are reported as still changing.
 /// The next constant is the delay between rechecks.

@@ -41,6 +41,7 @@ pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::{StagedCatalog, StagedPlan};
 pub use self::table::{TableState, TableStatus};
+pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;
 use crate::access::{AuditRecord, Credentials};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};

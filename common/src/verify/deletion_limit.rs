@@ -9,7 +9,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::limits::{DELETED_PERCENT_MAX, DELETED_ROWS_MAX};
 use crate::plan::TablePlan;
 use crate::schema::table_hierarchy;
-use crate::spec::job::{JobPurpose, JobSpec};
+use crate::spec::job::JobSpec;
 
 /// The number of tables that a refusal names.
 const LISTED_TABLES_MAX: usize = 10;
@@ -41,19 +41,23 @@ impl PlannedChanges {
         self.overwritten += other.overwritten;
     }
 
+    /// Accounts for the ranges that a repair does not read. The estimate ignores row filters.
+    #[must_use]
+    pub fn of_some_ranges(mut self, table: &TablePlan) -> PlannedChanges {
+        if !table.has_filter() {
+            self.target_rows = self.target_rows.max(table.source.rows_estimate);
+        }
+        self
+    }
+
     /// Returns the number of rows that the table loses, and that it has.
-    fn share(self, spec: &JobSpec, table: &TablePlan) -> (u64, u64) {
+    fn share(self, table: &TablePlan) -> (u64, u64) {
         let mut deleted = self.deleted;
         // Without a key, an update appears as a deletion and an insertion.
         if table.change_key().is_empty() {
             deleted = deleted.saturating_sub(self.inserted);
         }
-        let mut rows = self.target_rows;
-        // A repair reads only the ranges that differ. The estimate ignores row filters.
-        if matches!(spec.purpose, JobPurpose::Repair(_)) && !table.has_filter() {
-            rows = rows.max(table.source.rows_estimate);
-        }
-        (deleted, rows)
+        (deleted, self.target_rows)
     }
 }
 
@@ -69,7 +73,7 @@ pub fn check<'a>(
     });
     let mut totals: BTreeMap<String, (u64, u64)> = BTreeMap::new();
     for (table, changes) in &tables {
-        let (own, (deleted, rows)) = (table.source.full_name(), changes.share(spec, table));
+        let (own, (deleted, rows)) = (table.source.full_name(), changes.share(table));
         for name in std::iter::successors(Some(&own), |name| parents.get(*name)).take(tables.len())
         {
             let total = totals.entry(name.clone()).or_default();

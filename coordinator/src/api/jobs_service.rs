@@ -3,7 +3,7 @@
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::spec::job::JobSpecExtension;
+use common::spec::job::{JobSpec, JobSpecExtension};
 use common::state::ExtendedCommand;
 use proto::v1;
 use proto::v1::jobs_client::JobsClient;
@@ -13,7 +13,7 @@ use tonic::{Request, Status};
 
 use super::admin_service::{AdminService, Reply, json_reply};
 use super::leader_forwarding::{LeaderRouter, routed};
-use super::request_validation::invalid_request;
+use super::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
 use crate::shared_context::{CoordinatorContext, rejection_status};
 
 /// Implements `sterna.v1.Jobs`.
@@ -42,6 +42,14 @@ impl v1::jobs_server::Jobs for JobsService {
     async fn get_resync_preview(&self, request: Request<v1::GetJobRequest>) -> Reply {
         routed!(self, request, preview, get_resync_preview)
     }
+
+    async fn get_repair_owners(&self, request: Request<v1::JobRequest>) -> Reply {
+        routed!(self, request, repair_owners, get_repair_owners)
+    }
+
+    async fn sync_tables(&self, request: Request<v1::JobRequest>) -> Reply {
+        routed!(audited self, request, sync, sync_tables)
+    }
 }
 
 impl JobsService {
@@ -59,9 +67,10 @@ impl JobsService {
         if extension
             .opposite_job
             .iter()
+            .chain(&extension.streaming_job)
             .any(|uid| JobUid::parse(&uid.0).is_none())
         {
-            let what = "opposite_job must consist of 32 hexadecimal digits";
+            let what = "a job uid must consist of 32 hexadecimal digits";
             return Err(invalid_request(Code::Usage, what.to_owned()));
         }
         self.admin.submit_with(request, extension).await
@@ -75,6 +84,28 @@ impl JobsService {
             .propose(ExtendedCommand::Resync { job, overrides })
             .await?;
         self.admin.job_status_reply(job)
+    }
+
+    async fn sync(&self, call: v1::JobRequest) -> Reply {
+        check_size(call.options.len(), REPAIR_SPEC_BYTES_MAX)?;
+        let request = decode("options", &call.options)?;
+        self.shared.confirm_leadership().await?;
+        let job = self.admin.find_job(&call.job)?;
+        self.shared
+            .propose(ExtendedCommand::SyncTables { job, request })
+            .await?;
+        self.admin.job_status_reply(job)
+    }
+
+    async fn repair_owners(&self, request: v1::JobRequest) -> Reply {
+        check_size(request.options.len(), REPAIR_SPEC_BYTES_MAX)?;
+        let repair: JobSpec = decode("options", &request.options)?;
+        self.shared.confirm_leadership().await?;
+        let owners = self
+            .shared
+            .consensus
+            .with_state(|state| state.repair_owners(&repair, &request.job));
+        Ok(json_reply(&owners))
     }
 
     async fn preview(&self, request: v1::GetJobRequest) -> Reply {

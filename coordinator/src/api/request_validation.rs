@@ -16,7 +16,7 @@ use tonic::{Code as Grpc, Status};
 const SPEC_BYTES_MAX: usize = 8 << 20;
 /// Maximum JSON size of a repair job, which also lists key ranges. An amendment holds two jobs and
 /// must fit in one message.
-const REPAIR_SPEC_BYTES_MAX: usize = 30 << 20;
+pub(super) const REPAIR_SPEC_BYTES_MAX: usize = 30 << 20;
 /// Maximum length of a coordinator's name or address.
 pub const PEER_TEXT_BYTES_MAX: usize = 512;
 /// Maximum length of an error message. Errors are sent in HTTP/2 headers, and clients drop a
@@ -106,7 +106,7 @@ pub fn applies_without_panic(mut draft: State, command: &ExtendedCommand) -> boo
     .is_ok()
 }
 
-fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
+pub(super) fn check_size(bytes: usize, bytes_max: usize) -> Result<(), Status> {
     if bytes <= bytes_max {
         return Ok(());
     }

@@ -133,7 +133,7 @@ async fn scan(
         resync: false,
         overrides: Default::default(),
         preview: None,
-        shared_tables: &[],
+        repair: None,
         dashboard_port: None,
         not_migrated: None,
     };

@@ -44,7 +44,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         resync: false,
         overrides: Default::default(),
         preview: None,
-        shared_tables: &[],
+        repair: None,
         not_migrated: None,
         dashboard_port: None,
     };
@@ -168,7 +168,8 @@ fn report_result(
 ) -> Result<u8> {
     let report = VerifyReport::from_status(status, args.plan.as_deref())?;
     if let Some(path) = &args.plan {
-        repair_plan_file::write(path, spec, report.verify, shared_tables)?;
+        let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
+        repair_plan_file::write(path, spec, report.verify, shared_tables, cluster)?;
     }
     if let Some(path) = &args.html {
         html::write_atomically(path, &verify_report::render_html(&report))?;

@@ -2,6 +2,7 @@
 //! by `repair --plan`.
 
 mod dataset;
+mod during_cdc;
 mod interrupted;
 pub mod safeguards;
 
@@ -102,6 +103,39 @@ async fn pair(from: Kind, to: Kind) {
     let finished = verify(&lab, &source, &target, &[]).await;
     assert_eq!(finished.code, 0, "after the repair: {finished}");
     lab.no_leftovers(&target).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_of_different_ranges_exchange_a_unique_value() {
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
+    let source = lab.database(Kind::Sqlite, "exchange_src").await;
+    let target = lab.database(Kind::Sqlite, "exchange_tgt").await;
+    for (database, code) in [
+        (&source, "id"),
+        (&target, "iif(id IN (1, 4000), 4001 - id, id)"),
+    ] {
+        let rows = format!(
+            "INSERT INTO t WITH RECURSIVE n (id) AS (SELECT 1 UNION ALL SELECT id + 1 FROM n WHERE id < 4000) \
+             SELECT id, {code}, zeroblob(300) FROM n"
+        );
+        database
+            .exec(&[
+                "CREATE TABLE t (id INTEGER PRIMARY KEY, code INT UNIQUE, pad BLOB)",
+                &rows,
+            ])
+            .await;
+    }
+    let plan = lab.dir.file("repair.json");
+    verify(
+        &lab,
+        &source,
+        &target,
+        &["--plan", &plan, "--partition-size", "256KiB"],
+    )
+    .await;
+    let finished = repair(&lab, &plan, &["-o", "json"]).await;
+    assert_eq!(finished.code, 0, "{finished}");
+    assert_eq!(finished.json()["tables"][0]["updated"], 2);
 }
 
 macro_rules! pairs {

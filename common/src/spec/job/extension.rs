@@ -25,6 +25,13 @@ pub struct JobSpecExtension {
     /// For a repair, the source names of the tables whose target rows are of unknown ownership.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shared_tables: Vec<String>,
+    /// For a repair, whether the client has found the CDC job of these databases.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub knows_cdc_job: bool,
+    /// For a repair, that job if it is applying changes. Only a difference that remains after the
+    /// job has caught up counts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub streaming_job: Option<JobUid>,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.
@@ -67,20 +74,31 @@ impl RewriteOverrides {
     }
 }
 
-impl JobSpec {
-    /// Returns whether this job migrates from the target of `other` to the source of `other`.
-    pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
+impl Endpoint {
+    /// Returns whether both URLs name one database on one host. Host aliases are not resolved.
+    pub fn is_same_database(&self, other: &Endpoint) -> bool {
         let numeric = |end: &Endpoint| {
             end.url
                 .replace("localhost", "127.0.0.1")
                 .replace("[::1]", "127.0.0.1")
         };
-        let is_same = |one: &Endpoint, two: &Endpoint| {
-            names_same_database(&one.url, &two.url) && shares_host(&numeric(one), &numeric(two))
-        };
+        names_same_database(&self.url, &other.url) && shares_host(&numeric(self), &numeric(other))
+    }
+}
+
+impl JobSpec {
+    /// Returns whether this job migrates from the target of `other` to the source of `other`.
+    pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
         self.purpose.is_migration()
-            && is_same(&self.source, &other.target)
-            && is_same(&self.target, &other.source)
+            && self.source.is_same_database(&other.target)
+            && self.target.is_same_database(&other.source)
+    }
+
+    /// Returns whether this job migrates from the source of `other` to the target of `other`.
+    pub fn migrates_databases_of(&self, other: &JobSpec) -> bool {
+        self.purpose.is_migration()
+            && self.source.is_same_database(&other.source)
+            && self.target.is_same_database(&other.target)
     }
 
     /// Returns the advice to repeat this job's resync or repair with `flag` in order to reach `goal`.

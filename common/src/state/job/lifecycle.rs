@@ -343,10 +343,8 @@ impl State {
                 Phase::Verifying if job.batched(Job::add_row_verification) => {}
                 Phase::Verifying if job.batched(Job::add_row_counts) => {}
                 Phase::Verifying if job.add_drop() => {}
-                Phase::Verifying | Phase::Repairing => {
-                    self.end_job(id, Ending::Completed);
-                    return;
-                }
+                Phase::Repairing if job.add_rejected_ranges() => {}
+                Phase::Verifying | Phase::Repairing => return self.end_job(id, Ending::Completed),
                 Phase::CutOver if job.complete => {
                     job.mark_changed_after_cutover();
                     self.end_job(id, Ending::Completed);

@@ -31,6 +31,10 @@ pub(crate) struct RewritePlan {
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
     /// The totals of the parts that need no second pass.
     equal: BTreeMap<TableNo, PlannedChanges>,
+    /// The ranges of a repair job that the target has rejected, each with the range whose task
+    /// rewrites it in the second round.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub rejected_ranges: BTreeMap<u32, u32>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
     /// The tables that were suspended when the repairs of a resync ended, until they are reloaded.
@@ -167,6 +171,7 @@ impl Job {
 
     /// Makes a failed job compare its remaining parts again, because either side may have changed.
     pub(crate) fn withdraw_rewrite_approval(&mut self) {
+        self.rewrite.rejected_ranges.clear();
         if std::mem::take(&mut self.rewrite.is_approved) {
             self.revision += 1;
         }
@@ -191,8 +196,15 @@ impl Job {
         match &self.plan {
             Some(plan) if !self.rewrite_overrides().allow_mass_delete => {
                 let totals = BTreeMap::from_iter(totals);
-                let changes = (0..).map(|no| totals.get(&TableNo(no)).copied().unwrap_or_default());
-                let tables = plan.tables.iter().zip(changes);
+                let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
+                let tables = (0u32..).map(TableNo).zip(&plan.tables).map(|(no, table)| {
+                    let mut changes = totals.get(&no).copied().unwrap_or_default();
+                    let cause = self.running_sync().and_then(|sync| sync.scope.cause(no));
+                    if is_repair || cause == Some(StaleCause::Requested) {
+                        changes = changes.of_some_ranges(table);
+                    }
+                    (table, changes)
+                });
                 deletion_limit::check(&self.spec, tables.clone())?;
                 let is_preview = self.extension.preview == Some(RewritePreview::Adoption);
                 if is_preview || (self.spec.adopt && !self.rewrite.has_adopted) {

@@ -177,6 +177,9 @@ impl Job {
     /// hold one of its unique values.
     pub(crate) fn defer_rejected_part(&mut self, kind: &TaskKind, failure: &Failure) -> bool {
         let is_rejection = matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch);
+        if let TaskKind::Repair { range, .. } = kind {
+            return is_rejection && self.defer_rejected_range(*range);
+        }
         let Some(lane) = kind
             .resync_part()
             .filter(|_| is_rejection)

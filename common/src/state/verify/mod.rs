@@ -2,5 +2,6 @@
 
 mod comparison_split;
 mod final_verification;
+pub(super) mod repair_owner;
 mod row_count;
 mod verify_and_repair_tasks;

@@ -103,7 +103,13 @@ impl Job {
     /// Returns a range's table and key bounds, for reports and repair plans.
     pub fn range(&self, range: u32) -> Option<TableRange> {
         if let JobPurpose::Repair(options) = &self.spec.purpose {
-            return options.ranges.get(range as usize).cloned();
+            let mut merged = options.ranges.get(range as usize)?.clone();
+            for other in self.ranges_merged_into(range) {
+                let other = &options.ranges[other as usize];
+                merged.ranges.extend_from_slice(&other.ranges);
+                merged.keys.extend_from_slice(&other.keys);
+            }
+            return Some(merged);
         }
         let spec = self.range_spec(range)?;
         let table = self.plan.as_ref()?.tables.get(spec.table.0 as usize)?;
@@ -137,7 +143,12 @@ impl Job {
             .collect();
         let repairs = matches!(self.spec.purpose, JobPurpose::Repair(_));
         for range in self.ranges() {
-            if done.contains(&range) && !self.rewrite.awaits_rewrite(range) {
+            let is_merged = self
+                .rewrite
+                .rejected_ranges
+                .get(&range)
+                .is_some_and(|head| *head != range);
+            if is_merged || (done.contains(&range) && !self.rewrite.awaits_rewrite(range)) {
                 continue;
             }
             self.add_task(if repairs {
@@ -150,7 +161,9 @@ impl Job {
                 }
             });
         }
-        self.add_view_comparison();
+        if self.rewrite.rejected_ranges.is_empty() {
+            self.add_view_comparison();
+        }
     }
 
     /// Records that one part of a table was read again and matched the copy.
@@ -187,7 +200,49 @@ impl Job {
         }
     }
 
+    /// Leaves a rejected range to a second round, and returns whether it did. There, one task rewrites
+    /// the rejected ranges of a table, so that their rows can exchange unique values.
+    pub(crate) fn defer_rejected_range(&mut self, range: u32) -> bool {
+        let JobPurpose::Repair(options) = &self.spec.purpose else {
+            return false;
+        };
+        let rejected = &self.rewrite.rejected_ranges;
+        if !self.syncs_tables() || options.ranges.len() < 2 || rejected.contains_key(&range) {
+            return false;
+        }
+        let shape = |range: u32| {
+            let range = &options.ranges[range as usize];
+            (&range.table, &range.columns, range.keys.is_empty())
+        };
+        let head = rejected
+            .values()
+            .copied()
+            .find(|head| shape(*head) == shape(range));
+        self.rewrite
+            .rejected_ranges
+            .insert(range, head.unwrap_or(range));
+        true
+    }
+
+    /// Starts the second round of a repair, and returns whether it has any task.
+    pub(crate) fn add_rejected_ranges(&mut self) -> bool {
+        if !self.rewrite.rejected_ranges.is_empty() {
+            self.add_range_tasks();
+        }
+        !self.step_is_done()
+    }
+
+    fn ranges_merged_into(&self, head: u32) -> Vec<u32> {
+        let rejected = self.rewrite.rejected_ranges.iter();
+        let merged = rejected.filter(|(range, into)| **into == head && **range != head);
+        merged.map(|(range, _)| *range).collect()
+    }
+
     pub(crate) fn record_range_repair(&mut self, range: u32, done: RepairResult) {
+        for merged in self.ranges_merged_into(range) {
+            self.rewrite.forget_part(merged);
+            self.record_range_comparison(merged, RangeResult::default());
+        }
         if let Some(table) = self.table_of_range(range) {
             let verdict = &mut self.verdicts[table.0 as usize];
             verdict.inserted += done.inserted;

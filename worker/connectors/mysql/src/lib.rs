@@ -423,6 +423,14 @@ impl TargetConnector for MysqlConnector {
         }
     }
 
+    async fn lane_of_all_jobs(&self, lane: u32) -> Result<Vec<String>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        match metadata_tables::find_metadata(&mut session, &self.host.database).await? {
+            Some(metadata) => metadata.read_lane_of_all_jobs(&mut session, lane).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
     async fn prepared(&self) -> Result<Vec<TxnId>> {
         let mut session = self.host.open(Role::Target, SessionUse::Load).await?;
         Ok(prepared_transaction_recovery::list_prepared(&mut session).await?)

@@ -440,6 +440,14 @@ impl TargetConnector for Postgres {
         }
     }
 
+    async fn lane_of_all_jobs(&self, lane: u32) -> Result<Vec<String>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        match metadata_tables::find(&mut session, &self.host).await? {
+            Some(metadata) => metadata.read_lane_of_all_jobs(&mut session, lane).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
     async fn prepared(&self) -> Result<Vec<TxnId>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Load).await?;
         Ok(prepared_transaction_recovery::list_prepared(&mut session).await?)

@@ -546,6 +546,16 @@ impl TargetConnector for SqliteConnector {
         checkpoint
     }
 
+    async fn lane_of_all_jobs(&self, lane: u32) -> Result<Vec<String>> {
+        if !self.exists().await? {
+            return Ok(Vec::new());
+        }
+        let mut session = self.open(Role::Target, OpenMode::Read).await?;
+        let texts = metadata_tables::read_lane_of_all_jobs(&mut session, lane).await;
+        session.close().await;
+        texts
+    }
+
     async fn prepared(&self) -> Result<Vec<TxnId>> {
         // SQLite has no prepared transactions. An open transaction is visible only to its own
         // process.

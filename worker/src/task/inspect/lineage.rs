@@ -39,7 +39,8 @@ pub async fn check_new_job(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
         return check_source(ctx, origin).await;
     }
     let rewrites = spec.adopt || preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_));
-    if !direction::applies(spec, rewrites) {
+    // The job that replicates between the databases has established the direction.
+    if !direction::applies(spec, rewrites) || ctx.job.extension.options.streaming_job.is_some() {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);

@@ -30,6 +30,7 @@ use super::{added_tables, backup_base, lineage};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
+use crate::task::verify::repair::cdc_route;
 use connector_archive::incremental::parent_validation;
 
 pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
@@ -55,6 +56,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         return Err(Error::refused(failure));
     }
     Box::pin(lineage::check_new_job(ctx, &seen.tables)).await?;
+    Box::pin(cdc_route::ensure_no_unknown_job(ctx)).await?;
     Box::pin(added_tables::ensure_absent_from_target(
         ctx,
         &*target,

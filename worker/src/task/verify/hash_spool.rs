@@ -50,6 +50,10 @@ impl HashSpool {
         }
     }
 
+    pub fn len(&self) -> usize {
+        self.records as usize
+    }
+
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }

@@ -45,7 +45,7 @@ pub async fn recheck_rows(
 ) -> Result<MismatchList> {
     let following = match &range.ctx.job.spec.purpose {
         JobPurpose::Verify(options) => options.following.as_ref(),
-        _ => None,
+        _ => range.ctx.job.extension.options.streaming_job.as_ref(),
     };
     let mut recheck = Recheck::new(mismatches, following.is_some()).await?;
     let delay = Duration::from_millis(RECHECK_DELAY_MS);

@@ -233,6 +233,9 @@ impl ApplierRequest {
 /// external writes to the target. See `WriteBlocker::watch`.
 pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 
+/// The reserved lane whose row names a live job and its databases, so that a repair can detect it.
+pub const ROUTE_LANE: u32 = 0xfffd;
+
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 

@@ -172,6 +172,12 @@ pub trait TargetConnector: Send + Sync {
     /// Returns the job's CDC checkpoint stored on this target, or `None` if there is none.
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>>;
 
+    /// Returns what the jobs of all clusters store in `lane` of the checkpoint table.
+    async fn lane_of_all_jobs(&self, lane: u32) -> Result<Vec<String>> {
+        let _ = lane;
+        Ok(Vec::new())
+    }
+
     /// Lists Sterna's prepared transactions on the server, for `operator txn list` and tests.
     async fn prepared(&self) -> Result<Vec<TxnId>>;
 }

@@ -211,17 +211,33 @@ pub async fn read_checkpoints(
     Ok(StoredCheckpoints { lanes, snapshots })
 }
 
+async fn has_checkpoint_table(session: &mut SqliteSession) -> Result<bool> {
+    let sql = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ?";
+    let found = session.query_i64(sql, args([CHECKPOINT_TABLE])).await?;
+    Ok(found.is_some())
+}
+
+/// Returns the texts that all jobs store in one lane of the checkpoint table.
+pub async fn read_lane_of_all_jobs(session: &mut SqliteSession, lane: u32) -> Result<Vec<String>> {
+    let mut texts = Vec::new();
+    if has_checkpoint_table(session).await? {
+        let (sql, lane) = (
+            "SELECT mark FROM sterna_follow WHERE lane = ?",
+            lane.to_string(),
+        );
+        for row in session.query(sql, args([&lane])).await? {
+            texts.push(cell(&row, 0)?);
+        }
+    }
+    Ok(texts)
+}
+
 /// Returns the job's CDC checkpoint, or `None` if the target has none.
 pub async fn read_checkpoint(
     session: &mut SqliteSession,
     job: &JobUid,
 ) -> Result<Option<Checkpoint>> {
-    let sql = "SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ?";
-    if session
-        .query_i64(sql, args([CHECKPOINT_TABLE]))
-        .await?
-        .is_none()
-    {
+    if !has_checkpoint_table(session).await? {
         return Ok(None);
     }
     let sql = "SELECT mark FROM sterna_follow WHERE job = ? AND lane = 0";

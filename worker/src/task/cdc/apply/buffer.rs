@@ -39,6 +39,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
 use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
+use crate::task::verify::repair::cdc_route;
 
 /// Number of changed tables at which a batch is committed. A PostgreSQL transaction locks every table
 /// and index that it writes, and the server has about 6,400 locks by default.
@@ -126,11 +127,13 @@ impl<'a> ApplyBuffer<'a> {
         .await;
         let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
         let mut session = ApplySession::new(ctx, applier, plan)?;
+        let route = cdc_route::missing_record(ctx, &stored);
         let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed)?;
         let mut checkpoints = Box::pin(Checkpointer::resume(
             ctx, committed, from, suspended, baseline,
         ))
         .await?;
+        checkpoints.route = route;
         if let Some(resynced) = checkpoints.pending.resynced.as_mut().filter(|_| strict) {
             // The replay has passed these snapshots, and every commit rewrites the checkpoint.
             resynced.snapshots.values_mut().for_each(String::clear);

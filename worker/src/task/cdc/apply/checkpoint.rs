@@ -27,6 +27,8 @@ pub struct Checkpointer {
     clock: Option<SourceClock>,
     /// A write detection baseline to store with the next checkpoint.
     write_baseline: Option<String>,
+    /// The lane and text of the job's route, to store with the next checkpoint.
+    pub route: Option<(u32, String)>,
 }
 
 impl Checkpointer {
@@ -65,6 +67,7 @@ impl Checkpointer {
             start: from.position.order,
             clock,
             write_baseline,
+            route: None,
         })
     }
 
@@ -155,6 +158,7 @@ impl Checkpointer {
                 .take()
                 .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
         );
+        checkpoints.extend(self.route.take());
         Ok(checkpoints)
     }
 

@@ -128,6 +128,18 @@ impl DisplacingApplier {
         }
     }
 
+    /// Returns whether rows can be displaced from every unique index of a table besides its key.
+    pub fn resolves_all_conflicts(table: &TablePlan) -> bool {
+        let key = table.change_key();
+        let is_key = |index: &Index| index.columns.iter().map(|it| &it.name).eq(&key);
+        let unique = table
+            .source
+            .indexes
+            .iter()
+            .filter(|index| index.unique && !is_key(index));
+        unique.count() <= UniqueColumns::new(table).map_or(0, |it| it.indexes.len())
+    }
+
     /// Wraps the applier of a replay. Connects again if displaced rows may have to be saved.
     pub async fn for_replay(
         ctx: &TaskContext,

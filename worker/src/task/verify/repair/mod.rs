@@ -2,12 +2,14 @@
 //!
 //! Differences are found as in a verify job. An interrupted repair can be repeated safely.
 
+pub mod cdc_route;
 pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;
 mod row_writer;
 pub mod saved_rows;
 mod staged_rows;
+mod unmatched_rows;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
@@ -16,7 +18,7 @@ use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
 use common::verify::deletion_limit::{self, PlannedChanges};
 use common::verify::row_diff::RowMismatch;
-use common::verify::{DifferenceCounts, DifferenceKind, RepairOptions, RepairResult, TableRange};
+use common::verify::{DifferenceCounts, DifferenceKind, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
 pub use self::rewrite::rewrite_report;
@@ -41,9 +43,13 @@ pub async fn run(
     // With unknown ownership no row is extra, and a differing row is overwritten only on request.
     let owns_target_rows =
         !range.scope.target.is_unknown() || options.only.contains(&DifferenceKind::Different);
+    let selection = rewrite::Selection {
+        classes: &options.only,
+        key_hashes: spec.keys.iter().map(String::as_str).collect(),
+    };
     let select = |mismatch: RowMismatch| {
         let is_owned = owns_target_rows || mismatch.class == DifferenceKind::Missing;
-        (is_owned && should_repair(&mismatch, options, &spec.keys)).then_some(mismatch)
+        (is_owned && selection.contains(&mismatch)).then_some(mismatch)
     };
     let needs_approval =
         !options.dry_run && ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
@@ -58,7 +64,8 @@ pub async fn run(
     let selected = mismatches.filter_map(select).await?;
     // The only range of a job knows the totals, which saves a pass.
     if needs_approval {
-        let changes = PlannedChanges::new(left.at_target.rows, &selected.counts);
+        let changes =
+            PlannedChanges::new(left.at_target.rows, &selected.counts).of_some_ranges(&range.table);
         deletion_limit::check(&ctx.job.spec, [(&range.table, changes)]).map_err(Error::refused)?;
     }
     let mut note = None;
@@ -95,15 +102,4 @@ fn find_table_number(ctx: &TaskContext, name: &str) -> Result<TableNo> {
         let what = format!("table {name} is missing on the source or on the target");
         Error::permanent(Code::RepairPlan, what)
     })
-}
-
-fn should_repair(mismatch: &RowMismatch, options: &RepairOptions, keys: &[String]) -> bool {
-    let class = match mismatch.class {
-        DifferenceKind::Missing | DifferenceKind::Extra | DifferenceKind::Different => {
-            mismatch.class
-        }
-        DifferenceKind::Representation | DifferenceKind::InFlight => return false,
-    };
-    let by_class = options.only.is_empty() || options.only.contains(&class);
-    by_class && (keys.is_empty() || keys.contains(&format!("{:032x}", mismatch.key)))
 }

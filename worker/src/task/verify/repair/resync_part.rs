@@ -1,15 +1,16 @@
-//! Repairs one part of a table for a resync, while the source is being written to.
+//! Repairs one part of a table for a table sync, while the source is being written to.
 //!
-//! Nothing is rechecked: any version of a row that the source had since the resync's position will
-//! do, because the replay follows. A table without a key must instead equal one source snapshot, so
-//! it is compared and repaired from a single read. If a column cannot be compared, all rows are
-//! rewritten.
+//! Nothing is rechecked: any version of a row that the source had since the sync's position will do,
+//! because the replay follows. A table whose changes cannot be replayed twice must instead equal one
+//! source snapshot, so it is compared and repaired from a single read. If a column cannot be
+//! compared, all rows are rewritten.
 
 use common::base::error_code::{Code, Failure};
-use common::base::limits::STAGED_TABLE_BYTES_MAX;
+use common::cdc::StaleCause;
 use common::protocol::context_extension::RewriteStage;
 use common::protocol::lease::Epoch;
 use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows};
+use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
 use common::schema::CellForm;
@@ -19,10 +20,13 @@ use common::verify::checksum::RowHashes;
 use common::verify::row_diff::RowMismatch;
 use connector_base::{Error, Result};
 
+use super::rewrite::Selection;
 use super::row_writer::RepairWriter;
 use super::staged_rows::StagedRows;
+use super::unmatched_rows::UnmatchedRows;
 use super::{replaced_rows, rewrite, saved_rows};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::{DisplacingApplier, unlogged_cascades};
 use crate::task::inspect::schema_drift;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::mismatch_list::MismatchList;
@@ -37,7 +41,7 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
         None => Default::default(),
     };
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    range.pinned = range.table.change_key().is_empty();
+    range.pinned = Box::pin(needs_snapshot(&range, &part)).await?;
     if range.table.has_incomparable_column() {
         range.target_hashing = TargetHashing::Distrusted;
     }
@@ -46,6 +50,60 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
             Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await)
         }
         result => result,
+    }
+}
+
+/// Returns whether the replay must skip exactly those changes that the part's rows contain. It
+/// must for a table without a key, and for one whose unique conflicts it could not resolve.
+async fn needs_snapshot(range: &RangeReader<'_>, part: &ResyncPart) -> Result<bool> {
+    let (ctx, table) = (range.ctx, &range.table);
+    let sync = ctx.job.extension.sync.as_ref();
+    if part.range.is_some()
+        || sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
+        || ctx.plan()?.log_gap(table).is_some()
+    {
+        return Ok(false);
+    }
+    if table.change_key().is_empty() {
+        return Ok(true);
+    }
+    if DisplacingApplier::resolves_all_conflicts(table)
+        || range.scope.target.is_unknown()
+        || !selection(range, part).is_all()
+    {
+        return Ok(false);
+    }
+    // Skipping a change would also skip its unlogged cascades.
+    let plan = ctx.whole_plan().await?;
+    let cascades = unlogged_cascades(ctx, &plan.tables).await?;
+    let is_child = cascades.keys().iter().any(|key| key.child == part.table);
+    let is_parent = cascades.to(part.table).next().is_some();
+    Ok(!is_child && !is_parent)
+}
+
+/// Returns the differences that the user has requested to repair. A table without a key is always
+/// repaired completely.
+fn selection<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Selection<'a> {
+    let sync = range.ctx.job.extension.sync.as_ref();
+    let sync = sync.filter(|sync| sync.cause(part.table) == Some(StaleCause::Requested));
+    let request = sync.and_then(|sync| sync.request.as_ref());
+    let Some(request) = request.filter(|_| !range.table.change_key().is_empty()) else {
+        return Selection::default();
+    };
+    let name = range.table.source.full_name();
+    let mut listed = Vec::from_iter(request.ranges.iter().filter(|it| it.table == name));
+    if let Some((_, bounds)) = &part.range
+        && let Some(own) = listed.iter().copied().find(|it| it.ranges.contains(bounds))
+    {
+        listed = vec![own];
+    }
+    Selection {
+        classes: &request.only,
+        key_hashes: listed
+            .into_iter()
+            .flat_map(|it| &it.keys)
+            .map(String::as_str)
+            .collect(),
     }
 }
 
@@ -60,9 +118,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         return Ok(TaskResult::Cut(split));
     }
     // The rows of a single read have no conflicting unique values.
-    let reads_once = part.rejections > 0
-        && part.range.is_none()
-        && range.table.source.bytes_estimate <= STAGED_TABLE_BYTES_MAX;
+    let reads_once = part.rejections > 0 && part.range.is_none();
     let (at_target, found, mut source_rows) = if range.pinned || reads_once {
         Box::pin(compare_in_snapshot(range)).await?
     } else {
@@ -70,7 +126,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         let pass = Box::pin(FirstPass::read_rows(range)).await?;
         (pass.at_target, pass.mismatches, None)
     };
-    let mismatches = stale_rows(range, &found).await?;
+    let mismatches = stale_rows(range, &found, &selection(range, part)).await?;
     let counts = mismatches.counts;
     if range.scope.target.is_unknown() && counts.extra + counts.different > 0 {
         return Err(unowned_rows_error(range));
@@ -116,12 +172,21 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
 async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
     let ctx = range.ctx;
     let mut writer = RepairWriter::new(range, part.lane);
-    if !range.pinned {
+    if !range.pinned && !range.table.change_key().is_empty() {
         // An older coordinator does not merge the parts that are rejected as a result.
         let keeps_rows = ctx.job.extension.rewrite_stage == RewriteStage::Approved
             && (!range.scope.target.is_all()
                 || !saved_rows::target_only_columns(range).await?.is_empty());
-        writer = writer.for_changing_source(part.displaces, keeps_rows);
+        // The holder of a unique value may be a row that the user has not selected.
+        let cause = ctx
+            .job
+            .extension
+            .sync
+            .as_ref()
+            .and_then(|sync| sync.cause(part.table));
+        let is_partial = !selection(range, part).is_all()
+            || (cause == Some(StaleCause::Requested) && part.range.is_some());
+        writer = writer.for_changing_source(part.displaces, keeps_rows || is_partial);
     }
     // An earlier owner may still be writing, so it is fenced even if nothing differs.
     if !part.is_new || ctx.lease.epoch != Epoch(1) {
@@ -156,22 +221,29 @@ fn unowned_rows_error(range: &RangeReader<'_>) -> Error {
     Error::refused(Failure::new(Code::TargetActive, what).fix(fix))
 }
 
-/// Returns the target's digest, the differences, and all source rows, which are staged in the read
-/// that compares them.
+/// Returns the target's digest, the differences, and their source rows, which are staged in the
+/// read that compares them.
 async fn compare_in_snapshot(
     range: &RangeReader<'_>,
 ) -> Result<(Digest, MismatchList, Option<StagedRows>)> {
+    let (target_sums, target_hashes) = Box::pin(hash_side(range, MonitoredSide::Target)).await?;
+    let mut unmatched = UnmatchedRows::new(target_hashes).await?;
     let mut source_hashes = HashSpool::default();
-    let hash = |row: RowHashes| {
-        source_hashes.push([row.key, row.row, row.raw]);
-        true
+    let differs = |row: RowHashes| {
+        let is_unmatched = !unmatched.take([row.key, row.row, row.raw]);
+        if is_unmatched {
+            source_hashes.push([row.key, row.row, row.raw]);
+        }
+        is_unmatched
     };
-    let (new_rows, (target_sums, target_hashes)) = tokio::try_join!(
-        Box::pin(StagedRows::read(range, MonitoredSide::Source, Some(hash))),
-        Box::pin(hash_side(range, MonitoredSide::Target))
-    )?;
+    let new_rows = Box::pin(StagedRows::read(
+        range,
+        MonitoredSide::Source,
+        Some(differs),
+    ))
+    .await?;
     let source_hashes = source_hashes.into_sorted(|_| true).await?;
-    let target_hashes = target_hashes.into_sorted(|_| true).await?;
+    let target_hashes = unmatched.remaining().await?;
     let found = MismatchList::from_row_hashes(&source_hashes, &target_hashes).await?;
     let found = range.without_foreign_rows(found).await?;
     Ok((target_sums.digest(), found, Some(new_rows)))
@@ -179,15 +251,17 @@ async fn compare_in_snapshot(
 
 /// Returns the mismatches to repair. Another representation of a value counts only if values are
 /// copied unconverted.
-async fn stale_rows(range: &RangeReader<'_>, found: &MismatchList) -> Result<MismatchList> {
-    let select = |mismatch: RowMismatch| match mismatch.class {
-        DifferenceKind::Representation => {
-            (range.table.form == CellForm::Native).then_some(RowMismatch {
-                class: DifferenceKind::Different,
-                ..mismatch
-            })
+async fn stale_rows(
+    range: &RangeReader<'_>,
+    found: &MismatchList,
+    selection: &Selection<'_>,
+) -> Result<MismatchList> {
+    let select = |mut mismatch: RowMismatch| {
+        if mismatch.class == DifferenceKind::Representation && range.table.form == CellForm::Native
+        {
+            mismatch.class = DifferenceKind::Different;
         }
-        _ => Some(mismatch),
+        selection.contains(&mismatch).then_some(mismatch)
     };
     found.filter_map(select).await
 }

@@ -4,11 +4,14 @@
 //! the values, with which it was read inside the job's scope. All stale rows are updated or deleted
 //! before any row is inserted, so that their keys and unique values are free.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::protocol::context_extension::RewriteStage;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
 use common::throttle::MonitoredSide;
+use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceCounts, DifferenceKind, RangeResult};
 use connector_base::{Error, Result};
 
@@ -49,6 +52,30 @@ pub fn rewrite_report(ctx: &TaskContext, note: Option<String>, result: TaskResul
     match note.filter(|_| ctx.job.extension.rewrite_stage != RewriteStage::Unplanned) {
         Some(note) => TaskResult::Batch(vec![TaskResult::Noted(vec![note]), result]),
         None => result,
+    }
+}
+
+/// The differences that a user has chosen to repair. An empty list selects all.
+#[derive(Default)]
+pub struct Selection<'a> {
+    pub classes: &'a [DifferenceKind],
+    pub key_hashes: BTreeSet<&'a str>,
+}
+
+impl Selection<'_> {
+    pub fn is_all(&self) -> bool {
+        self.classes.is_empty() && self.key_hashes.is_empty()
+    }
+
+    pub fn contains(&self, row: &RowMismatch) -> bool {
+        !matches!(
+            row.class,
+            DifferenceKind::Representation | DifferenceKind::InFlight
+        ) && (self.classes.is_empty() || self.classes.contains(&row.class))
+            && (self.key_hashes.is_empty()
+                || self
+                    .key_hashes
+                    .contains(format!("{:032x}", row.key).as_str()))
     }
 }
 

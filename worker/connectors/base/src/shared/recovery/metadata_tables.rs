@@ -352,6 +352,19 @@ impl MetadataTables {
         Ok(rows.into_iter().flatten().next().flatten())
     }
 
+    /// Returns the texts that all jobs store in one lane of the checkpoint table.
+    pub async fn read_lane_of_all_jobs<S: RecoverySession>(
+        &self,
+        server: &mut S,
+        lane: u32,
+    ) -> Result<Vec<String>> {
+        let sql = format!("SELECT mark FROM {} WHERE lane = {lane}", self.checkpoints);
+        match server.query(&sql).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => Ok(Vec::new()),
+            rows => Ok(rows?.into_iter().flatten().flatten().collect()),
+        }
+    }
+
     /// Deletes the job's metadata rows, and drops the metadata tables if no other job uses them.
     pub async fn remove_job<S: RecoverySession>(
         &self,

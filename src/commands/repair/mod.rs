@@ -1,0 +1,301 @@
+//! `sterna repair`: makes the target match the source in the key ranges where `sterna verify` found
+//! differences. A CDC job that writes those tables performs the repair itself, as a table sync.
+
+mod owner;
+
+use common::base::error_code::{Code, Failure};
+use common::protocol::table_sync::{SyncOutcome, SyncRequest};
+use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension, SecretRef, TargetMode};
+use common::status::{API_VERSION, JobStatus};
+use common::verify::{DifferenceKind, RepairOptions, TableVerdict};
+use connector_base::shared::connection::secrets::Secrets;
+
+use self::owner::Owner;
+use crate::cli::{GlobalArgs, OutputFormat, RepairArgs};
+use crate::config::endpoint_url;
+use crate::config::repair_plan_file::{self, RepairPlan};
+use crate::embedded::{self, RunOptions, RunOutcome};
+use crate::output;
+use crate::output::error::{self, Result};
+use crate::output::migration_report::describe_uncompared;
+use crate::signals::Signals;
+
+const SHARED_ROWS_HINT: &str = "a differing row of a shared table may belong to another writer; \
+                                to overwrite such rows, add --only different";
+
+/// What a repair has changed, and which differences remain.
+#[derive(Default)]
+struct Report {
+    tables: Vec<(String, TableVerdict)>,
+    notes: Vec<String>,
+    /// Describes the columns that were not compared.
+    uncompared: Option<String>,
+}
+
+pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
+    let plan = repair_plan_file::read(&args.plan)?;
+    if plan.ranges.is_empty() {
+        output::print_note(
+            global.quiet,
+            "the repair plan lists no differences: nothing to do",
+        );
+        return Ok(0);
+    }
+    let mut extension = JobSpecExtension::default();
+    extension.shared_tables.clone_from(&plan.shared_tables);
+    let verified = match &plan.spec.purpose {
+        JobPurpose::Verify(options) => options.following.clone().map(|uid| uid.0),
+        _ => None,
+    };
+    let cluster = global.or_cluster(&plan.cluster);
+    let mut spec = repair_spec(plan, &args);
+    let secrets = resolve_passwords(&spec)?;
+    let mut owner = Box::pin(owner::find(&spec, &verified.unwrap_or_default(), cluster)).await?;
+    let mut synced = None;
+    if let Some(owner) = owner
+        .as_mut()
+        .filter(|it| it.status.writes_tables && !args.rewrite.dry_run)
+    {
+        owner.ensure_ready()?;
+        if owner.status.can_sync
+            && let JobPurpose::Repair(options) = &mut spec.purpose
+        {
+            // Afterwards, the repair job only counts the remaining differences.
+            options.dry_run = true;
+            let request = SyncRequest::new(
+                options.ranges.clone(),
+                options.only.clone(),
+                args.rewrite.overrides(false),
+            );
+            let message = format!("job {} performs the repair", owner.status.job);
+            output::print_note(global.quiet, &message);
+            let outcome = tokio::select! {
+                outcome = Box::pin(owner.sync(&spec, &request, &args, &secrets)) => outcome?,
+                stop = signals.wait_for_stop() => return Ok(embedded::report_stopped(stop, &message, None, global)),
+            };
+            if !owner.is_streaming() {
+                // The job's final verification compares the tables.
+                return report_result(&Report::default().with_sync(outcome), &args, global);
+            }
+            synced = Some(outcome);
+        }
+    }
+    extension.knows_cdc_job = owner.is_some();
+    extension.streaming_job = owner.filter(Owner::is_streaming).map(|it| it.status.uid);
+    Box::pin(run_repair_job(
+        (&spec, &extension),
+        secrets,
+        synced,
+        &args,
+        global,
+        signals,
+    ))
+    .await
+}
+
+async fn run_repair_job(
+    (spec, extension): (&JobSpec, &JobSpecExtension),
+    secrets: Secrets,
+    synced: Option<SyncOutcome>,
+    args: &RepairArgs,
+    global: &GlobalArgs,
+    signals: Signals,
+) -> Result<u8> {
+    let options = RunOptions {
+        spec,
+        secrets,
+        workers: args.workers,
+        slots: args.slots,
+        state_dir: args.state_dir.as_deref(),
+        is_named: false,
+        progress: args.progress,
+        complete: false,
+        yes: true,
+        reload: &[],
+        resync: false,
+        overrides: args.rewrite.overrides(false),
+        preview: None,
+        repair: Some(extension),
+        not_migrated: None,
+        dashboard_port: None,
+    };
+    match embedded::run_job(options, global, signals).await? {
+        RunOutcome::Stopped(stop, held) => {
+            let message = "repairs made so far are kept";
+            Ok(embedded::report_stopped(stop, message, held, global))
+        }
+        RunOutcome::Done(ended) => {
+            embedded::require_completed(&ended.status)?;
+            let mut report = Report::from_status(&ended.status)?;
+            let is_undecided = report.tables.iter().any(|(_, it)| it.counts.in_flight > 0);
+            if let Some(outcome) = synced {
+                report = report.with_sync(outcome);
+            } else if is_undecided && extension.streaming_job.is_some() && !args.rewrite.dry_run {
+                ended.mark_reported();
+                let what = "rows that CDC had yet to change were not repaired";
+                return Err(Failure::new(Code::Inconclusive, what).fix("repeat the repair"));
+            }
+            let exit = report_result(&report, args, global)?;
+            if exit != 0 && args.only.is_empty() && !extension.shared_tables.is_empty() {
+                output::print_note(global.quiet, SHARED_ROWS_HINT);
+            }
+            ended.mark_reported();
+            Ok(exit)
+        }
+    }
+}
+
+fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
+    let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
+    let mut only: Vec<DifferenceKind> = DifferenceKind::ALL.iter().filter(named).copied().collect();
+    // A job that was in sync has written every source key, because a collision would have stopped it.
+    let was_in_sync =
+        matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    if only.is_empty() && was_in_sync && !plan.shared_tables.is_empty() {
+        only = vec![
+            DifferenceKind::Missing,
+            DifferenceKind::Extra,
+            DifferenceKind::Different,
+        ];
+    }
+    let options = RepairOptions {
+        rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
+        dry_run: args.rewrite.dry_run,
+        only,
+        ranges: plan.ranges.into_iter().map(|range| range.range).collect(),
+    };
+    JobSpec {
+        purpose: JobPurpose::Repair(options),
+        // The target tables already exist and must be kept.
+        target_mode: TargetMode::Append,
+        overwrite_active_target: args.overwrite_active_target,
+        ..plan.spec
+    }
+}
+
+/// Looks up the passwords again, because a repair plan does not store those that were given to
+/// `sterna verify`.
+fn resolve_passwords(spec: &JobSpec) -> Result<Secrets> {
+    let mut secrets = Secrets::default();
+    for end in [&spec.source, &spec.target] {
+        let Some(SecretRef::Session(role)) = &end.password else {
+            continue;
+        };
+        let Some(password) = endpoint_url::find_password(role, &end.url) else {
+            let variable = endpoint_url::password_variable(role);
+            let what = format!(
+                "the {role} password is required, because repair plans do not store passwords"
+            );
+            let fix = format!("export {variable}=… and run the same command again");
+            return Err(Failure::new(Code::AccessDenied, what).fix(fix));
+        };
+        endpoint_url::track_password(&mut secrets, role, &end.url, password);
+    }
+    Ok(secrets)
+}
+
+impl Report {
+    fn from_status(status: &JobStatus) -> Result<Report> {
+        let missing = || Failure::new(Code::Internal, "the repair job returned no result");
+        let verify = status.verify.as_deref().ok_or_else(missing)?;
+        let names = status.tables.iter().map(|table| table.name.clone());
+        let tables = names.zip(verify.tables.iter().cloned());
+        Ok(Report {
+            tables: tables.filter(|(_, found)| found.ranges > 0).collect(),
+            notes: status.notes.clone(),
+            uncompared: describe_uncompared(status),
+        })
+    }
+
+    /// Replaces the changes by those that a CDC job has made.
+    fn with_sync(mut self, mut outcome: SyncOutcome) -> Report {
+        if self.tables.is_empty() {
+            let names = outcome.rows.keys().cloned();
+            self.tables
+                .extend(names.map(|name| (name, TableVerdict::default())));
+        }
+        for (name, found) in &mut self.tables {
+            let rows = outcome.rows.remove(name.as_str()).unwrap_or_default();
+            (found.inserted, found.updated, found.deleted) =
+                (rows.inserted, rows.updated, rows.deleted);
+        }
+        self.notes = outcome.notes;
+        self
+    }
+
+    fn left(&self) -> u64 {
+        self.tables
+            .iter()
+            .map(|(_, found)| found.counts.differing())
+            .sum()
+    }
+}
+
+fn report_result(report: &Report, args: &RepairArgs, global: &GlobalArgs) -> Result<u8> {
+    let left = report.left();
+    let exit = match (args.rewrite.dry_run, left) {
+        (true, _) | (false, 0) => 0,
+        _ => Code::RepairFailed.exit(),
+    };
+    match global.output {
+        OutputFormat::Json => output::print_json(&serde_json::json!({
+            "api_version": API_VERSION,
+            "dry_run": args.rewrite.dry_run,
+            "tables": tables_json(report),
+            "left": left,
+            "notes": report.notes,
+            "exit_code": exit,
+        }))?,
+        OutputFormat::Table => output::print_line(&render_text(report, args.rewrite.dry_run))?,
+    }
+    for note in &report.notes {
+        output::print_note(global.quiet, &format!("note: {note}"));
+    }
+    if exit != 0 && args.only.is_empty() {
+        let what = output::plural(left, "differing row");
+        error::print_to_stderr(
+            &Failure::new(Code::RepairFailed, what),
+            crate::logging::use_color(global),
+        );
+    }
+    Ok(exit)
+}
+
+fn tables_json(report: &Report) -> Vec<serde_json::Value> {
+    report
+        .tables
+        .iter()
+        .map(|(table, found)| {
+            serde_json::json!({
+                "table": table,
+                "inserted": found.inserted,
+                "updated": found.updated,
+                "deleted": found.deleted,
+                "left": found.counts.differing(),
+            })
+        })
+        .collect()
+}
+
+fn render_text(report: &Report, dry_run: bool) -> String {
+    let rows = report.tables.iter().map(|(table, found)| {
+        let left = found.counts.differing();
+        let mut row = vec![table.clone()];
+        row.extend([found.inserted, found.updated, found.deleted, left].map(output::format_count));
+        row
+    });
+    let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#REMAINING"];
+    let closing = match (dry_run, report.left()) {
+        (true, _) => "dry run: nothing was changed".to_owned(),
+        (false, 0) => match &report.uncompared {
+            Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
+            None => "repaired: source and target now match for all rows in the plan".to_owned(),
+        },
+        (false, 1) => "1 row still differs".to_owned(),
+        (false, left) => format!("{left} rows still differ"),
+    };
+    format!(
+        "{}\n\n{closing}",
+        output::render_table(&headers, rows.collect())
+    )
+}
