@@ -58,7 +58,11 @@ impl Job {
                 // The table no longer exists on the source.
                 continue;
             }
-            if self.is_as_copied(table) || !(has_log || self.shares_table(table)) {
+            // A backup does not sync a deferred table, so it holds exactly the rows that were read.
+            let is_as_read = self.spec.target.is_archive()
+                && self.spec.copies()
+                && self.plan.iter().any(|plan| plan.is_deferred(table));
+            if is_as_read || self.is_as_copied(table) || !(has_log || self.shares_table(table)) {
                 self.add_table_verification(table, false);
                 continue;
             }

@@ -203,8 +203,11 @@ impl CutoverEndpoint {
         // Dropped and unwatched tables keep their places, so that table numbers are the same as when
         // CDC started.
         let mut tables = schemas_on_side(self.side, ctx.plan()?.tables.clone());
-        for table in tables.iter_mut().filter(|table| !is_watched(table)) {
-            UNWATCHED_TABLE.clone_into(&mut table.name);
+        for (no, table) in (0u32..).map(TableNo).zip(&mut tables) {
+            // The cutover syncs a deferred table, and an earlier attempt may have done so.
+            if !is_watched(table) || ctx.plan()?.is_deferred(no) {
+                UNWATCHED_TABLE.clone_into(&mut table.name);
+            }
         }
         let all = WriteBlockRequest {
             tables,

@@ -35,6 +35,7 @@ pub struct MysqlTableApplier {
     mariadb: bool,
     /// Whether the server is a Galera node, where a failed statement can abort a large transaction.
     galera: bool,
+    is_transactional: bool,
     has_unique_index: bool,
     is_key_indexed: bool,
     /// See [`upsert_clause`].
@@ -103,6 +104,8 @@ impl MysqlTableApplier {
             matcher,
             mariadb: server.mariadb,
             galera: server.galera,
+            // A table that is created from a non-transactional one inherits the flag but uses InnoDB.
+            is_transactional: !plan.target.non_transactional || plan.source.non_transactional,
             has_unique_index: false,
             is_key_indexed: false,
             upsert: None,
@@ -240,6 +243,10 @@ impl TableWriter for MysqlTableApplier {
 
     fn layout(&self) -> &TableLayout {
         &self.layout
+    }
+
+    fn can_roll_back(&self) -> bool {
+        self.is_transactional
     }
 
     fn delete_rows_max(&self, strict: bool) -> usize {

@@ -24,7 +24,7 @@ struct BinlogBaseline {
     place: String,
     /// The identity of the server that writes the binlog.
     identity: String,
-    /// Whether this position replaced an earlier one that was purged or discarded.
+    /// Whether this position replaced an earlier one that is no longer in the binlog.
     #[serde(default)]
     forgot: bool,
 }
@@ -70,7 +70,7 @@ pub async fn update_baseline(host: &MysqlHost, baseline: Option<&str>) -> Result
         since: server_time(&mut session).await?,
         place: oldest.unwrap_or(status.end).to_string(),
         identity,
-        forgot: baseline.is_some(),
+        forgot: before.is_some(),
     };
     Ok(serde_json::to_string(&baseline).ok())
 }
@@ -102,12 +102,9 @@ pub async fn detect_external_writes(
     let folds = session
         .query_value("SELECT @@lower_case_table_names")
         .await?;
-    // Sterna's writes to a non-transactional table are logged apart from their fence update. The
-    // cutover syncs such a table anyway.
     let names = work
         .tables
         .iter()
-        .filter(|table| !table.non_transactional)
         .map(|table| database_and_table(host, table));
     let tables = WatchedTables::new(folds.as_deref() != Some("0"), names);
     let scan = external_write_scan::scan_external_writes(

@@ -102,7 +102,7 @@ pub async fn run(
         ),
         None => Box::pin(StagedRows::read_both(range, mismatches)).await?,
     };
-    let has_key = !range.hasher().key_places().is_empty();
+    let has_key = !range.hasher().key_places().is_empty() && writer.can_update();
     let rows = Box::pin(RowLocations::find(
         mismatches, &old.index, &new.index, has_key,
     ))

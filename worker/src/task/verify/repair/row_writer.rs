@@ -10,6 +10,7 @@ use common::plan::TablePlan;
 use common::plan::scope::RowScope;
 use common::protocol::lease::WorkUnit;
 use common::row::batch::RowBatch;
+use common::schema::log_gap::LogGap;
 use common::throttle::MonitoredSide;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
@@ -58,9 +59,18 @@ pub struct RepairWriter<'a> {
 impl<'a> RepairWriter<'a> {
     pub fn new(range: &RangeReader<'a>, lane: u32) -> RepairWriter<'a> {
         let (ctx, hasher) = (range.ctx, range.hasher());
+        let mut table = range.table.clone();
+        // Only reverse replication writes to such a table: the original one.
+        let inherited = ctx
+            .plan()
+            .ok()
+            .map(|plan| &plan.strategy.inherited_log_gaps);
+        table.target.non_transactional = inherited
+            .and_then(|gaps| gaps.get(&table.source.full_name()))
+            == Some(&LogGap::NonTransactional);
         RepairWriter {
             ctx,
-            table: range.table.clone(),
+            table,
             scope: range.scope.target.clone(),
             lane,
             identity: match hasher.key_places() {
@@ -85,6 +95,11 @@ impl<'a> RepairWriter<'a> {
         self.keeps_rows = keeps_rows;
         self.strict = false;
         self
+    }
+
+    /// Returns whether rows may be updated in place, which relies on undoing rejected updates.
+    pub fn can_update(&self) -> bool {
+        !self.table.target.non_transactional
     }
 
     /// Stops the earlier owners of the lane from writing.

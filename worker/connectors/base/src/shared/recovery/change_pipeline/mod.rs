@@ -318,7 +318,8 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
     async fn send(&mut self, trailing: &[String]) -> BatchResult<Vec<u64>> {
         let statements = std::mem::take(&mut self.queued);
         self.queued_bytes = 0;
-        let sets_savepoint = !statements.is_empty() && !self.has_savepoint;
+        let sets_savepoint =
+            !self.has_savepoint && statements.iter().any(|it| it.table.writer.can_roll_back());
         self.has_savepoint |= sets_savepoint && self.on_rejection == OnRejection::Undo;
         let leading = self.transaction.start_request(sets_savepoint);
         if leading.is_empty() && statements.is_empty() && trailing.is_empty() {
@@ -346,6 +347,9 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
     ) -> BatchError {
         let error = failed.error;
         if let (Some(first), ErrorClass::Permanent) = (statements.first(), error.class) {
+            if !first.table.writer.can_roll_back() {
+                return BatchError::in_table(first.table.no, error);
+            }
             if !self.session.is_alive() {
                 // A statement that exceeds the server's packet size is alone in its request.
                 let error = diagnosis::with_location(first, error);

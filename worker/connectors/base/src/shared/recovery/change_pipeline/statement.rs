@@ -146,6 +146,12 @@ pub trait TableWriter: Send + Sync {
 
     fn layout(&self) -> &TableLayout;
 
+    /// Returns whether the table's changes can be undone. If not, no savepoint is set, which Aria
+    /// would reject, and no statement is repeated to locate an error.
+    fn can_roll_back(&self) -> bool {
+        true
+    }
+
     /// Returns the maximum number of rows in one DELETE.
     fn delete_rows_max(&self, strict: bool) -> usize {
         let _ = strict;
