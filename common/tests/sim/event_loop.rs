@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, BinaryHeap};
 use common::base::error_code::Code;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{Directives, WorkerReport};
-use common::state::{Command, Entry, Intent, Phase};
+use common::state::{Command, ExtendedCommand, Intent, Phase};
 
 use crate::coordinators::raft_model::{ModelCluster, NODES, StreamId};
 use crate::databases::faulty_connection::ConnectionFaults;
@@ -365,10 +365,12 @@ impl Simulation {
         broken
     }
 
-    pub fn append(&mut self, commands: Vec<Command>) -> Vec<String> {
+    pub fn append(&mut self, commands: Vec<impl Into<ExtendedCommand>>) -> Vec<String> {
         let at = self.cluster.leader.map_or(0, |leader| leader);
         let at = self.cluster.nodes[at].clock(self.now);
-        let mut broken = self.cluster.append(Entry { at, commands });
+        let mut broken = self
+            .cluster
+            .append_extended(at, commands.into_iter().map(Into::into).collect());
         broken.extend(self.on_state_change());
         broken
     }
@@ -428,6 +430,7 @@ impl Simulation {
                 .map(|spec| source_rows::partition_keys(&spec, self.bugs))
                 .collect();
         }
+        self.target.has_unique_index |= (Phase::Indexing..=Phase::Verifying).contains(&job.phase);
         let ended = matches!(job.phase, Phase::Completed | Phase::Cancelled);
         if ended && self.ended_at.is_none() {
             self.ended_at = Some(self.now);

@@ -109,6 +109,14 @@ pub enum Bug {
     NoResyncFence,
     /// A resync does not fence the repairs that an earlier resync abandoned.
     NoLaneFence,
+    /// The proof of a failover ignores the commits in the spool.
+    IgnoresSpooled,
+    /// A synced table skips the changes that were made during its repair.
+    SkipsUntilSeal,
+    /// A sync does not record the snapshot of a table without a key.
+    ForgetsSnapshot,
+    /// The replay after a sync does not delete the rows that hold the unique values it needs.
+    NoDisplacement,
 }
 
 /// The set of bugs injected into one run.
@@ -271,12 +279,16 @@ pub const BUG_CASES: &[BugCase] = bug_cases! {
     [KeepsLog] => "no_orphans" 16;
     [BelievesLog] => "unlogged_changes_detected" 17;
     [BlindCompare] => "unlogged_changes_detected" 17;
-    [IgnoresCopied] => "no_lost_commit" 1_000_000_063;
-    [IgnoresApplied] => "no_lost_commit" 1_000_000_011;
-    [SkipsGap] => "changes_once" 1_000_000_012 "rows_match_source" 1_000_000_012;
+    [IgnoresCopied] => "no_lost_commit" 1_000_000_219;
+    [IgnoresApplied] => "no_lost_commit" 1_000_000_260;
+    [SkipsGap] => "changes_once" 1_000_000_004 "rows_match_source" 1_000_000_004;
     [PositionAfterRepair] => "rows_match_source" 1_000_000_002;
-    [NoResyncFence] => "changes_once" 1_000_000_077;
-    [NoLaneFence] => "rows_match_source" 1_000_000_150;
+    [NoResyncFence] => "changes_once" 1_000_000_046;
+    [NoLaneFence] => "rows_match_source" 1_000_000_708;
+    [IgnoresSpooled] => "no_lost_commit" 1_000_000_197;
+    [SkipsUntilSeal] => "rows_match_source" 1_000_000_005;
+    [ForgetsSnapshot] => "keyless_rows_match" 1_000_000_004;
+    [NoDisplacement] => "unique_values" 1_000_000_087;
 };
 
 pub const REDUNDANT_SAFEGUARDS: &[SafeguardCase] = safeguard_cases! {

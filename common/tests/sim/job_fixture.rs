@@ -46,7 +46,7 @@ pub fn catalog(dialect: TargetDialect, log: &SourceLog) -> Catalog {
         columns: vec!["id".to_owned()],
         bounds,
     };
-    let tables = vec![
+    let mut tables = vec![
         InspectedTable {
             schema: indexed(table_schema("orders", 1, 160 << 20)),
             key: large,
@@ -56,6 +56,10 @@ pub fn catalog(dialect: TargetDialect, log: &SourceLog) -> Catalog {
             key: KeySample::default(),
         },
     ];
+    if log.has_incidents {
+        tables[0].schema.indexes[0].unique = true;
+        tables[1].schema.primary_key.clear();
+    }
     let target = endpoint_facts(dialect.is_durable(), dialect.writers_max());
     let mut catalog = Catalog {
         log: Some(CdcAvailability::Usable),

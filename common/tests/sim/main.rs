@@ -19,14 +19,14 @@
 //! Raft log entry. Injected bugs test the checkers themselves.
 //!
 //! Runs from seed [`FIRST_SEED`] on also have one to four source incidents: a switchover, a failover
-//! that loses commits, a lost change log, or a requested resync. These runs model the rows that CDC,
-//! the copy and repairs write.
+//! that loses commits, a lost change log, an unusable log event, or a requested resync or repair. These
+//! runs model the spool, a table without a key, a unique index, and the rows that CDC, the copy and
+//! table syncs write.
 //!
 //! **Not modeled**: Raft, its log files and lagging followers (tested with the real openraft); SQL,
 //! types and values (tested on real servers); a worker that pauses between checking its lease and
 //! sending a statement; worker clock drift above 10% in lease timing; a target that loses committed
-//! data; concurrent jobs. For CDC, the change log, start position, checkpoints and fence are
-//! modeled, but the spool, tables without a key and unique indexes are not.
+//! data; concurrent jobs.
 
 mod coordinators;
 mod databases;

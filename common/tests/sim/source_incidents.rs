@@ -2,8 +2,12 @@
 //! only in runs from [`FIRST_SEED`] on, in addition to the usual faults.
 
 use common::base::error_code::Code;
-use common::state::{Command, Phase};
+use common::protocol::table_sync::SyncRequest;
+use common::schema::{KeyBound, KeyRange};
+use common::state::{Command, ExtendedCommand, Phase, State};
+use common::verify::TableRange;
 
+use crate::databases::source_rows::{KEYLESS_TABLE, is_in_range, table_of};
 use crate::event_loop::{SimEvent, Simulation};
 use crate::faults::Fault;
 use crate::job_stages::JobStage;
@@ -34,15 +38,21 @@ pub enum Incident {
     SlotDropped,
     /// The user requests a resync without a reason.
     ResyncRequested,
+    /// The target loses rows of one table, and the user requests their repair.
+    RepairRequested,
+    /// The next change is logged in a form that CDC cannot apply, so its table becomes stale.
+    UnusableEvent,
 }
 
 impl Incident {
-    const ALL: [Incident; 5] = [
+    const ALL: [Incident; 7] = [
         Incident::Switchover,
         Incident::LostCommits,
         Incident::LogPurged,
         Incident::SlotDropped,
         Incident::ResyncRequested,
+        Incident::RepairRequested,
+        Incident::UnusableEvent,
     ];
 }
 
@@ -109,6 +119,8 @@ impl Simulation {
             }
             Incident::SlotDropped => servers.retained_after = u64::MAX,
             Incident::ResyncRequested => self.request_resync(),
+            Incident::RepairRequested => self.damage_and_request_repair(),
+            Incident::UnusableEvent => self.log.unusable.extend([servers.end(now) + 1]),
         }
         if self.incidents.remaining > 0 {
             self.schedule_incident(8_000);
@@ -127,6 +139,38 @@ impl Simulation {
             self.request_resync();
         }
         resyncs
+    }
+
+    fn damage_and_request_repair(&mut self) {
+        let job = self.cluster.state.jobs().next().map(|(job, _)| job);
+        let Some(job) = job.filter(|_| self.cluster.leader.is_some()) else {
+            return;
+        };
+        let is_pending = |state: &State| state.sync_outcome(job).is_some_and(|it| !it.is_finished);
+        if is_pending(&self.cluster.state) {
+            return;
+        }
+        let is_keyless = self.rng.chance(500);
+        let keys = KeyRange {
+            from: Some(KeyBound(vec!["60".to_owned()])),
+            until: None,
+        };
+        let range = TableRange {
+            table: if is_keyless { "users" } else { "orders" }.to_owned(),
+            columns: vec!["id".to_owned()],
+            ranges: vec![keys.clone()],
+            keys: Vec::new(),
+        };
+        let request = SyncRequest::new(vec![range], Vec::new(), Default::default());
+        let broken = self.append(vec![ExtendedCommand::SyncTables { job, request }]);
+        self.violations.extend(broken);
+        if is_pending(&self.cluster.state) {
+            // Only rows that never change again are lost, so that CDC neither fails nor restores them.
+            self.target.rows.retain(|key, txn| {
+                let is_in_table = (table_of(*key, &self.tables) == KEYLESS_TABLE) == is_keyless;
+                txn.0.is_multiple_of(2) || !is_in_table || !is_in_range(*key, &keys)
+            });
+        }
     }
 
     fn request_resync(&mut self) {

@@ -10,7 +10,7 @@ use common::control::cluster_observations::ClusterView;
 use common::control::failure_detector::FailureDetector;
 use common::protocol::lease::Lease;
 use common::protocol::messages::WorkerReport;
-use common::state::{Command, Entry, State};
+use common::state::{Command, Entry, ExtendedCommand, State};
 
 use crate::injected_bugs::{Bug, BugSet};
 
@@ -149,7 +149,7 @@ pub struct ModelCluster {
     pub blocked_links: BTreeSet<(usize, usize)>,
     /// The state that results from applying the Raft log.
     pub state: State,
-    pub log: Vec<Entry>,
+    pub log: Vec<(Millis, Vec<ExtendedCommand>)>,
     pub term: u64,
     pub leader: Option<usize>,
     elect_at: Option<u64>,
@@ -226,12 +226,21 @@ impl ModelCluster {
 
     /// Appends an entry, applies it on all nodes at once and returns any invariant violations.
     /// Follower lag is not externally observable.
-    pub fn append(&mut self, mut entry: Entry) -> Vec<String> {
-        self.log.push(entry.clone());
+    pub fn append(&mut self, entry: Entry) -> Vec<String> {
+        let commands = entry.commands.into_iter().map(ExtendedCommand::from);
+        self.append_extended(entry.at, commands.collect())
+    }
+
+    pub fn append_extended(
+        &mut self,
+        mut at: Millis,
+        commands: Vec<ExtendedCommand>,
+    ) -> Vec<String> {
+        self.log.push((at, commands.clone()));
         if self.bugs.has(Bug::ClockInApply) {
-            entry.at.0 += 1;
+            at.0 += 1;
         }
-        self.state.apply_entry(entry);
+        self.state.apply_commands(at, commands);
         let broken = self.state.check();
         broken
             .iter()

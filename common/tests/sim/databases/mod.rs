@@ -4,6 +4,6 @@ pub(crate) mod faulty_connection;
 pub(crate) mod source_change_log;
 pub(crate) mod source_rows;
 pub(crate) mod source_servers;
-mod target_cdc;
+pub(crate) mod target_cdc;
 pub(crate) mod target_dialects;
 pub(crate) mod target_model;

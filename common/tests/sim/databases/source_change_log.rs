@@ -4,7 +4,7 @@
 //! In some runs, one row of the first table changes without a change log entry, as with a dropped
 //! table partition or a session with logging disabled.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::protocol::lease::Lease;
 use common::schema::WriteCounters;
@@ -23,6 +23,10 @@ pub struct SourceLog {
     pub retained: bool,
     /// Whether servers fail over and lose their log. Only such runs model rows, in all tables.
     pub has_incidents: bool,
+    /// Whether the job spools the log while it applies no changes.
+    pub spools: bool,
+    /// The positions of changes that CDC cannot apply, such as statements in a binlog.
+    pub unusable: BTreeSet<u64>,
     pub servers: SourceServers,
     /// Time at which a row of the first partition changes without a change log entry.
     pub unlogged_write_at: Option<u64>,
@@ -40,6 +44,7 @@ impl SourceLog {
         let happens = following != CdcMode::Off && hash & 1 == 1 && !has_incidents;
         SourceLog {
             has_incidents,
+            spools: has_incidents && hash & 1 == 1,
             unlogged_write_at: happens.then_some(hash / 2 % 30_000),
             ..SourceLog::default()
         }

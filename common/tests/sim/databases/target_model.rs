@@ -8,9 +8,11 @@ use std::collections::BTreeMap;
 
 use common::base::error_code::Code;
 use common::base::id::PartitionNo;
+use common::cdc::Checkpoint;
 use common::protocol::lease::{Epoch, WorkUnit};
 
 use super::source_servers::Rows;
+use super::target_cdc::Spool;
 pub use super::target_dialects::TargetDialect;
 use crate::injected_bugs::{Bug, BugSet};
 
@@ -31,7 +33,7 @@ pub enum TargetError {
     Gone,
     /// The fence holds a different epoch.
     Fenced(Epoch),
-    /// The work unit met a permanent error on the source instead.
+    /// The work unit met a permanent error, usually on the source.
     Source(Code),
 }
 
@@ -116,6 +118,14 @@ pub struct ModelTarget {
     pub rows: Rows,
     /// Those that each partition transaction has loaded.
     pub loaded_rows: BTreeMap<Txn, Rows>,
+    /// The source position at which each partition transaction has read them.
+    pub loaded_at: BTreeMap<Txn, u64>,
+    /// The contents of the checkpoint other than its position.
+    pub table_states: Checkpoint,
+    pub spool: Spool,
+    pub has_unique_index: bool,
+    /// The invariants that the commits since the last check have violated.
+    pub violations: Vec<String>,
 }
 
 impl ModelTarget {
@@ -145,6 +155,11 @@ impl ModelTarget {
             resynced_at: None,
             rows: Rows::new(),
             loaded_rows: BTreeMap::new(),
+            loaded_at: BTreeMap::new(),
+            table_states: Checkpoint::default(),
+            spool: Spool::new(),
+            has_unique_index: false,
+            violations: Vec::new(),
         }
     }
 

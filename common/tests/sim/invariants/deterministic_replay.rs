@@ -6,8 +6,8 @@ use crate::event_loop::Simulation;
 
 pub fn check(world: &Simulation) -> Option<String> {
     let mut state = State::default();
-    for entry in &world.cluster.log {
-        state.apply_entry(entry.clone());
+    for (at, commands) in &world.cluster.log {
+        state.apply_commands(*at, commands.clone());
     }
     (state != world.cluster.state)
         .then(|| "replay: replaying the Raft log produces a different state".to_owned())

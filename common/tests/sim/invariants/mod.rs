@@ -1,6 +1,7 @@
 //! The invariants of the simulation, one per module. Each checker observes the system from outside,
 //! through the Raft log and the target's rows and transactions.
 
+pub(crate) mod changes_accepted;
 mod changes_applied_once;
 mod commit_decision_stable;
 mod completed_has_all_rows;
@@ -21,7 +22,7 @@ pub use self::liveness::describe_stuck_job;
 use crate::event_loop::Simulation;
 
 pub fn check_after_step(world: &mut Simulation) -> Vec<String> {
-    let mut broken = Vec::new();
+    let mut broken = std::mem::take(&mut world.target.violations);
     broken.extend(worker_slot_limit::check(world));
     broken.extend(changes_applied_once::check(world));
     let seen = std::mem::replace(

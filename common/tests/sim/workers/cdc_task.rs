@@ -2,14 +2,18 @@
 //! transactions from there. Each batch commits together with the new checkpoint.
 
 use common::base::id::{TableNo, TaskNo};
-use common::cdc::{Checkpoint, LogOrder, Position, StartPosition};
+use common::cdc::{
+    Checkpoint, LogOrder, Position, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
+};
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
 use common::protocol::task::{CdcStopPoint, TaskResult};
 
 use super::task_unit::SourceContext;
 use crate::databases::faulty_connection::TargetConnection;
-use crate::databases::source_servers::Rows;
-use crate::databases::target_model::{SessionId, TargetError, TargetResult};
+use crate::databases::source_rows::{KEYLESS_TABLE, table_of};
+use crate::databases::source_servers::key_of;
+use crate::databases::target_cdc::{ChangeBatch, SPOOL_LANE};
+use crate::databases::target_model::{ModelTarget, SessionId, TargetError, TargetResult};
 use crate::injected_bugs::Bug;
 
 /// Returns the fence key of a lane. CDC uses lane 0. No real task has these numbers.
@@ -18,12 +22,12 @@ pub fn lane_fence(lane: u32) -> WorkUnit {
 }
 
 /// The progress of a modeled CDC task.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct CdcTask {
     log_end_at_start: Option<u64>,
-    committed: u64,
-    /// Position up to which changes are applied in the open transaction, and the rows they write.
-    uncommitted: Option<(u64, Rows)>,
+    committed: Checkpoint,
+    /// The changes that are applied in the open transaction.
+    uncommitted: Option<ChangeBatch>,
 }
 
 pub fn position(at: u64) -> Position {
@@ -72,66 +76,106 @@ impl CdcTask {
         wire: &mut TargetConnection,
         session: SessionId,
         lease: Lease,
-        (from, to): (&StartPosition, CdcStopPoint),
+        (from, to, apart): (&StartPosition, CdcStopPoint, &UnreplicatedTables),
         source: &mut SourceContext,
     ) -> TargetResult<Option<TaskResult>> {
         let fence = fencing_token(lease);
-        if let Some((until, rows)) = self.uncommitted.take() {
-            let range = (self.committed, until);
-            wire.execute(session, |t| t.commit_changes(session, fence, range, rows))?;
-            self.committed = until;
+        if let Some(batch) = self.uncommitted.take() {
+            wire.execute(session, |t| {
+                t.commit_changes(session, fence, &batch, source.tables)
+            })?;
+            self.committed = batch.checkpoint;
             return Ok(None);
         }
         let servers = &mut source.log.servers;
         servers.confirm(source.pin.server)?;
         let log_end = servers.end(wire.now);
         let Some(end) = self.log_end_at_start else {
-            self.begin(wire, session, fence, from, log_end)?;
+            take_fence(wire, session, lane_fence(0), fence)?;
+            if source.log.spools {
+                take_fence(wire, session, lane_fence(SPOOL_LANE), fence)?;
+            }
+            self.committed = wire.execute(session, |t| t.read_checkpoint(session, from))?;
+            if !apart.is_empty() {
+                self.committed.apart.merge(apart);
+                wire.execute(session, |t| {
+                    t.write_checkpoint(session, Some(fence), &self.committed)
+                })?;
+            }
+            if wire.target.bugs.has(Bug::FollowsFromNow) {
+                self.committed.position = position(log_end);
+            }
+            self.log_end_at_start = Some(log_end);
             return Ok(None);
         };
         let end = match to {
+            // The leader learns of a stale table only from the result.
+            CdcStopPoint::Open if self.committed.apart.aside.len() > apart.aside.len() => {
+                return Ok(Some(self.result()));
+            }
             CdcStopPoint::Open => log_end,
             CdcStopPoint::EndOfCopy | CdcStopPoint::Now | CdcStopPoint::BeforeCutover => end,
         };
-        if servers.check_retained(self.committed).is_err() && wire.target.bugs.has(Bug::SkipsGap) {
+        let (at, spooled) = (self.committed.position.order.1, wire.target.spool_end());
+        if servers.check_retained(at.max(spooled)).is_err() && wire.target.bugs.has(Bug::SkipsGap) {
             servers.retained_after = servers.retained_after.min(log_end);
-            self.committed = servers.retained_after;
+            self.committed.position = position(servers.retained_after);
+            return Ok(None);
         }
-        servers.check_retained(self.committed)?;
-        if self.committed < end {
-            let until = end.min(self.committed + wire.rng.between(1, 3));
-            let at = self.committed;
+        servers.check_retained(at.max(spooled))?;
+        if at < end {
+            let until = end.min(at + wire.rng.between(1, 3));
             wire.execute(session, |t| t.apply_changes(session, at, until))?;
-            self.uncommitted = Some((until, servers.rows(servers.current(), at, until)));
+            self.uncommitted = Some(self.read_batch(wire.target, source, until, to));
             return Ok(None);
         }
         Ok((to != CdcStopPoint::Open).then(|| self.result()))
     }
 
-    fn begin(
-        &mut self,
-        wire: &mut TargetConnection,
-        session: SessionId,
-        fence: Epoch,
-        from: &StartPosition,
-        end: u64,
-    ) -> TargetResult<()> {
-        take_fence(wire, session, lane_fence(0), fence)?;
-        let checkpoint = wire.execute(session, |t| t.read_checkpoint(session))?;
-        self.committed = if wire.target.bugs.has(Bug::FollowsFromNow) {
-            end
-        } else {
-            checkpoint.unwrap_or(from.position.order.1)
-        };
-        self.log_end_at_start = Some(end);
-        Ok(())
+    /// Reads the changes up to `until`, from the spool as far as it reaches.
+    fn read_batch(
+        &self,
+        target: &ModelTarget,
+        source: &SourceContext,
+        until: u64,
+        to: CdcStopPoint,
+    ) -> ChangeBatch {
+        let (servers, mut checkpoint) = (&source.log.servers, self.committed.clone());
+        let (from, mut changes) = (checkpoint.position.order.1, Vec::new());
+        let snapshot = target.keyless_snapshot(&checkpoint, source.tables);
+        for at in (from + 1..=until).filter(|_| source.log.has_incidents) {
+            let table = table_of(key_of(at), source.tables);
+            if checkpoint.apart.aside.contains_key(&table)
+                || checkpoint
+                    .since
+                    .get(&table)
+                    .is_some_and(|since| at <= since.1)
+            {
+                continue;
+            }
+            if source.log.unusable.contains(&at) {
+                let stale = TableSuspension::stale(StaleCause::UnusableEvent, "simulated");
+                checkpoint.apart.aside.insert(table, stale);
+            } else if table != KEYLESS_TABLE || Some(at) > snapshot {
+                let logged = Some(servers.transaction(servers.current(), at));
+                changes.extend(target.spool.get(&at).copied().unwrap_or(logged));
+            }
+        }
+        checkpoint.position = position(until);
+        checkpoint.since.retain(|_, since| since.1 > until);
+        ChangeBatch {
+            from,
+            changes,
+            displaces: to == CdcStopPoint::EndOfCopy
+                && checkpoint.resynced.iter().any(|it| it.has_unique_indexes)
+                && !target.bugs.has(Bug::NoDisplacement),
+            checkpoint,
+        }
     }
 
     fn result(&self) -> TaskResult {
-        TaskResult::Followed(Box::new(Checkpoint {
-            position: position(self.committed),
-            touched: [TableNo(1)].into(),
-            ..Checkpoint::default()
-        }))
+        let mut checkpoint = Box::new(self.committed.clone());
+        checkpoint.touched.insert(TableNo(1));
+        TaskResult::Followed(checkpoint)
     }
 }

@@ -165,6 +165,9 @@ impl CopyUnit {
             servers.confirm(source.pin.server)?;
             let rows = servers.read(wire.now, |key| partition_of(key, source.tables.len()) == no);
             wire.target.loaded_rows.insert(self.txn, rows);
+            wire.target
+                .loaded_at
+                .insert(self.txn, servers.end(wire.now));
             self.read_until = Some(servers.end(wire.now));
         }
         Ok(())

@@ -73,6 +73,7 @@ impl Simulation {
             source_up: self.source_up,
             pin: unit.pin,
             log: &mut self.log,
+            state: &self.cluster.state,
         };
         let step = match &mut unit.work {
             _ if overdue => StepResult::Ended(super::copy_unit::UnitEnd::Said(failed(

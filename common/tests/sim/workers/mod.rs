@@ -5,4 +5,5 @@ mod copy_unit;
 mod lifecycle;
 pub(crate) mod process;
 mod recovery_task;
+mod spool_task;
 mod task_unit;

@@ -13,11 +13,13 @@ use common::protocol::task::{
 };
 use common::row::digest::Digest;
 use common::schema::WriteCounters;
+use common::state::State;
 
 use super::cdc_task::{self, CdcTask};
 use super::copy_unit::{StepResult, UnitEnd, failed, source_failed};
 use super::process::SourcePin;
-use super::recovery_task::{self, RecoveryTask};
+use super::recovery_task::RecoveryTask;
+use super::spool_task::SpoolTask;
 use crate::databases::faulty_connection::TargetConnection;
 use crate::databases::source_change_log::SourceLog;
 use crate::databases::target_model::{SessionId, TargetError, TargetResult, Txn};
@@ -29,8 +31,11 @@ use crate::job_fixture;
 pub struct TaskUnit {
     lease: Lease,
     kind: TaskKind,
-    cdc: CdcTask,
-    recovery: RecoveryTask,
+    cdc: Box<CdcTask>,
+    recovery: Box<RecoveryTask>,
+    spool: SpoolTask,
+    /// The results of the members of a batch that have finished.
+    results: Vec<TaskResult>,
     session: Option<SessionId>,
     /// Number of partitions that a resolve task has finished.
     resolved: usize,
@@ -52,6 +57,8 @@ pub struct SourceContext<'a> {
     pub source_up: bool,
     pub pin: SourcePin,
     pub log: &'a mut SourceLog,
+    /// The state from which the leader answers a request for the job's context.
+    pub state: &'a State,
 }
 
 impl TaskUnit {
@@ -59,8 +66,10 @@ impl TaskUnit {
         TaskUnit {
             lease,
             kind,
-            cdc: CdcTask::default(),
-            recovery: RecoveryTask::default(),
+            cdc: Box::default(),
+            recovery: Box::default(),
+            spool: SpoolTask::default(),
+            results: Vec::new(),
             session: None,
             resolved: 0,
             remaining_ms: work_ms,
@@ -87,7 +96,9 @@ impl TaskUnit {
         lease_valid: bool,
         source: SourceContext<'_>,
     ) -> StepResult {
-        if source.log.has_incidents && (self.cdc.is_writing() || self.recovery.is_writing()) {
+        if source.log.has_incidents
+            && (self.cdc.is_writing() || self.recovery.is_writing() || self.spool.is_writing())
+        {
             // A write that was sent may be delayed, and stopping the task does not recall it.
             let delay_ms = wire.rng.below(WRITE_DELAY_MS_MAX) * u64::from(wire.rng.chance(250));
             let arrives_at = *self.write_arrives_at.get_or_insert(wire.now + delay_ms);
@@ -200,11 +211,14 @@ impl TaskUnit {
         let TaskKind::Batch(members) = self.kind.clone() else {
             return self.run_task(self.kind.clone(), wire, session, &mut source);
         };
-        let mut results = Vec::new();
-        for member in members {
-            results.extend(self.run_task(member, wire, session, &mut source)?);
+        while let Some(member) = members.get(self.results.len()) {
+            let Some(result) = self.run_task(member.clone(), wire, session, &mut source)? else {
+                return Ok(None);
+            };
+            self.results.push(result);
+            *self.recovery = RecoveryTask::default();
         }
-        Ok(Some(TaskResult::Batch(results)))
+        Ok(Some(TaskResult::Batch(std::mem::take(&mut self.results))))
     }
 
     /// Performs the task after its simulated duration. Returns `None` if more steps are needed.
@@ -215,17 +229,22 @@ impl TaskUnit {
         session: SessionId,
         source: &mut SourceContext<'_>,
     ) -> TargetResult<Option<TaskResult>> {
-        let (lease, checkpoint) = (self.lease, wire.target.checkpoint);
+        let lease = self.lease;
         match &kind {
-            TaskKind::Follow { from, to, .. } => {
-                self.cdc.step(wire, session, lease, (from, *to), source)
-            }
+            TaskKind::Follow {
+                from, to, apart, ..
+            } => self
+                .cdc
+                .step(wire, session, lease, (from, *to, apart), source),
             TaskKind::FailOver(task) => {
                 self.recovery
                     .fail_over((wire, session, lease), task, source)
             }
             TaskKind::Resync(task) => self.recovery.resync((wire, session, lease), task, source),
-            TaskKind::RetainLog(task) => recovery_task::watch_log(task, checkpoint, source),
+            TaskKind::RetainLog(task) => self
+                .spool
+                .step((wire, session, lease), task, source)
+                .map(|()| None),
             _ => self.run_simple_task(kind, wire, session, source),
         }
     }
