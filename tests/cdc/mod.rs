@@ -30,5 +30,6 @@ mod resync;
 mod row_changes;
 mod schema_changes;
 mod source_lifecycle;
+mod sync_definitions;
 mod synchronous_replication;
 mod unsupported_sources;

@@ -66,27 +66,9 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "read rejected|restored rows",
     },
     KnownBug {
-        summary: "a resync does not restore the keys and tables that a target failover lost",
-        trigger: "lagging-replica target-failover",
-        example: "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
-        symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a cascade from another database reaches neither the target nor a backup",
-        trigger: "from-mariadb external-parent follow|apply|backup",
-        example: "mariadb mariadb follow external-parent",
-        symptoms: "ST6001|rows|restored rows",
-    },
-    KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",
-        symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a job that adopts an unfinished target omits its views and row-level security",
-        trigger: "adopt same-engine view|row-security|grants|random-tables",
-        example: "postgres postgres follow row-security adopt",
         symptoms: "definitions",
     },
     KnownBug {

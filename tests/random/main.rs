@@ -280,6 +280,8 @@ fn fixed_bugs_stay_fixed() {
     let outlines = [
         "postgres postgres copy superuser grants default-privileges",
         "postgres postgres follow row-security default-privileges",
+        "postgres postgres follow row-security adopt",
+        "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
         "sqlite mariadb follow stock-target cutover",
         "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",

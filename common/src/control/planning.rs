@@ -166,6 +166,9 @@ impl PlanningInput {
         if let Some(forward) = &self.followed {
             plan.inherit_deferred_tables(forward)?;
         }
+        if let Some(parent) = self.parent.as_ref().filter(|_| self.spec.shares_tables()) {
+            plan.check_added_claims(&self.spec, parent)?;
+        }
         if plan.follow == FollowMode::Live && self.spec.reload.is_none() {
             plan.note_exclusive_tables(&self.spec);
         }

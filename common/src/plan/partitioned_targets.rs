@@ -23,12 +23,13 @@ pub(super) fn mark(
     others: &[TablePlan],
     spec: &JobSpec,
 ) {
-    if spec.makes_tables() {
+    if spec.staging().is_some() {
         return;
     }
     let earlier = others.iter().filter(|table| table.has_partitioned_target());
     let roots: BTreeSet<TableRef> = existing
         .iter()
+        .filter(|_| !spec.makes_tables())
         .flat_map(|existing| &existing.tables)
         .chain(earlier.map(|table| &table.target))
         .filter(|table| table.member == Some(PartitionRole::Root))

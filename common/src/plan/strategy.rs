@@ -8,6 +8,7 @@ use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
 use crate::schema::Catalog;
 use crate::schema::log_gap::LogGap;
+use crate::spec::job::JobSpec;
 
 /// How a plan's work is divided into partitions and tasks.
 ///
@@ -60,6 +61,11 @@ pub struct PlanStrategy {
 }
 
 impl PlanStrategy {
+    /// Returns whether the job creates the views, triggers and other objects that its target lacks.
+    pub fn creates_objects(&self, spec: &JobSpec) -> bool {
+        spec.migrates_objects() || (spec.adopt && self.syncs_tables)
+    }
+
     /// Returns the strategy of a new plan for a cluster with `slots` slots.
     pub fn current(slots: u32) -> PlanStrategy {
         PlanStrategy {

@@ -238,7 +238,7 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
     let mut tasks = job.tasks().map(|(_, task)| &task.kind);
     if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
         notes.push(
-            "reloaded tables were recreated by the job: columns and indexes that existed only \
+            "in any table that a reload replaced, the columns and indexes that existed only \
              on the target were dropped"
                 .to_owned(),
         );
@@ -329,12 +329,16 @@ fn kept_table_note(job: &Job, table: &TablePlan) -> String {
 
 /// Returns the note for a table that was created on the source after the job was planned.
 fn new_table_note(job: &Job, table: &str) -> String {
+    let is_added = job.spec.has_added_tables && job.spec.include.iter().any(|it| it == table);
+    if is_added && !job.not_reloaded.contains_key(table) {
+        return format!("{table} was added to the job and is not copied yet");
+    }
     let state = match job.not_reloaded.get(table) {
         Some(failure) => format!("could not be copied: {}", failure.what),
         None => "is not copied".to_owned(),
     };
     let command = job.retry_reload_action(table).render(RunMode::Cluster);
-    let remedy = if job.spec.shares_tables() {
+    let remedy = if job.spec.shares_tables() && !job.syncs_tables() {
         "copy it with a separate job".to_owned()
     } else if job.not_reloaded.contains_key(table) {
         format!("fix the cause, then run `{command}`")

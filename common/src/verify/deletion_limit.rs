@@ -9,7 +9,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::limits::{DELETED_PERCENT_MAX, DELETED_ROWS_MAX};
 use crate::plan::TablePlan;
 use crate::schema::table_hierarchy;
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, exact_pattern};
 
 /// The number of tables that a refusal names.
 const LISTED_TABLES_MAX: usize = 10;
@@ -115,8 +115,22 @@ pub(crate) fn check_adoption<'a>(
     tables: impl Iterator<Item = (&'a TablePlan, PlannedChanges)>,
 ) -> Result<(), Failure> {
     let mut total = PlannedChanges::default();
-    for (_, changes) in tables.filter(|(table, _)| !table.has_incomparable_column()) {
-        total.merge(changes);
+    for (table, changes) in tables {
+        // Unless the user named an added table, the target's table may be an unrelated one.
+        let pattern = exact_pattern(&table.source.full_name());
+        let is_unnamed = spec.reload.iter().any(|it| !it.within.contains(&pattern));
+        let lost = changes.deleted + changes.overwritten;
+        let is_unknown = table.has_incomparable_column() && changes.target_rows > 0;
+        if is_unnamed && (lost > 0 || is_unknown) {
+            let what = format!(
+                "the target already has its own table {}, with rows that the source lacks",
+                table.target.full_name()
+            );
+            return Err(refusal(spec, what));
+        }
+        if !table.has_incomparable_column() {
+            total.merge(changes);
+        }
     }
     let (lost, rows) = (total.deleted + total.overwritten, total.target_rows);
     if lost <= DELETED_ROWS_MAX.max(rows / 2) {

@@ -111,7 +111,8 @@ pub(super) async fn check(
     (engine, to): (Engine, Engine),
     spec: &JobSpec,
 ) -> Option<Check> {
-    let creates = spec.purpose.is_migration() && spec.reload.is_none() && !spec.has_rows();
+    let creates =
+        spec.purpose.is_migration() && spec.reload.is_none() && (spec.adopt || !spec.has_rows());
     if !spec.grants || !creates || spec.target.is_archive() {
         return None;
     }

@@ -22,7 +22,7 @@ const SHARED_KEYS: &str = "shared-keys";
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
     spec.purpose.is_migration()
-        && spec.reload.is_none()
+        && spec.staging().is_none()
         && spec.reverse.is_none()
         && !spec.target.is_archive()
         && (spec.shares_tables() || is_exposed)

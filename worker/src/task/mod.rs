@@ -335,7 +335,7 @@ fn is_plan_revised(job: &LoadedJob) -> bool {
 
 /// Redirects the plan of a reload job to its staging tables. Other jobs are returned unchanged.
 fn with_staging_tables(job: Arc<LoadedJob>) -> Arc<LoadedJob> {
-    let (Some(reload), None) = (&job.spec.reload, &job.own_tables) else {
+    let (Some(reload), None) = (job.spec.staging(), &job.own_tables) else {
         return job;
     };
     Arc::new(job.with_derived_plan(&TablePlans::new(), |plan| {

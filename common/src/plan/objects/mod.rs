@@ -98,13 +98,13 @@ pub(super) fn plan_objects(
         .map(|table| (&table.source, exists(&table.target)));
     let sources = source_objects(plan, spec, objects, tables);
     plan.ported = sources.into_iter().map(PortedObject::planned).collect();
-    plan.strategy.ports_objects = spec.migrates_objects();
+    plan.strategy.ports_objects = plan.strategy.creates_objects(spec);
     let Porting { steps, mut omitted } = port_objects(plan, spec);
     for step in steps {
         let adopted = "the job creates no objects on a target that was loaded separately";
         let reason = step
             .withheld
-            .or((!spec.migrates_objects()).then_some(adopted));
+            .or((!plan.strategy.ports_objects).then_some(adopted));
         omitted.extend(reason.map(|reason| ObjectStatus::omitted(&step.object.source, reason)));
     }
     record_states(plan, omitted);

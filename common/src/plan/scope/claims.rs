@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::error_code::{Code, Failure};
 use crate::plan::Plan;
 use crate::plan::partitioner::TableSplit;
 use crate::schema::{Catalog, ObjectStage, SchemaObject};
@@ -55,6 +56,27 @@ impl Plan {
             self.strategy.shared_tables.insert(name);
         }
         self.tables = tables;
+    }
+
+    /// Fails if this plan's tables cannot be added to the append with the plan `parent`.
+    pub(crate) fn check_added_claims(&self, spec: &JobSpec, parent: &Plan) -> Result<(), Failure> {
+        let needs_filter = parent.identifies_copied_rows(spec);
+        for table in &self.tables {
+            let name = table.source.full_name();
+            let is_claimed = self.strategy.claimed_tables.contains(&name);
+            let reason = if needs_filter && !(is_claimed && table.has_filter()) {
+                "no row filter identifies the job's rows in it, as in the job's other tables"
+            } else if !is_claimed && table.change_key().is_empty() {
+                "it has no key, and its target rows may be those of an interrupted attempt"
+            } else {
+                continue;
+            };
+            let what = format!("table {name} cannot be added to an append, because {reason}");
+            return Err(
+                Failure::new(Code::TargetNotEmpty, what).fix("copy the table with a separate job")
+            );
+        }
+        Ok(())
     }
 
     /// Gives a verification the scope of the migration that wrote its target.

@@ -106,7 +106,9 @@ impl JobSpec {
         if !self.purpose.is_migration() {
             return vec![format!("{goal}, add {flag}")];
         }
-        let request = format!("sterna resync -j {} {flag}", self.name);
+        let parent = self.name.split_once('/').filter(|_| self.reload.is_some());
+        let name = parent.map_or(self.name.as_str(), |(name, _)| name);
+        let request = format!("sterna resync -j {name} {flag}");
         if self.reverse.is_some() {
             return vec![format!("{goal}: {request}")];
         }

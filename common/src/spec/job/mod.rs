@@ -468,6 +468,13 @@ impl JobSpec {
         }
     }
 
+    /// Returns the reload if the job loads staging tables. Added tables may be written in place instead.
+    pub fn staging(&self) -> Option<&ReloadSpec> {
+        self.reload
+            .as_ref()
+            .filter(|_| self.target_mode != TargetMode::Append)
+    }
+
     /// Returns whether the job creates the target tables itself.
     pub fn makes_tables(&self) -> bool {
         [TargetMode::RequireEmpty, TargetMode::Recreate].contains(&self.target_mode)

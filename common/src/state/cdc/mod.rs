@@ -1,5 +1,6 @@
 //! State transitions of change data capture (CDC): replication, reloads and source failover.
 
+mod added_tables;
 mod log_retention;
 pub(super) mod recovery_state;
 mod replication_lifecycle;

@@ -312,7 +312,12 @@ impl Job {
         let swapped = { self.live_tasks() }.any(|task| matches!(task.kind, TaskKind::Join(_)));
         let altered =
             { self.followed.as_ref() }.is_some_and(|checkpoint| !checkpoint.altered.is_empty());
-        let may_have_new = altered && !self.has_legacy_plan() && self.spec.migrates_objects();
+        let may_have_new = altered
+            && !self.has_legacy_plan()
+            && self
+                .plan
+                .iter()
+                .any(|plan| plan.strategy.creates_objects(&self.spec));
         // The foreign keys were waiting for a table that has been dropped, excluded or synced.
         let has_synced = self.syncs_tables() && self.resync.is_some();
         let waited = (has_synced || !self.apart.aside.is_empty())
@@ -338,10 +343,12 @@ impl Job {
         self.tasks.len() > before
     }
 
-    /// Adds the tasks that create non-table objects, unless another tool loaded the target and so
-    /// created them.
+    /// Adds the tasks that create non-table objects, unless the job only applies changes.
     pub(crate) fn add_final_objects(&mut self) -> bool {
-        self.spec.migrates_objects() && self.add_objects()
+        self.plan
+            .iter()
+            .any(|plan| plan.strategy.creates_objects(&self.spec))
+            && self.add_objects()
     }
 
     fn has_follow(&self, to: CdcStopPoint) -> bool {

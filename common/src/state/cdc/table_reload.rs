@@ -17,7 +17,7 @@ use crate::plan::partitioner::TableSplit;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
-use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
+use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, exact_pattern};
 use crate::state::table::transition::TableEvent;
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
@@ -49,7 +49,7 @@ impl State {
             let what = "tables of a backup cannot be reloaded; create a new backup instead";
             return refused(what.to_owned());
         }
-        if job.spec.shares_tables() {
+        if job.spec.shares_tables() && !tables.iter().all(|it| job.adds_tables(it)) {
             return Err(Rejected::Refused(Job::shared_table_failure()));
         }
         if job.intent == Intent::Cancel || job.ending.is_some() {
@@ -110,8 +110,12 @@ impl State {
         job.queue_automatic_reloads();
         if job.spec.shares_tables() {
             for pattern in std::mem::take(&mut job.to_reload) {
-                job.not_reloaded
-                    .insert(unescape_pattern(&pattern), Job::shared_table_failure());
+                if job.adds_tables(&pattern) {
+                    job.to_reload.insert(pattern);
+                } else {
+                    job.not_reloaded
+                        .insert(unescape_pattern(&pattern), Job::shared_table_failure());
+                }
             }
         }
         if job.to_reload.is_empty() {
@@ -120,7 +124,7 @@ impl State {
         let include: Vec<String> = std::mem::take(&mut job.to_reload).into_iter().collect();
         let mut spec = JobSpec {
             include,
-            target_mode: TargetMode::RequireEmpty,
+            target_mode: job.reload_target_mode(),
             follow: FollowMode::Live,
             drift: DriftMode::Stop,
             from: None,
@@ -291,6 +295,7 @@ impl State {
         job.rewrite
             .unrepaired_tables
             .retain(|no| suspended.contains_key(no));
+        self.inherit_from_reload(id, join.job);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);
     }

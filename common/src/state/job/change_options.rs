@@ -114,7 +114,7 @@ impl Job {
     }
 
     /// Returns the planned tables that the include patterns `include` select.
-    fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
+    pub(crate) fn planned_tables_matching(&self, include: &[String]) -> BTreeSet<String> {
         let spec = JobSpec {
             include: include.to_vec(),
             ..self.spec.clone()
@@ -178,7 +178,9 @@ impl Job {
     /// `--drift apply`, which finds the new ones; reloading that pattern would copy all of them.
     fn allows_new_includes(&self, spec: &JobSpec) -> bool {
         let (old, added) = (&self.spec, self.added_patterns(spec));
-        let is_own = old.reload.is_none() && old.reverse.is_none() && old.makes_tables();
+        let is_own = old.reload.is_none()
+            && old.reverse.is_none()
+            && (old.makes_tables() || self.syncs_tables());
         let is_live = self.is_followed() && old.follow == FollowMode::Live;
         if !is_own || !is_live || old.include.is_empty() || self.is_cutting_over() {
             return false;
@@ -266,6 +268,7 @@ impl Job {
                 grows && is_in_time && is_own && !self.is_cutting_over()
             }
             ("tables.include", _) => self.allows_new_includes(spec),
+            ("table", _) => self.only_filters_added_tables(spec),
             // A spool that exists is still replayed.
             ("follow.spool", _) => true,
             // This applies to tables that are copied or reloaded later.

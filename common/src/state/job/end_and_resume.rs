@@ -13,6 +13,7 @@ impl State {
     pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
         if self.cutover_handles_failure(id, &failure)
             || self.resync_automatically(id, &failure)
+            || self.adopt_added_tables(id, &failure)
             || self.give_up_sync_request(id, &failure)
         {
             return;

@@ -64,7 +64,7 @@ impl RewritePlan {
         self.differing.remove(&part);
     }
 
-    fn add_notes(&mut self, notes: &[String]) {
+    pub fn add_notes(&mut self, notes: &[String]) {
         if self.notes.len() < NOTES_MAX {
             self.notes.extend(notes.iter().cloned());
         }

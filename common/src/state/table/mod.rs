@@ -89,9 +89,13 @@ impl State {
             return Vec::new();
         };
         let reload = self.reload_of(id).map(|(_, reload)| reload);
-        let reloaded = reload
+        let mut reloaded = reload
             .map(|it| job.tables_reloaded_by(it))
             .unwrap_or_default();
+        // Until they are inspected, added tables are known only by their patterns.
+        if let Some(reload) = reload.filter(|it| reloaded.is_empty() && it.ending.is_none()) {
+            reloaded.extend(reload.spec.include.iter().cloned());
+        }
         let mut new = &job.apart.newcomers | &reloaded;
         let status = |no: Option<TableNo>, name: String, state: TableState| {
             let is_gone = matches!(state, TableState::Dropped | TableState::Excluded);

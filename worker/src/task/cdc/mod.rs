@@ -46,6 +46,7 @@ pub use self::apply::unique_conflicts::DisplacingApplier;
 use self::progress::CdcProgressReporter;
 use self::schema_change::backup_history::{self, ChangedTables};
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
+pub(super) use self::schema_change::enum_values::enum_values_changed;
 use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
 use self::stream_reader::BackgroundReader;
 use super::inspect::schema_drift;

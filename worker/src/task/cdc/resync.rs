@@ -173,8 +173,12 @@ async fn suspend_changed_tables(
         present
             .get(&planned.schema, &planned.name)
             .is_some_and(|now| {
-                let names = planned.columns.iter().map(|it| &it.name);
-                names.ne(now.columns.iter().map(|it| &it.name))
+                let dialect = plan.source.engine.dialect();
+                let [before, after] = [planned, now].map(|table| {
+                    let declared = table.columns.iter().filter(|it| !dialect.is_hidden(it));
+                    Vec::from_iter(declared.map(|it| it.name.clone()))
+                });
+                before != after
                     || planned.primary_key != now.primary_key
                     || start_position::has_left_log(plan.source.engine, planned, now)
                     || (!logs_cascades && cascades_differ(planned, now))

@@ -159,6 +159,7 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
         let Some(mut now) = present.remove(&planned.source.full_name()) else {
             continue;
         };
+        schema_drift::omit_unplanned_row_number(ctx, planned, &mut now);
         mapping::prepare_canonical_read(&mut now, spec, plan.source.engine, plan.target.engine);
         if plan.source.engine != plan.target.engine {
             // Planning decides which generated columns the target computes.

@@ -40,8 +40,8 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
         spec,
         plan: Some(plan),
     };
-    let migrates_grants = spec.grants && spec.migrates_objects();
-    if spec.migrates_objects() {
+    let migrates_grants = spec.grants && plan.strategy.creates_objects(spec);
+    if plan.strategy.creates_objects(spec) {
         let is_unchanged =
             step.dropped.is_empty() && checks.iter().all(schema_changes::is_unchanged);
         let objects = plan.objects.iter();

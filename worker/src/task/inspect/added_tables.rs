@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::plan::{Plan, naming};
 use common::schema::{TableRef, TableSchema};
+use common::spec::job::TargetMode;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
 
@@ -14,8 +15,8 @@ use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
-/// the target, unless the target mode permits deleting them. If the user added tables, any existing
-/// table is refused.
+/// the target, unless the target mode permits deleting them. If the job can adopt an existing
+/// table instead, the failure names that table, and the leader restarts the reload in place.
 pub async fn ensure_absent_from_target(
     ctx: &TaskContext,
     target: &dyn Connector,
@@ -43,6 +44,11 @@ pub async fn ensure_absent_from_target(
     };
     ensure_partitions_survive(target, &plan, tables).await?;
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
+    if spec.staging().is_none() {
+        return ensure_all_new(tables, &known);
+    }
+    let replaces = parent.spec.target_mode == TargetMode::Recreate && !spec.has_added_tables;
+    let adopts = plan.strategy.syncs_tables && parent.spec.reverse.is_none() && !replaces;
     let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
     let (from, to) = (plan.source.engine, plan.target.engine);
     let names: Vec<TableRef> = added
@@ -55,6 +61,7 @@ pub async fn ensure_absent_from_target(
     let existing: Vec<String> = { names.iter().zip(states) }
         .filter(|(_, state)| match state {
             TargetTableState::Absent => false,
+            _ if adopts => true,
             TargetTableState::Empty => spec.has_added_tables,
             TargetTableState::HoldsRows => spec.has_added_tables || keeps_rows,
         })
@@ -70,6 +77,7 @@ pub async fn ensure_absent_from_target(
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let fix = "drop or rename these tables on the target, and then reload them";
     error.failure.fixes.push(fix.to_owned());
+    error.failure.table = existing.first().filter(|_| adopts).cloned();
     Err(error)
 }
 
@@ -108,4 +116,19 @@ async fn ensure_partitions_survive(
 .fix("to keep the partitions, alter the table as needed and start a new job with --target-mode truncate")
 .fix("or drop the table on the target, and then reload it");
     Err(error)
+}
+
+/// A reload that works in place must not write the `known` tables of its parent job.
+fn ensure_all_new(tables: &[TableSchema], known: &BTreeSet<String>) -> Result<()> {
+    let Some(name) = tables
+        .iter()
+        .map(TableSchema::full_name)
+        .find(|it| known.contains(it))
+    else {
+        return Ok(());
+    };
+    let what = format!(
+        "the added tables exist on the target and include {name}, which the job already replicates"
+    );
+    Err(Error::permanent(Code::TargetNotEmpty, what))
 }

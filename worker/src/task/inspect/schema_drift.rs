@@ -122,6 +122,18 @@ fn other_altered_tables(
         .collect()
 }
 
+/// Removes the hidden row number from a source table unless its plan has one. A table that was added
+/// in place keeps the target's row numbers, unlike the other tables of its job.
+pub fn omit_unplanned_row_number(ctx: &TaskContext, planned: &TablePlan, now: &mut TableSchema) {
+    let is_hidden = |column: &Column| {
+        ctx.plan()
+            .is_ok_and(|plan| plan.source.engine.dialect().is_hidden(column))
+    };
+    if !planned.source.columns.iter().any(is_hidden) {
+        now.columns.retain(|column| !is_hidden(column));
+    }
+}
+
 fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
     tables.iter().map(|one| (one.full_name(), one)).collect()
 }

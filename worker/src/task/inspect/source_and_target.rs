@@ -246,11 +246,16 @@ async fn find_target_conflict(
         .collect();
     let occupied = target.writable()?.occupied(&names).await?;
     let names: Vec<String> = names.into_iter().map(|table| table.to_string()).collect();
-    Ok(if spec.has_rows() {
-        missing_tables_failure(&names, &occupied)
-    } else {
-        existing_tables_failure(&names, &occupied)
-    })
+    // An adoption creates missing tables, but a target without any is probably the wrong database.
+    Ok(
+        if spec.adopt && occupied.iter().any(|it| *it != TargetTableState::Absent) {
+            None
+        } else if spec.has_rows() {
+            missing_tables_failure(&names, &occupied)
+        } else {
+            existing_tables_failure(&names, &occupied)
+        },
+    )
 }
 
 /// Returns whether the job is the reverse replication of a job with transformation rules.
@@ -270,7 +275,7 @@ async fn existing_target_tables(
 ) -> Result<Option<(Vec<TableSchema>, Vec<SchemaObject>)>> {
     let modes = [TargetMode::Append, TargetMode::Truncate];
     let filled = modes.contains(&spec.target_mode) || spec.has_rows();
-    if !filled || spec.reload.is_some() {
+    if !filled {
         return Ok(None);
     }
     let names: BTreeSet<String> = { tables.iter() }

@@ -10,10 +10,43 @@ use connector_base::Result;
 use super::table_ddl;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::TargetTables;
 use crate::task::verify::schema_check;
 
 /// Runs a foreign key task or a batch of them, and returns the result for each table.
 pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
+    let mut tables = table_ddl::member_tables(ctx, kind)?;
+    if ctx.job.spec.adopt {
+        Box::pin(omit_adopted_keys(ctx, &mut tables)).await?;
+    }
+    create(ctx, kind, tables).await
+}
+
+/// Omits the foreign keys that the target has under another name.
+async fn omit_adopted_keys(ctx: &TaskContext, tables: &mut [TablePlan]) -> Result<()> {
+    let target = ctx.target()?;
+    let stored = TargetTables::read(&*target, &ctx.job.spec).await?;
+    for table in tables {
+        let Some(found) = stored.find(table) else {
+            continue;
+        };
+        table.target.foreign_keys.retain(|key| {
+            !found.foreign_keys.iter().any(|own| {
+                own.name != key.name
+                    && own.columns == key.columns
+                    && own.references_table == key.references_table
+            })
+        });
+    }
+    Ok(())
+}
+
+/// Like [`run`], with the definitions of the members' `tables`.
+pub(super) async fn create(
+    ctx: &TaskContext,
+    kind: &TaskKind,
+    mut tables: Vec<TablePlan>,
+) -> Result<Vec<TaskResult>> {
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
     let whole;
     let plan = if checkpoint.apart.aside.is_empty() && checkpoint.altered.is_empty() {
@@ -25,7 +58,6 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> 
     // Suspended tables may lack rows or keys, so they cannot be referenced.
     let suspended = target_schemas(plan, checkpoint.apart.aside.keys());
     let altered = target_schemas(plan, checkpoint.altered.keys());
-    let mut tables = table_ddl::member_tables(ctx, kind)?;
     let mut omitted = Vec::new();
     for table in &mut tables {
         let mut notes = remove_keys_to(table, &suspended);

@@ -71,7 +71,7 @@ async fn table_partitions(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<Tabl
 
 /// Returns the objects that an index task consults: those added since planning, on which an index
 /// may depend, and the sequence values of tables that the job did not create.
-async fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+pub(super) async fn index_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
     if ctx.plan()?.former.is_none() && ctx.job.spec.makes_tables() {
         return Ok(Vec::new());
     }

@@ -9,4 +9,5 @@ pub(super) mod port_objects;
 pub(super) mod replicate_drop_table;
 mod restricted_ddl;
 pub(super) mod saved_access;
+pub(super) mod sync_definitions;
 mod table_ddl;

@@ -9,6 +9,7 @@ use common::plan::{TablePlan, naming};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::access_limits::{AccessLimits, is_routine, row_security_removals};
 use common::schema::{SchemaObject, TableSchema};
+use common::spec::job::TargetMode;
 use connector_base::{DdlRequest, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
@@ -20,7 +21,22 @@ pub async fn run(
     tables: Vec<TablePlan>,
     objects: Vec<SchemaObject>,
 ) -> Result<TaskResult> {
-    let work = ctx.ddl_request(kind, tables, objects)?;
+    define(ctx, ctx.ddl_request(kind, tables, objects)?).await
+}
+
+/// Creates tables after the copy. The target refuses a create task as stale by then, because it can
+/// drop or empty tables. A batch in append mode cannot, and is fenced like any other DDL.
+pub async fn create_missing_tables(
+    ctx: &TaskContext,
+    tables: Vec<TablePlan>,
+    objects: Vec<SchemaObject>,
+) -> Result<()> {
+    let mut work = ctx.ddl_request(TaskKind::Batch(vec![TaskKind::Create]), tables, objects)?;
+    work.spec.target_mode = TargetMode::Append;
+    define(ctx, work).await.map(drop)
+}
+
+async fn define(ctx: &TaskContext, work: DdlRequest) -> Result<TaskResult> {
     let (plan, target) = (ctx.plan()?, ctx.target()?);
     let target = target.writable()?;
     let mut limits = AccessLimits::default();
@@ -64,10 +80,14 @@ async fn read_limits(ctx: &TaskContext, work: &DdlRequest) -> Result<AccessLimit
     let (limits, spec) = (read_privileges(ctx, work).await?, &ctx.job.spec);
     // The plan of such a job omits or renames the objects that enable row-level security.
     let needs_catalog = spec.reload.is_some()
+        || work.kind != TaskKind::Create
         || !spec.rules.is_empty()
         || !spec.schema_map.is_empty()
         || naming::default_schema_rename(spec).is_some();
-    if work.kind == TaskKind::Create && needs_catalog && !spec.has_rows() {
+    if *work.kind.first_member() == TaskKind::Create
+        && needs_catalog
+        && (spec.adopt || !spec.has_rows())
+    {
         let source = ctx.source()?.inspect(Role::Source, spec).await?;
         return Ok(limits.with_row_security(&source.objects, spec));
     }

@@ -161,7 +161,7 @@ async fn target_definitions(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
 
 /// Returns whether source and target have the same engine and flavor, so that their definitions are
 /// directly comparable.
-fn is_same_dialect(plan: &Plan) -> bool {
+pub fn is_same_dialect(plan: &Plan) -> bool {
     let (from, to) = (&plan.source, &plan.target);
     from.engine == to.engine && !flavors_differ(from, to)
 }

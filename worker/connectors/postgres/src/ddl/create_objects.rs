@@ -47,8 +47,11 @@ pub async fn create_tables_and_dependencies<'a>(
     let mut existing =
         existing_objects_for_job(&mut ddl.session, &work.spec, &work.objects).await?;
     if work.spec.reload.is_some() {
-        sync_enum_values(ddl, work, &mut existing).await?;
+        sync_enum_values(ddl, work, &mut existing, true).await?;
         accept_changed_objects(ddl, work, &mut existing).await?;
+    } else if work.spec.adopt {
+        // A rename would change rows before the adoption's safeguards have passed.
+        sync_enum_values(ddl, work, &mut existing, false).await?;
     }
     let before = objects_in_stage(work, ObjectStage::BeforeTables).map(CreateItem::Object);
     let items = before
@@ -107,6 +110,7 @@ async fn sync_enum_values(
     ddl: &mut DdlSession,
     work: &DdlRequest,
     existing: &mut ExistingObjects,
+    may_rename: bool,
 ) -> Result<()> {
     for object in work.objects.iter().filter(|object| object.kind == "type") {
         let Some(found) = existing.get_mut(&object_key(object)) else {
@@ -118,7 +122,9 @@ async fn sync_enum_values(
         if before == now {
             continue;
         }
-        if let Some(statements) = alter_enum::alter_enum_statements(before, now) {
+        if let Some(statements) = alter_enum::alter_enum_statements(before, now)
+            && (may_rename || !statements.iter().any(|sql| sql.contains(" RENAME VALUE ")))
+        {
             for statement in &statements {
                 ddl.execute(statement).await?;
             }
@@ -143,9 +149,11 @@ pub async fn ensure_no_conflicts(
         reject_kind_conflicts(&find_name_conflicts(session, objects).await?)?;
     }
     let existing = existing_objects_for_job(session, spec, objects).await?;
-    // During a reload, enum types may have gained values since the parent job created them.
-    let needs_check =
-        |object: &&SchemaObject| spec.reload.is_none() || object.stage == ObjectStage::AfterData;
+    // In a reload or adoption, enum types may have gained values since they were created.
+    let needs_check = |object: &&SchemaObject| {
+        (spec.reload.is_none() && !(spec.adopt && object.kind == "type"))
+            || object.stage == ObjectStage::AfterData
+    };
     for object in objects.iter().filter(needs_check) {
         target_object_state(object, &existing, Some(spec.target_mode))?;
     }
@@ -221,7 +229,7 @@ fn policy_roles(policy: &SchemaObject) -> Vec<&str> {
 /// on them.
 pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
     let mut existing = read_existing_objects(&mut ddl.session, &work.objects).await?;
-    sync_enum_values(ddl, work, &mut existing).await?;
+    sync_enum_values(ddl, work, &mut existing, true).await?;
     let late =
         objects_in_stage(work, ObjectStage::BeforeTables).filter(|object| can_be_postponed(object));
     let adjusted = sequences_after_copy::with_safe_sequence_values(ddl, work).await?;
@@ -242,6 +250,7 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
     }
     let items = permissive.into_iter().map(CreateItem::Object).collect();
     left.extend(create_with_retries(ddl, None, items, &existing).await?);
+    complete_adopted_views(ddl, work, &existing).await?;
     let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
     match left.into_iter().find(is_needed) {
         Some((_, error)) => Err(error),
@@ -317,12 +326,48 @@ async fn existing_objects_for_job(
     planned: &[SchemaObject],
 ) -> Result<ExistingObjects> {
     let mut existing = read_existing_objects(session, planned).await?;
-    for object in planned.iter().filter(|object| spec.leaves_alone(object)) {
-        if let Some(found) = existing.get_mut(&object_key(object)) {
+    for object in planned {
+        if let Some(found) = existing.get_mut(&object_key(object))
+            && (spec.leaves_alone(object) || is_adopted_view(spec, object, found))
+        {
             found.clone_from(&object.statements);
         }
     }
     Ok(existing)
+}
+
+/// Returns whether an adoption has `found` a view with the planned query. Its indexes and comments may
+/// differ, because a dump creates them separately.
+fn is_adopted_view(spec: &JobSpec, object: &SchemaObject, found: &[String]) -> bool {
+    let definitions = found.get(..1).zip(object.statements.get(..1));
+    spec.adopt
+        && ["view", "materialized view"].contains(&object.kind.as_str())
+        && definitions.is_some_and(|(found, planned)| is_same_definition(found, planned))
+}
+
+/// Creates the indexes and other parts that adopted views lack.
+async fn complete_adopted_views(
+    ddl: &mut DdlSession,
+    work: &DdlRequest,
+    existing: &ExistingObjects,
+) -> Result<()> {
+    const DUPLICATE_RELATION: &str = "42P07";
+    for object in &work.objects {
+        let found = existing.get(&object_key(object));
+        let Some(found) = found.filter(|found| is_adopted_view(&work.spec, object, found)) else {
+            continue;
+        };
+        for sql in object.statements[1..]
+            .iter()
+            .filter(|sql| !found.contains(sql))
+        {
+            match ddl.execute(sql).await {
+                Err(failed) if failed.sqlstate == DUPLICATE_RELATION => {}
+                result => result?,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The state of a planned object on the target.

@@ -16,18 +16,26 @@ use crate::connection::version::Feature;
 use crate::error::PgError;
 
 /// Creates the primary keys that the tables lack.
-pub async fn create_primary_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+pub async fn create_primary_keys(
+    ddl: &mut DdlSession,
+    tables: &[TablePlan],
+    is_sync: bool,
+) -> Result<()> {
     let names = sql_builder::qualified_table_names(tables, &ddl.schema);
     let query = "SELECT 1 FROM pg_catalog.pg_index WHERE indisprimary AND indrelid = t.oid";
     let existing = query_each_relation(&mut ddl.session, &names, query).await?;
     let mut statements = Vec::new();
     for (table, keys) in tables.iter().zip(existing) {
         if keys.is_empty() {
-            statements.extend(sql_builder::add_primary_key_sql(table, &ddl.schema));
+            let lost =
+                is_sync.then(|| sql_builder::restore_primary_key_sql(&table.target, &ddl.schema));
+            statements.extend(sql_builder::add_primary_key_sql(table, &ddl.schema).or(lost));
         }
     }
     let added = match (tables, statements.as_slice()) {
-        ([table], [add_key]) => moved_rows::add_key_removing_copies(ddl, table, add_key).await,
+        ([table], [add_key]) => {
+            moved_rows::add_key_removing_copies(ddl, table, add_key, is_sync).await
+        }
         _ => ddl.execute_each(&statements).await,
     };
     added.map_err(|failed| {

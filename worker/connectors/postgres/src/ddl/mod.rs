@@ -73,12 +73,16 @@ pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest, access: AccessLim
     let tables = work.task_tables()?;
     match work.kind.first_member() {
         TaskKind::Create => run_create_task(&mut ddl, &work).await,
-        TaskKind::Key { .. } => indexes::create_primary_keys(&mut ddl, tables).await,
+        TaskKind::Key { .. } => {
+            // Only a table sync sends a batch of one table.
+            let is_sync = matches!(&work.kind, TaskKind::Batch(members) if members.len() == 1);
+            indexes::create_primary_keys(&mut ddl, tables, is_sync).await
+        }
         TaskKind::EarlyIndexes { .. } => indexes::create_indexes(&mut ddl, tables).await,
         TaskKind::Index { .. } => {
             // Jobs started by an older Sterna version have no separate primary key task.
             if work.spec.target_mode != TargetMode::Append {
-                indexes::create_primary_keys(&mut ddl, tables).await?;
+                indexes::create_primary_keys(&mut ddl, tables, false).await?;
             }
             match indexes::create_indexes(&mut ddl, tables).await {
                 Err(error) if error.class == ErrorClass::Permanent => {

@@ -10,21 +10,27 @@ use crate::connection::quote::{idents, quote_literal};
 use crate::error::{PgError, UNIQUE_VIOLATION};
 
 /// Runs `add_key`, the statement that adds the table's primary key. If moved rows violate the key,
-/// keeps one copy of each and runs the statement again.
+/// keeps one copy of each and runs the statement again. In a table sync, which may find a dump that
+/// was loaded twice, it removes identical rows from any table.
 pub async fn add_key_removing_copies(
     ddl: &mut DdlSession,
     plan: &TablePlan,
     add_key: &str,
+    is_sync: bool,
 ) -> Result<(), PgError> {
+    let has_moved_rows = plan.split.reads_live_pages();
     match ddl.execute(add_key).await {
-        Err(failed) if failed.sqlstate == UNIQUE_VIOLATION && plan.split.reads_live_pages() => {}
+        Err(failed) if failed.sqlstate == UNIQUE_VIOLATION && (has_moved_rows || is_sync) => {}
         result => return result,
     }
     let name = sql_builder::qualified_table_name(&plan.target, &ddl.schema);
+    let mut same = idents(plan.target.primary_key.iter().map(String::as_str));
+    if !has_moved_rows {
+        same.push_str(", ROW(t.*)::text");
+    }
     let mut delete = format!(
         "DELETE FROM ONLY {name} WHERE ctid IN (SELECT place FROM (SELECT ctid, pg_catalog.row_number() \
-         OVER (PARTITION BY {}) FROM ONLY {name}) AS copies(place, number) WHERE number > 1)",
-        idents(plan.target.primary_key.iter().map(String::as_str))
+         OVER (PARTITION BY {same}) FROM ONLY {name} t) AS copies(place, number) WHERE number > 1)"
     );
     // A publication on the target forbids deletes until the table has a replica identity.
     let identity = format!(

@@ -141,6 +141,26 @@ pub fn add_primary_key_sql(table: &TablePlan, default_schema: &str) -> Option<St
     ))
 }
 
+/// Returns the statement that adds a lost primary key that CREATE TABLE includes. The key of a
+/// partitioned table also creates or attaches those of its partitions.
+pub fn restore_primary_key_sql(table: &TableSchema, default_schema: &str) -> String {
+    let mut lines = table
+        .native_ddl
+        .iter()
+        .flat_map(|ddl| ddl.lines())
+        .map(str::trim);
+    let native =
+        lines.find(|line| line.starts_with("CONSTRAINT ") && line.contains(" PRIMARY KEY ("));
+    let clause = native.map_or_else(
+        || primary_key_clause(table),
+        |line| line.trim_end_matches(',').to_owned(),
+    );
+    format!(
+        "ALTER TABLE {} ADD {clause}",
+        qualified_table_name(table, default_schema)
+    )
+}
+
 fn primary_key_clause(table: &TableSchema) -> String {
     let columns = table.primary_key.iter().map(String::as_str);
     format!("PRIMARY KEY ({})", idents(columns))

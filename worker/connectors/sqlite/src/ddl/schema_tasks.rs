@@ -68,7 +68,9 @@ async fn run_fenced(session: &mut SqliteSession, work: &DdlRequest) -> Result<()
         _ => {}
     }
     let unit = WorkUnit::Task(work.task).to_string();
-    if metadata_tables::raise_fence(session, &work.job, &unit, work.epoch).await? > 0 {
+    let has_run = metadata_tables::raise_fence(session, &work.job, &unit, work.epoch).await? > 0;
+    // A batch only creates what is missing, and a table sync runs several in one task.
+    if has_run && !matches!(work.kind, TaskKind::Batch(_)) {
         return Ok(());
     }
     run_statements(session, work).await?;
@@ -92,7 +94,7 @@ async fn run_statements(session: &mut SqliteSession, work: &DdlRequest) -> Resul
         }
         // During a reload, the old table holds the index names until the table swap.
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } | TaskKind::Analyze { .. }
-            if work.spec.reload.is_some() => {}
+            if work.spec.staging().is_some() => {}
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
             for table in work.task_tables()? {
                 create_indexes(session, table, work).await?;

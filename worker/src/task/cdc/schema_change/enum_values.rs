@@ -95,7 +95,7 @@ impl CdcTask<'_> {
     }
 }
 
-fn enum_values_changed(before: &TableSchema, now: &TableSchema) -> bool {
+pub fn enum_values_changed(before: &TableSchema, now: &TableSchema) -> bool {
     let is_enum = |column: &&Column| matches!(column.canonical, CanonicalType::Enum { .. });
     let mut enums = before.columns.iter().filter(is_enum);
     enums.any(|column| {

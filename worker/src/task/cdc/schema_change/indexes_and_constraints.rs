@@ -20,7 +20,7 @@ use connector_base::Result;
 
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::ApplyBuffer;
-use crate::task::inspect::table_selection;
+use crate::task::inspect::{schema_drift, table_selection};
 
 /// The reason shown for reloading a table that cannot be altered in place.
 const REDEFINED_REASON: &str = "its constraints or defaults changed";
@@ -194,17 +194,18 @@ fn find_redefined_tables(
         .collect();
     let redefined = |(no, before): (TableNo, &TablePlan)| {
         let present = present.get(&before.source.full_name())?;
+        let mut copied = TableSchema::clone(present);
+        schema_drift::omit_unplanned_row_number(ctx, before, &mut copied);
         // Column changes are handled when they appear in the change log.
         let is_followed = !buffer.checkpoint().apart.aside.contains_key(&no);
         if !is_followed
             || before.is_exempt_from_mirroring(&ctx.job.spec)
-            || !has_same_columns(&before.source, present)
+            || !has_same_columns(&before.source, &copied)
         {
             return None;
         }
         // Planning takes time in proportion to the number of tables, so avoid it if the only
         // difference is a foreign key that it would omit again.
-        let mut copied = TableSchema::clone(present);
         copied
             .foreign_keys
             .retain(|key| planned.contains(&key.references_table.to_lowercase()));
@@ -233,7 +234,8 @@ pub fn replan_table(
     let missing = || Failure::new(Code::Internal, "the job has no plan");
     let plan = ctx.job.plan.as_deref().ok_or_else(missing)?;
     let others = buffer.plans();
-    let schema = without_dangling_keys(buffer, present);
+    let mut schema = without_dangling_keys(buffer, present);
+    schema_drift::omit_unplanned_row_number(ctx, before, &mut schema);
     let catalog = Catalog {
         source: plan.source.clone(),
         target: plan.target.clone(),

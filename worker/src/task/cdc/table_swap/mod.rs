@@ -65,8 +65,10 @@ pub async fn run(ctx: &TaskContext, join: TableSwapTask) -> Result<TaskResult> {
             note = Box::pin(save_replaced_rows(ctx, &live, &job)).await?;
             catch_up_live_tables(ctx, &join, at.clone()).await;
             buffer = ApplyBuffer::open(ctx, true, &join.from, &join.apart).await?;
-            let guard = ScopeGuard::new(ctx, &join, buffer.plans(), &tables)?;
-            guard.check_unlocked().await?;
+            if job.spec.staging().is_some() {
+                let guard = ScopeGuard::new(ctx, &join, buffer.plans(), &tables)?;
+                guard.check_unlocked().await?;
+            }
             let joining = PendingSwap {
                 job: join.uid.clone(),
                 at: at.order,
@@ -97,6 +99,11 @@ async fn swap_tables<'a>(
     guard: &ScopeGuard<'_>,
 ) -> Result<ApplyBuffer<'a>> {
     fault_injection::point(Fault::JoinBeforeExchange).await?;
+    if job.spec.staging().is_none() {
+        // The tables were added in place.
+        buffer.table_editor().finish_swap(ctx, Vec::new()).await?;
+        return Ok(buffer);
+    }
     let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
     Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
     Box::pin(saved_access::save_grants(ctx)).await?;

@@ -1,0 +1,117 @@
+//! Adds tables to a running job without replacing target tables of the same name.
+//!
+//! The reload job then works in place: it adopts the target tables, or appends to them if its parent
+//! does, and joins the parent without a swap. It never covers a table that the parent has planned.
+
+use std::sync::Arc;
+
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::JobId;
+use crate::spec::job::{JobSpec, TargetMode};
+use crate::state::{Job, State};
+
+impl State {
+    /// Restarts a reload as an adoption if its inspection found that a new table exists on the
+    /// target, which the failure then names. Returns whether it did.
+    pub(crate) fn adopt_added_tables(&mut self, id: JobId, failure: &Failure) -> bool {
+        let job = &self.jobs[&id];
+        let applies = failure.code == Code::TargetNotEmpty
+            && failure.table.is_some()
+            && job.plan.is_none()
+            && job.ending.is_none();
+        let Some(parent) = job.spec.staging().filter(|_| applies).map(|it| it.of) else {
+            return false;
+        };
+        let mut spec = job.spec.clone();
+        let Some(parent) = self.jobs.get_mut(&parent) else {
+            return false;
+        };
+        let (added, planned): (Vec<String>, Vec<String>) = std::mem::take(&mut spec.include)
+            .into_iter()
+            .partition(|it| parent.adds_tables(it));
+        if added.is_empty() {
+            return false;
+        }
+        parent.to_reload.extend(planned);
+        let mut overrides = parent.extension.overrides;
+        // The user has agreed to empty the tables that the job's first patterns select.
+        overrides.allow_mass_delete |= parent.spec.is_destructive() && !spec.has_added_tables;
+        spec.include = added;
+        spec.adopt_target();
+        let job = self.existing_job(id);
+        job.extension.overrides = overrides;
+        job.apply_options(spec);
+        true
+    }
+
+    /// If job `id` is a reload, tells its parent where it has saved rows, whatever its outcome.
+    pub(crate) fn pass_on_saved_rows(&mut self, id: JobId) {
+        let job = &self.jobs[&id];
+        let Some((parent, notes)) = job
+            .spec
+            .reload
+            .as_ref()
+            .map(|it| (it.of, job.rewrite_notes()))
+        else {
+            return;
+        };
+        if let Some(parent) = self.jobs.get_mut(&parent) {
+            parent.rewrite.add_notes(&notes);
+        }
+    }
+
+    /// Gives job `id` what a reload that has joined it knows about the ownership of rows.
+    pub(super) fn inherit_from_reload(&mut self, id: JobId, reload: JobId) {
+        let reload = &self.jobs[&reload];
+        let Some(added) = reload
+            .plan
+            .clone()
+            .filter(|_| reload.spec.staging().is_none())
+        else {
+            return;
+        };
+        let job = self.existing_job(id);
+        if let Some(plan) = &mut job.plan {
+            let (own, added) = (&mut Arc::make_mut(plan).strategy, &added.strategy);
+            own.claimed_tables
+                .extend(added.claimed_tables.iter().cloned());
+            own.shared_tables
+                .extend(added.shared_tables.iter().cloned());
+            job.revision += 1;
+        }
+    }
+}
+
+impl Job {
+    /// An append never swaps tables, so its reloads are in place from the start.
+    pub(super) fn reload_target_mode(&self) -> TargetMode {
+        if self.spec.shares_tables() {
+            TargetMode::Append
+        } else {
+            TargetMode::RequireEmpty
+        }
+    }
+
+    /// Returns whether the tables that match `pattern` are new to the job and can be added in place.
+    pub(crate) fn adds_tables(&self, pattern: &str) -> bool {
+        self.syncs_tables()
+            && self
+                .planned_tables_matching(&[pattern.to_owned()])
+                .is_empty()
+    }
+
+    /// Returns whether the rules of `spec` only add row filters for tables that are not planned yet.
+    pub(crate) fn only_filters_added_tables(&self, spec: &JobSpec) -> bool {
+        let (old, planned) = (&self.spec.rules, self.planned_tables_matching(&[]));
+        let mut added = spec.rules.iter().filter(|rule| !old.contains(rule));
+        self.syncs_tables()
+            && self.spec.has_filters()
+            && spec.include != self.spec.include
+            && old.iter().all(|rule| spec.rules.contains(rule))
+            && added.all(|rule| {
+                rule.only_filters()
+                    && !planned.contains(&rule.table)
+                    && spec.include.contains(&rule.table)
+            })
+    }
+}

@@ -1,0 +1,145 @@
+//! A sync creates the definitions that the target lacks, and keeps those that only the target has.
+
+use test_support::oracle::row_diff;
+use test_support::test_env::{Database, Kind, TestEnv};
+
+const PAYER: &str = "CREATE TABLE payer (id int PRIMARY KEY, v int)";
+const BILL: &str = "CREATE TABLE bill (id int PRIMARY KEY, v int)";
+
+async fn databases(kind: Kind) -> (TestEnv, Database, Database) {
+    let lab = TestEnv::new(&[kind]).await.expect("available");
+    let source = lab.database(kind, "defined").await;
+    let target = lab.database(kind, "defined_copy").await;
+    if kind == Kind::Sqlite {
+        source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    }
+    (lab, source, target)
+}
+
+async fn assert_all(database: &Database, conditions: &[&str]) {
+    for condition in conditions {
+        let holds = database.query_bool(&format!("SELECT {condition}")).await;
+        assert_eq!(holds, Ok(true), "{condition}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adoption_completes_an_unfinished_target() {
+    let (lab, source, target) = databases(Kind::Postgres).await;
+    let dumped = [
+        "CREATE TYPE mood AS ENUM ('sad')",
+        "CREATE TABLE visit (id int NOT NULL) PARTITION BY LIST (id)",
+        "CREATE TABLE visit_rest PARTITION OF visit DEFAULT",
+        "CREATE TABLE bill (id int NOT NULL, v int, m mood)",
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) AS n FROM bill",
+    ];
+    target.exec(&dumped).await;
+    target
+        .exec(&[
+            "CREATE INDEX renamed ON bill (v)",
+            "CREATE INDEX own ON bill (v, id)",
+            "INSERT INTO bill VALUES (1), (1)",
+        ])
+        .await;
+    source.exec(&dumped).await;
+    source
+        .exec(&[
+            PAYER,
+            "ALTER TYPE mood ADD VALUE 'glad'",
+            "ALTER TABLE bill ADD PRIMARY KEY (id), ADD FOREIGN KEY (v) REFERENCES payer",
+            "CREATE INDEX by_payer ON bill (v)",
+            "CREATE INDEX by_mood ON bill (m)",
+            "ALTER TABLE visit ADD PRIMARY KEY (id)",
+            "CREATE INDEX by_count ON total (n)",
+            "INSERT INTO payer VALUES (1, 1)",
+            "INSERT INTO bill VALUES (1, 1, 'glad')",
+            "ALTER TABLE bill ENABLE ROW LEVEL SECURITY",
+            "CREATE POLICY mine ON bill USING (v = 1)",
+        ])
+        .await;
+    lab.follow_until_synced(&source, &target, &["--resync"])
+        .await;
+    assert_all(
+        &target,
+        &[
+            "relrowsecurity FROM pg_class WHERE relname = 'bill'",
+            "count(*) = 1 FROM pg_constraint WHERE contype = 'f' AND convalidated",
+        ],
+    )
+    .await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+    assert_all(
+        &target,
+        &[
+            "count(*) = 5 FROM pg_indexes WHERE tablename IN ('bill', 'total')",
+            "count(*) = 1 FROM pg_policy",
+            "n = 1 FROM total",
+            "count(*) = 2 FROM pg_indexes WHERE tablename LIKE 'visit%'",
+        ],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resync_restores_lost_definitions() {
+    for kind in [Kind::Postgres, Kind::Sqlite] {
+        let (lab, source, target) = databases(kind).await;
+        source
+            .exec(&[
+                PAYER,
+                BILL,
+                "CREATE TABLE memo (id int PRIMARY KEY, v int)",
+                "CREATE INDEX by_payer ON bill (v)",
+                "INSERT INTO payer VALUES (1, 1)",
+                "INSERT INTO memo VALUES (1, 1)",
+            ])
+            .await;
+        lab.follow_until_synced(&source, &target, &[]).await;
+        let lost = [
+            "DROP INDEX by_payer",
+            "DROP TABLE payer",
+            "ALTER TABLE memo DROP COLUMN v",
+        ];
+        target.exec(&lost).await;
+        lab.follow_until_synced(&source, &target, &["--resync"])
+            .await;
+        target.exec(&lost[..1]).await;
+        lab.follow(&source, &target, &["--complete"]).ok().await;
+        row_diff::assert_same(&source, &target, &[]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn added_table_is_written_in_place() {
+    for (mode, rows) in [("require-empty", 1), ("append", 2)] {
+        let (lab, source, target) = databases(Kind::Postgres).await;
+        source
+            .exec(&[PAYER, BILL, "INSERT INTO bill VALUES (1, 1)"])
+            .await;
+        target
+            .exec(&[
+                &format!("{BILL} PARTITION BY RANGE (id)"),
+                "CREATE TABLE own PARTITION OF bill DEFAULT",
+                "INSERT INTO bill VALUES (7, 7)",
+            ])
+            .await;
+        let args = [
+            "--target-mode",
+            mode,
+            "-t",
+            "payer",
+            "-t",
+            "bill",
+            "--complete",
+        ];
+        lab.follow_until_synced(&source, &target, &args[..4]).await;
+        lab.follow_until_synced(&source, &target, &args[..6]).await;
+        source.exec(&["UPDATE bill SET v = 2"]).await;
+        lab.follow(&source, &target, &args).ok().await;
+        assert_all(
+            &target,
+            &[&format!("count(*) = {rows} AND min(v) = 2 FROM own")],
+        )
+        .await;
+    }
+}

@@ -1,0 +1,323 @@
+//! The steps of a table sync that compare the catalogs, and create what the target lacks.
+//!
+//! They drop nothing. An index or key counts as present under any name, because another tool may have
+//! created it. A requested repair changes no table's definition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice::from_ref;
+
+use common::base::error_code::ErrorClass;
+use common::base::id::TableNo;
+use common::cdc::{DriftMode, StaleCause};
+use common::plan::TablePlan;
+use common::protocol::task::TaskKind;
+use common::schema::access_control::{AccessKind, AccessRule};
+use common::schema::access_limits::AccessLimits;
+use common::schema::{CellForm, ExistingObjects, ObjectStage, TableSchema};
+use common::verify::{SchemaDifference, schema_diff};
+use connector_base::{Result, Role, TargetTableState};
+
+use super::{create_foreign_keys, create_indexes, restricted_ddl, table_ddl};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::TargetTables;
+use crate::task::cdc::enum_values_changed;
+use crate::task::verify::schema_check;
+
+/// Creates what the rows need: enum values, tables and primary keys. Returns the tables that must be
+/// reloaded, because their target definitions cannot hold the rows.
+pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BTreeSet<TableNo>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if !is_enabled(ctx) {
+        return Ok(BTreeSet::new());
+    }
+    let tables = whole_tables(ctx, tables);
+    let mut outdated = Box::pin(sync_enum_values(ctx, &tables)).await?;
+    let names = Vec::from_iter(tables.iter().map(|no| plan.table(*no).target.place()));
+    let states = ctx.target()?.writable()?.occupied(&names).await?;
+    let (mut absent, mut empty) = (Vec::new(), Vec::new());
+    for (no, state) in tables.iter().zip(states) {
+        match state {
+            // A reload also restores the write block of the inactive side.
+            TargetTableState::Absent if spec.reverse.is_some() => _ = outdated.insert(*no),
+            TargetTableState::Absent => absent.push(plan.table(*no).definitions()),
+            TargetTableState::Empty => empty.push(*no),
+            TargetTableState::HoldsRows => {}
+        }
+    }
+    Box::pin(create_tables(ctx, absent)).await?;
+    // The other tables stay readable until the sync's safeguards have passed.
+    Box::pin(enable_row_security(ctx, &empty)).await?;
+    for (no, found) in compare_with_target(ctx, &tables).await? {
+        if found.iter().any(|it| needs_reload(ctx, no, it)) {
+            outdated.insert(no);
+        } else if plan.target.engine.facts().keys.after_rows && lacks(&found, "primary_key", "") {
+            run_ddl(
+                ctx,
+                TaskKind::Key { table: no },
+                vec![plan.table(no).definitions()],
+            )
+            .await?;
+        }
+    }
+    outdated.retain(|_| spec.makes_tables() || spec.mirrors_schema());
+    Ok(outdated)
+}
+
+/// Creates the row-level security, indexes and foreign keys that the target lacks. The tables must be
+/// consistent.
+pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()> {
+    let tables = whole_tables(ctx, tables);
+    if !is_enabled(ctx) || tables.is_empty() {
+        return Ok(());
+    }
+    Box::pin(enable_row_security(ctx, &tables)).await?;
+    let incomplete = Box::pin(find_missing_keys(ctx, &tables)).await?;
+    match Box::pin(create_keys(ctx, incomplete)).await {
+        // An index of the active side's own must not end reverse replication.
+        Err(error) if error.class == ErrorClass::Permanent && ctx.job.spec.reverse.is_some() => {
+            tracing::warn!(lease = %ctx.lease, %error, "cannot create an index or key on the inactive side");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// Staging tables are new, and the other exempt tables belong to an application.
+fn is_enabled(ctx: &TaskContext) -> bool {
+    let spec = &ctx.job.spec;
+    spec.staging().is_none() && !spec.has_fixed_tables() && spec.from.is_none()
+}
+
+fn cause(ctx: &TaskContext, table: TableNo) -> Option<StaleCause> {
+    let sync = ctx.job.extension.sync.as_ref();
+    sync.map_or(Some(StaleCause::LostPosition), |sync| sync.cause(table))
+}
+
+fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
+    tables
+        .iter()
+        .copied()
+        .filter(|no| cause(ctx, *no) != Some(StaleCause::Requested))
+        .filter(|no| {
+            ctx.job
+                .table(*no)
+                .is_some_and(|it| !it.is_exempt_from_mirroring(&ctx.job.spec))
+        })
+        .collect()
+}
+
+/// Compares the target's definitions with the plan. Omits tables that the user has partitioned, whose
+/// keys must differ.
+async fn compare_with_target(
+    ctx: &TaskContext,
+    tables: &[TableNo],
+) -> Result<Vec<(TableNo, Vec<SchemaDifference>)>> {
+    if tables.is_empty() {
+        return Ok(Vec::new());
+    }
+    let (plan, target) = (ctx.plan()?, ctx.target()?);
+    let stored = TargetTables::read(&*target, &ctx.job.spec).await?;
+    let same_dialect = schema_check::is_same_dialect(plan);
+    let compare = |no: &TableNo| {
+        let table = plan.table(*no);
+        let found = TableSchema {
+            schema: table.target.schema.clone(),
+            name: table.target.name.clone(),
+            ..stored
+                .find(table)
+                .filter(|_| !table.has_partitioned_target())?
+                .clone()
+        };
+        let existing = ExistingObjects {
+            tables: vec![found],
+            objects: Vec::new(),
+        };
+        Some((
+            *no,
+            schema_diff::diff_schemas(&plan.target, same_dialect, from_ref(table), &[], &existing),
+        ))
+    };
+    Ok(tables.iter().filter_map(compare).collect())
+}
+
+fn lacks(differences: &[SchemaDifference], kind: &str, name: &str) -> bool {
+    differences
+        .iter()
+        .any(|it| it.kind == kind && it.name == name && it.found.is_none())
+}
+
+/// A column with another definition is the user's choice, unless the target may have lost a schema
+/// change that the job applied.
+fn needs_reload(ctx: &TaskContext, table: TableNo, difference: &SchemaDifference) -> bool {
+    let spec = &ctx.job.spec;
+    let may_be_lost = spec.drift == DriftMode::Apply
+        && spec.makes_tables()
+        && cause(ctx, table) == Some(StaleCause::LostPosition);
+    match difference.kind.as_str() {
+        "column" => difference.found.is_none(),
+        "type" | "nullability" | "primary_key" => {
+            may_be_lost && difference.expected.is_some() && difference.found.is_some()
+        }
+        _ => false,
+    }
+}
+
+/// Adds the source's unlogged enum values to the target's types. Returns the tables that list the
+/// values in their own definitions instead.
+async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTreeSet<TableNo>> {
+    let plan = ctx.plan()?;
+    if !plan.source.engine.facts().objects.get_labels_unseen {
+        return Ok(BTreeSet::new());
+    }
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let present = BTreeMap::from_iter(seen.tables.iter().map(|it| (it.full_name(), it)));
+    let is_outdated = |no: &TableNo| {
+        let table = plan.table(*no);
+        let now = present.get(&table.source.full_name());
+        table.form != CellForm::Native
+            && now.is_some_and(|now| enum_values_changed(&table.source, now))
+    };
+    let outdated = tables.iter().copied().filter(is_outdated).collect();
+    // The final schema verification reports planning errors.
+    if plan.source.engine == plan.target.engine
+        && seen.objects.iter().any(|object| object.kind == "type")
+        && let Ok((now, _)) = schema_check::replan(ctx, seen)
+    {
+        let types = Vec::from_iter(now.objects.into_iter().filter(|it| it.kind == "type"));
+        ctx.run_ddl_with(TaskKind::Objects, Vec::new(), types)
+            .await?;
+    }
+    Ok(outdated)
+}
+
+/// Creates tables, and the missing objects on which they may depend.
+async fn create_tables(ctx: &TaskContext, tables: Vec<TablePlan>) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
+    let mut objects = schema_check::replan(ctx, seen)?.0.objects;
+    let existing = ctx
+        .target()?
+        .inspect(Role::Source, &ctx.job.spec)
+        .await?
+        .objects;
+    let existing = BTreeSet::from_iter(existing.into_iter().map(|it| it.title()));
+    objects.retain(|it| it.stage == ObjectStage::BeforeTables && !existing.contains(&it.title()));
+    for object in &mut objects {
+        object.optional = true;
+    }
+    restricted_ddl::create_missing_tables(ctx, tables, objects).await
+}
+
+/// Enables the source's row-level security on adopted tables. A table that the job creates has it
+/// from the start, and other tenants may use a filtered one.
+async fn enable_row_security(ctx: &TaskContext, tables: &[TableNo]) -> Result<()> {
+    let (plan, spec, target) = (ctx.plan()?, &ctx.job.spec, ctx.target()?);
+    let applies = spec.adopt && plan.source.engine == plan.target.engine && !tables.is_empty();
+    if !applies || !target.writable()?.enforces_access_limits() {
+        return Ok(());
+    }
+    let objects = [
+        ctx.source()?.inspect(Role::Source, spec).await?.objects,
+        target.inspect(Role::Source, spec).await?.objects,
+    ];
+    let [wanted, existing] = objects.map(|it| AccessLimits::default().with_row_security(&it, spec));
+    let (lexis, mut statements) = (&plan.target.engine.facts().lexis, Vec::new());
+    for table in tables.iter().map(|no| plan.table(*no)) {
+        if wanted.has_row_security(&table.source)
+            && !existing.has_row_security(&table.target)
+            && !table.has_filter()
+        {
+            let parts = table.target.schema.iter().chain([&table.target.name]);
+            let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
+            let sql = format!("ALTER TABLE {name} ENABLE ROW LEVEL SECURITY");
+            let mut object = AccessRule::new(AccessKind::Privilege, "", "", sql).to_object();
+            object.optional = false;
+            statements.push(object);
+        }
+    }
+    if !statements.is_empty() {
+        ctx.run_ddl_with(TaskKind::Objects, Vec::new(), statements)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Returns the incomplete tables, each with only the planned indexes and foreign keys that the target
+/// lacks and the source still has.
+async fn find_missing_keys(ctx: &TaskContext, tables: &[TableNo]) -> Result<Vec<TablePlan>> {
+    let (plan, mut incomplete) = (ctx.plan()?, Vec::new());
+    // The foreign keys of other tables may have waited for a synced one.
+    let suspended = schema_check::load_checkpoint(ctx).await?.apart.aside;
+    let all = (0..plan.tables.len() as u32).map(TableNo);
+    let replicated = whole_tables(ctx, &all.filter(|no| !suspended.contains_key(no)).collect());
+    let postponed = plan.tables_with_postponed_keys();
+    for (no, found) in compare_with_target(ctx, &replicated).await? {
+        let is_synced = tables.binary_search(&no).is_ok();
+        let mut table = plan.table(no).definitions();
+        let target = &mut table.target;
+        target
+            .indexes
+            .retain(|it| is_synced && lacks(&found, "index", &it.name));
+        target
+            .foreign_keys
+            .retain(|it| !postponed.contains(&no) && lacks(&found, "foreign_key", &it.name));
+        target.auto_increment = None;
+        if !key_names(target).is_empty() {
+            incomplete.push(table);
+        }
+    }
+    if incomplete.is_empty() {
+        return Ok(incomplete);
+    }
+    let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
+    let mut present = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), key_names(it))));
+    for TablePlan { source, target, .. } in &mut incomplete {
+        let dropped = &key_names(source) - &present.remove(&source.full_name()).unwrap_or_default();
+        target.indexes.retain(|it| !dropped.contains(&it.name));
+        target.foreign_keys.retain(|it| !dropped.contains(&it.name));
+    }
+    Ok(incomplete)
+}
+
+fn key_names(table: &TableSchema) -> BTreeSet<String> {
+    let indexes = table.indexes.iter().map(|it| it.name.clone());
+    indexes
+        .chain(table.foreign_keys.iter().map(|it| it.name.clone()))
+        .collect()
+}
+
+async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
+    let (plan, table) = (ctx.plan()?, TableNo(0));
+    for (at, own) in tables.iter().enumerate() {
+        let mut request = vec![own.clone()];
+        if at + 1 == tables.len() {
+            // The indexes of table partitions are attached once all of them exist.
+            let members = plan.tables.iter().filter(|it| it.target.member.is_some());
+            request.extend(members.map(TablePlan::definitions));
+        }
+        run_ddl(ctx, TaskKind::Index { table }, request).await?;
+    }
+    tables.retain(|it| !it.target.foreign_keys.is_empty());
+    // Added tables are not yet at the position of the tables that they reference.
+    if tables.is_empty() || ctx.job.spec.reload.is_some() {
+        return Ok(());
+    }
+    let kind = TaskKind::Batch(vec![TaskKind::ForeignKeys { table }; tables.len()]);
+    let results = create_foreign_keys::create(ctx, &kind, tables).await?;
+    tracing::info!(lease = %ctx.lease, ?results, "created missing foreign keys");
+    Ok(())
+}
+
+/// Runs DDL for the first of `tables`. Only batches can follow each other within one task.
+async fn run_ddl(ctx: &TaskContext, kind: TaskKind, tables: Vec<TablePlan>) -> Result<()> {
+    let objects = create_indexes::index_objects(ctx).await?;
+    Box::pin(table_ddl::run(
+        ctx,
+        &TaskKind::Batch(vec![kind]),
+        tables,
+        objects,
+    ))
+    .await
+}
