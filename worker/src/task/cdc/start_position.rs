@@ -154,7 +154,14 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
     let named = seen.into_iter().map(|table| (table.full_name(), table));
     let mut present: BTreeMap<String, TableSchema> = named.collect();
     let mut outdated = BTreeSet::new();
-    for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables) {
+    // A work unit has either the whole plan or its own tables.
+    let own = ctx
+        .job
+        .own_tables
+        .iter()
+        .flatten()
+        .map(|(no, table)| (*no, table));
+    for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables).chain(own) {
         // A dropped table is reported by the work unit that tries to read it.
         let Some(mut now) = present.remove(&planned.source.full_name()) else {
             continue;

@@ -6,21 +6,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice::from_ref;
 
-use common::base::error_code::ErrorClass;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::cdc::{DriftMode, StaleCause};
 use common::plan::TablePlan;
+use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
 use common::schema::{CellForm, ExistingObjects, ObjectStage, TableSchema};
 use common::verify::{SchemaDifference, schema_diff};
-use connector_base::{Result, Role, TargetTableState};
+use connector_base::{Error, Result, Role, TargetTableState};
 
 use super::{create_foreign_keys, create_indexes, restricted_ddl, table_ddl};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
-use crate::task::cdc::enum_values_changed;
+use crate::task::cdc::{enum_values_changed, start_position};
 use crate::task::verify::schema_check;
 
 /// Creates what the rows need: enum values, tables and primary keys. Returns the tables that must be
@@ -80,6 +81,36 @@ pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()>
         }
         result => result,
     }
+}
+
+/// With `--drift apply`, turns a part's error into a request for a reload if the source has redefined
+/// the table since the sync began. Its rows may no longer fit the target.
+pub async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) -> Error {
+    let (spec, sync) = (&ctx.job.spec, &ctx.job.extension.sync);
+    let applies = error.class == ErrorClass::Permanent
+        && spec.drift == DriftMode::Apply
+        && (spec.makes_tables() || spec.mirrors_schema())
+        && sync.iter().all(|it| it.mode != SyncMode::NoReplay);
+    let (true, Ok(source), Some(table)) = (applies, ctx.source(), ctx.job.table(no)) else {
+        return error;
+    };
+    let name = table.source.full_name();
+    let mut seen = source.source_tables(spec).await.unwrap_or_default();
+    seen.retain(|it| it.full_name() == name);
+    let is_redefined = seen
+        .iter()
+        .any(|now| enum_values_changed(&table.source, now))
+        || start_position::outdated_among(ctx, seen).is_ok_and(|it| it.contains(&no));
+    if !is_redefined {
+        return error;
+    }
+    let what = format!(
+        "table {name} was altered during its sync: {}",
+        error.failure.what
+    );
+    let mut error = Error::permanent(Code::SchemaDrift, what);
+    error.failure.table = Some(name);
+    error
 }
 
 /// Staging tables are new, and the other exempt tables belong to an application.

@@ -28,6 +28,7 @@ use super::{replaced_rows, rewrite, saved_rows};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{DisplacingApplier, unlogged_cascades};
 use crate::task::inspect::schema_drift;
+use crate::task::schema::sync_definitions;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_comparison::{FirstPass, hash_side};
@@ -48,6 +49,9 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     match repair(&mut range, &part).await {
         Err(error) if error.failure.code == Code::SourceFailed => {
             Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await)
+        }
+        Err(error) => {
+            Err(Box::pin(sync_definitions::explain_part_error(ctx, part.table, error)).await)
         }
         result => result,
     }
