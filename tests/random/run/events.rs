@@ -12,7 +12,7 @@ use super::remedy_parser::parse_remedy;
 use crate::oracle::application::last_transaction;
 use crate::oracle::{Checked, Oracle, query};
 use crate::site::Side;
-use crate::story::{Deployment, Event, Setup};
+use crate::story::{Deployment, Event, Mode, Setup};
 
 /// The exit status of a command that the job's present state does not allow.
 const EXIT_WRONG_STATE: i32 = 7;
@@ -137,7 +137,7 @@ impl Run<'_> {
             if !reverse["failure"].is_null() {
                 self.recover_reverse_replication(&reverse["failure"])
                     .await?;
-            } else if status["follow"]["in_sync"] == true
+            } else if (status["follow"]["in_sync"] == true || self.awaits_manual_reload(&status))
                 && last_transaction(inactive)
                     .await
                     .is_ok_and(|count| count >= written)
@@ -150,6 +150,18 @@ impl Run<'_> {
             }
             pause(POLL_INTERVAL + started.elapsed() / 10).await;
         }
+    }
+
+    /// Returns whether only tables that the user must reload keep the job from being in sync. The
+    /// next switch or the completion prints that remedy.
+    fn awaits_manual_reload(&self, status: &Value) -> bool {
+        let tables = status["table_states"].as_object().into_iter().flatten();
+        let mut unsynced = tables
+            .filter(|(_, table)| table["in_sync"] == false)
+            .peekable();
+        self.story.mode == Mode::Follow
+            && unsynced.peek().is_some()
+            && unsynced.all(|(_, table)| table["state"] == "new" || table["state"] == "suspended")
     }
 
     /// Follows a remedy from the status, because `sterna clone` outlives its reverse replication.

@@ -236,7 +236,7 @@ impl<'a> Job<'a> {
         Ok(output.map(|output| output.json()).unwrap_or_default())
     }
 
-    /// Returns whether the job with this status is reloading a table, which does not affect `in_sync`.
+    /// Returns whether the job with this status is reloading a table or is about to.
     pub async fn is_reloading(&mut self, status: &Value) -> Checked<bool> {
         let Some(list) = self.control(&["jobs", "-o", "json"]).await? else {
             return Ok(true);
