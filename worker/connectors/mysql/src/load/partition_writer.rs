@@ -89,6 +89,10 @@ impl XaPartitionLoader {
 impl LoadBackend for XaPartitionLoader {
     type Session = MysqlSession;
 
+    fn is_duplicate(&self, refused: &Error) -> bool {
+        crate::error::is_duplicate_key(refused)
+    }
+
     async fn connect(&mut self) -> Result<(MysqlSession, Option<MetadataTables>)> {
         let mut session = self.host.open_for_job(&self.job, SessionUse::Load).await?;
         // Until the commit, the partition's next owner may kill the session recorded in the fence.

@@ -239,6 +239,10 @@ fn supports_prepare(session: &PgSession) -> bool {
 impl LoadBackend for PostgresLoader {
     type Session = PgSession;
 
+    fn is_duplicate(&self, refused: &Error) -> bool {
+        crate::error::is_duplicate_key(refused)
+    }
+
     async fn connect(&mut self) -> Result<(PgSession, Option<MetadataTables>)> {
         let mut session = self.host.open_for_job(&self.job, PgPurpose::Load).await?;
         // Do not pool this session: the partition's next owner terminates the session recorded in

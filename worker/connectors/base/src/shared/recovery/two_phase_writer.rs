@@ -31,6 +31,11 @@ pub trait LoadBackend: Send {
     /// Loads a batch. A rejected row is reported either here or by [`LoadBackend::check`].
     async fn load(&mut self, session: &mut Self::Session, batch: RowBatch) -> Result<()>;
 
+    /// Returns whether a loaded row violated a primary key or unique index.
+    fn is_duplicate(&self, _refused: &Error) -> bool {
+        false
+    }
+
     /// Completes the current table of a group, reporting any rejected row, and moves to the next.
     async fn next_table(&mut self, session: &mut Self::Session) -> Result<()>;
 
@@ -180,6 +185,10 @@ impl<L: LoadBackend> TargetWriter for TwoPhaseWriter<L> {
         self.session = Some(session);
         self.metadata = Some(metadata);
         Ok(recovered)
+    }
+
+    fn met_duplicate(&self, refused: &Error) -> bool {
+        self.loader.is_duplicate(refused)
     }
 
     fn keep_to(&mut self, portion: BatchSize) {

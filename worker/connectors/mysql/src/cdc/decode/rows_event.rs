@@ -330,10 +330,10 @@ impl RowDecoder {
             let fix = "SET GLOBAL binlog_row_value_options = ''";
             error.failure.fixes.push(fix.to_owned());
         }
-        // Rows that are already logged remain incomplete, so the table must be reloaded.
+        // Rows that are already logged remain incomplete, so the table must be synced.
         let resume = Remedy::step("make sure that no session overrides these settings")
             .then(Action::Resume)
-            .effect("reloads this table");
+            .effect("syncs this table");
         error.failure = error.failure.remedy(resume);
         error.failure.table = Some(self.table.clone());
         error

@@ -15,7 +15,7 @@ use connector_base::{Error, Result};
 use mysql_common::binlog::BinlogCtx;
 use mysql_common::binlog::consts::EventType;
 use mysql_common::binlog::events::{
-    DeleteRowsEvent, DeleteRowsEventV1, FormatDescriptionEvent, RowsEventData, TableMapEvent,
+    DeleteRowsEvent, DeleteRowsEventV1, FormatDescriptionEvent, PartialUpdateRowsEvent, RowsEventData, TableMapEvent,
     UpdateRowsEvent, UpdateRowsEventV1, WriteRowsEvent, WriteRowsEventV1,
 };
 use mysql_common::io::ParseBuf;
@@ -348,6 +348,9 @@ fn parse_rows_event<'a>(
         32 => data
             .parse::<DeleteRowsEvent<'_>>(ctx)
             .map(RowsEventData::DeleteRowsEvent),
+        39 => data
+            .parse::<PartialUpdateRowsEvent<'_>>(ctx)
+            .map(RowsEventData::PartialUpdateRowsEvent),
         _ => {
             let what = format!("binlog rows events of type {number} are not supported");
             return Err(Error::permanent(Code::NotBuilt, what));

@@ -12,7 +12,6 @@ use crate::cdc::binlog::gtid_event::{MARIADB_GTID, is_gtid_event, parse_gtid_eve
 use crate::cdc::binlog::position::BinlogCoordinates;
 use crate::cdc::binlog::query_event::BinlogStatement;
 use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
-use crate::cdc::prerequisites::binlog_unusable_error;
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
 
 const MARIADB_QUERY_COMPRESSED: u8 = 165;
@@ -51,7 +50,7 @@ impl BinlogChangeStream {
                 }
                 return Ok(());
             }
-            RowEventKind::Rows if self.table_ids.is_ours(data) => {
+            RowEventKind::Rows | RowEventKind::Partial if self.table_ids.is_ours(data) => {
                 let Some(group) = &mut self.group else {
                     let what = format!(
                         "the rows event that ends at binlog position {} is outside any \
@@ -63,19 +62,7 @@ impl BinlogChangeStream {
                 group.push(number, data);
                 return self.enforce_memory_limit().await;
             }
-            RowEventKind::Rows => return Ok(()),
-            RowEventKind::Partial if self.table_ids.is_ours(data) => {
-                let what = format!(
-                    "the binlog contains a partial JSON update before position {}; CDC \
-                     requires complete JSON values",
-                    self.cursor
-                );
-                return Err(binlog_unusable_error(
-                    what,
-                    "SET GLOBAL binlog_row_value_options = ''",
-                ));
-            }
-            RowEventKind::Partial => return Ok(()),
+            RowEventKind::Rows | RowEventKind::Partial => return Ok(()),
             RowEventKind::Other => {}
         }
         match number {

@@ -163,7 +163,7 @@ impl TupleDecoder {
         // A new replica identity does not change the WAL that is already written.
         error.failure = error
             .failure
-            .remedy(Remedy::from(Action::Resume).effect("reloads this table after that change"));
+            .remedy(Remedy::from(Action::Resume).effect("syncs this table after that change"));
         error.failure.table = Some(self.name.clone());
         Err(error)
     }
