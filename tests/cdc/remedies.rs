@@ -7,6 +7,8 @@ use test_support::processes::sterna_command::{CommandOutput, Sterna, short_wait}
 use test_support::test_env::{Database, Kind, TestEnv};
 
 const APPLY_DRIFT_ARGS: [&str; 2] = ["--drift", "apply"];
+/// An index that only the target has, which a table swap would drop.
+const OWN_INDEX: &str = "CREATE INDEX own ON t (v)";
 
 /// A stopped CDC job that has copied the tables `t` and `other`.
 struct StoppedJob {
@@ -317,16 +319,34 @@ async fn undetectable_change_is_not_assumed_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn partial_row_images_cause_a_reload() {
+async fn unusable_log_events_are_synced_in_place() {
     let job = StoppedJob::new(Kind::Mariadb, &[]).await;
-    let in_part = [
+    let foreign_row = "INSERT INTO t VALUES (7, 424242)";
+    job.target.exec(&[OWN_INDEX, foreign_row]).await;
+    let unusable = [
         "SET SESSION binlog_row_image = MINIMAL",
         "UPDATE t SET v = 2",
+        "SET SESSION binlog_format = STATEMENT",
+        "INSERT INTO other VALUES (2)",
     ];
-    job.source.exec(&in_part).await;
-    job.assert_stops(&[], &["ST2012", "the same command again"])
-        .await;
+    job.source.exec(&unusable).await;
     job.assert_completes_equal(&[]).await;
+    job.target.exec(&["DROP INDEX own ON t"]).await;
+    let files = std::fs::read_dir(job.lab.dir.file("saved-rows")).expect("rows were saved");
+    let mut saved = files
+        .flatten()
+        .flat_map(|it| std::fs::read_to_string(it.path()));
+    assert!(saved.any(|rows| rows.contains("424242")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conflict_with_another_writer_stops_until_a_sync_is_requested() {
+    let job = StoppedJob::new(Kind::Postgres, &[]).await;
+    job.target.exec(&[OWN_INDEX, "DELETE FROM t"]).await;
+    job.source.exec(&["UPDATE t SET v = 2"]).await;
+    job.assert_stops(&[], &["ST4004", "--reload 't'"]).await;
+    job.assert_completes_equal(&["--reload", "t"]).await;
+    job.target.exec(&["DROP INDEX own"]).await;
 }
 
 /// A reload would delete the row that the target had before the job.
@@ -413,14 +433,21 @@ async fn statements_of_an_xa_transaction_are_all_found() {
     job.assert_completes_equal(&APPLY_DRIFT_ARGS).await;
 }
 
-/// A SQLite target enforces UNIQUE from the first row on, and partitions are read at different
-/// times.
+/// An existing table, and any SQLite table, enforces UNIQUE from the first row on. Partitions are
+/// read at different times.
 #[tokio::test(flavor = "multi_thread")]
-async fn unique_value_moved_during_the_copy_reloads_only_its_table() {
-    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
-    for (name, options) in [("stops", &[][..]), ("applies", &APPLY_DRIFT_ARGS[..])] {
+async fn unique_value_moved_during_the_copy_syncs_its_table() {
+    const TABLE: &str = "CREATE TABLE t (id bigint PRIMARY KEY, u bigint UNIQUE, pad text)";
+    let kinds = [Kind::Sqlite, Kind::Postgres];
+    let lab = TestEnv::new(&kinds).await.expect("available");
+    for (to, name) in kinds.into_iter().zip(["created", "existing"]) {
         let source = lab.database(Kind::Sqlite, name).await;
-        let target = lab.database(Kind::Sqlite, &format!("{name}_copy")).await;
+        let target = lab.database(to, &format!("{name}_copy")).await;
+        let mut options = vec!["--partition-size=16KiB", "--workers=1", "--slots=1"];
+        if to != Kind::Sqlite {
+            target.exec(&[TABLE]).await;
+            options.push("--target-mode=truncate");
+        }
         source
             .exec(&[
                 "PRAGMA journal_mode = WAL",
@@ -429,13 +456,9 @@ async fn unique_value_moved_during_the_copy_reloads_only_its_table() {
                  INSERT INTO t SELECT i, i, hex(randomblob(50)) FROM n",
             ])
             .await;
-        let job = |more: &[&str]| {
-            let one_by_one = ["--partition-size=16KiB", "--workers=1", "--slots=1"];
-            let job = lab.follow(&source, &target, options).args(&one_by_one);
-            job.args(&["--complete"]).args(more)
-        };
+        let job = lab.follow(&source, &target, &options).args(&["--complete"]);
         let hold = FaultHold::new();
-        let first = job(&[]).env("STERNA_LOG", "warn");
+        let first = job.env("STERNA_LOG", "warn");
         let second_partition = hold.at("worker-before-begin") + "@2";
         let mut first = first.env("STERNA_FAULT", &second_partition).spawn();
         first.wait_output("fault point stalls", short_wait()).await;
@@ -445,13 +468,7 @@ async fn unique_value_moved_during_the_copy_reloads_only_its_table() {
         ];
         source.exec(&moves).await;
         hold.release();
-        let ended = first.finish(short_wait()).await;
-        if options.is_empty() {
-            assert!(ended.stderr.contains("--reload 't'"), "{ended}");
-            job(&["--reload", "t"]).ok().await;
-        } else {
-            ended.expect_ok();
-        }
+        first.finish(short_wait()).await.expect_ok();
         row_diff::assert_same(&source, &target, &[]).await;
     }
 }

@@ -36,12 +36,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "target-column changed",
     },
     KnownBug {
-        summary: "a cascade from an excluded table is not replicated",
-        trigger: "from-mariadb excluded-parent follow|apply",
-        example: "mariadb sqlite follow excluded-parent",
-        symptoms: "ST6001",
-    },
-    KnownBug {
         summary: "a reload drops the indexes that only the target has",
         trigger: "target-index reload|alter-table",
         example: "sqlite sqlite apply target-index reload",
@@ -66,6 +60,12 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "read rejected|restored rows",
     },
     KnownBug {
+        summary: "a resync does not restore the keys and tables that a target failover lost",
+        trigger: "lagging-replica target-failover",
+        example: "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
+        symptoms: "definitions",
+    },
+    KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",
@@ -82,13 +82,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         trigger: "from-sqlite same-engine rename-rule|mask-rule",
         example: "sqlite sqlite copy rename-rule mask-rule",
         symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a unique value that moves during a copy into an existing table stops the job",
-        trigger: "small-partitions truncate|append",
-        example: "mariadb postgres follow small-partitions truncate @worker-before-begin@1 \
-                  copying:reload copying:reload copying:reload copying:reload",
-        symptoms: "ST3003 dead end",
     },
 ];
 

@@ -293,6 +293,8 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow row-filter serial-key add-index",
         "sqlite sqlite follow row-filter cutover failback",
         "postgres postgres follow excluded-parent cutover",
+        "mariadb sqlite follow excluded-parent",
+        "mariadb mariadb follow external-parent cutover",
         "sqlite postgres follow truncate target-column",
         "postgres postgres follow append row-filter target-rows",
     ];

@@ -106,12 +106,11 @@ async fn changes_and_a_resync_reach_the_table_partitions() {
 async fn a_reload_does_not_discard_the_table_partitions() {
     let (lab, source, target) = create_databases(Kind::Mariadb).await;
     lab.follow_until_synced(&source, &target, &TRUNCATE).await;
-    let reload = lab
-        .follow(&source, &target, &TRUNCATE)
+    target.exec(&["UPDATE sale SET amount = 9"]).await;
+    lab.follow(&source, &target, &TRUNCATE)
         .args(&["--reload", "sale", "--complete"])
-        .run()
+        .ok()
         .await;
-    assert!(reload.to_string().contains("unpartitioned"), "{reload}");
     assert_eq!(rows(&target).await, ["low(1,1)", "rest(200,2)"]);
 }
 

@@ -12,6 +12,7 @@ const TABLE: &str = "CREATE TABLE t (id integer PRIMARY KEY, tenant int, v int)"
 const OTHER_TENANTS: &str = "INSERT INTO t VALUES (3, 9, 0), (4711, NULL, 0)";
 const FILTER: [&str; 2] = ["--set", "table=[{ name = 't', filter = 'tenant == 1' }]"];
 const APPEND: [&str; 2] = ["--target-mode", "append"];
+const RENAME_COLUMN: &str = "ALTER TABLE t RENAME COLUMN v TO w";
 /// Leaves one missing, one different and one extra row of tenant 1.
 const DAMAGE: [&str; 2] = [
     "UPDATE t SET id = 5 WHERE id = 1",
@@ -140,6 +141,7 @@ async fn tenants_that_arrive_later_are_left_alone() {
             .await;
         assert!(refused.stderr.contains("ST3001"), "{refused}");
     }
+    let job = || lab.follow(&source, &target, &FILTER);
     source.exec(&[RENAME_COLUMN]).await;
     let mut reloading = job().args(&["--drift", "apply"]).spawn();
     reloading
@@ -341,8 +343,9 @@ async fn rows_that_arrive_just_before_a_swap_are_kept() {
         lab.follow_until_synced(&source, &target, &FILTER).await;
         let job = || lab.follow(&source, &target, &FILTER);
         let hold = FaultHold::new();
+        source.exec(&[RENAME_COLUMN]).await;
         let mut reloading = job()
-            .args(&["--reload", "t"])
+            .args(&["--drift", "apply"])
             .env("STERNA_LOG", "warn")
             .env("STERNA_FAULT", &hold.at(POINT))
             .spawn();

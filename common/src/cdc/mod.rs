@@ -7,6 +7,7 @@ pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
 mod stale_table;
+mod untraced_cascades;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -47,9 +47,12 @@ impl StaleCause {
     }
 
     /// Returns whether the target may have the only copy of some rows, so that the deletion limit
-    /// applies and replaced rows are saved. Otherwise the sync only repeats what the source did.
+    /// applies. Otherwise the source's own deletions, of any size, explain the difference.
     pub fn needs_safeguards(self) -> bool {
-        matches!(self, Self::Requested | Self::Mismatch | Self::LostPosition)
+        matches!(
+            self,
+            Self::Requested | Self::Mismatch | Self::UniqueConflict | Self::LostPosition
+        )
     }
 }
 

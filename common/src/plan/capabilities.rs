@@ -49,6 +49,15 @@ impl TablePlan {
         spec.mirrors_schema() && self.rule.is_some()
     }
 
+    /// Returns whether a reloaded copy can replace the target table without discarding the rows that
+    /// an append found, the user's partitions or an original definition.
+    pub fn is_replaceable(&self, spec: &JobSpec) -> bool {
+        !(spec.shares_tables()
+            || spec.has_fixed_tables()
+            || self.has_partitioned_target()
+            || self.is_exempt_from_mirroring(spec))
+    }
+
     /// Returns why the change log of a `source` engine does not cover the table's rows.
     pub fn log_gap(&self, source: Engine) -> Option<LogGap> {
         let dialect = source.dialect();
@@ -64,6 +73,25 @@ impl Plan {
         TableCapabilities {
             log_gap: self.log_gap(self.table(table)),
         }
+    }
+
+    /// Returns whether the job can sync the table in place and then continue to replicate it.
+    pub(crate) fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
+        // Rewriting a column that cannot be compared would overwrite all of its original values.
+        (spec.reverse.is_none() || !table.has_incomparable_column())
+            && self.follow != FollowMode::Off
+            && !spec.source.is_archive()
+            && !spec.target.is_archive()
+            && !self.is_shared(table)
+    }
+
+    /// Returns whether the job syncs the table by itself once it is marked as stale. A reload does
+    /// not, because its last changes are applied during the table swap.
+    pub fn syncs_when_stale(&self, spec: &JobSpec, table: &TablePlan) -> bool {
+        self.strategy.syncs_tables
+            && spec.reload.is_none()
+            && self.can_sync(spec, table)
+            && !self.scope(spec, table).target.is_unknown()
     }
 
     /// Returns whether the job uses CDC but cannot replicate the table's changes. Such a table is

@@ -48,14 +48,22 @@ impl Plan {
         if self.target.archive.is_some() {
             return BTreeSet::new();
         }
-        self.deferred_tables().collect()
+        let mut tables: BTreeSet<TableNo> = self.deferred_tables().collect();
+        // A one-time copy has no write stop, and relies on its verification.
+        if self.follow == FollowMode::Live {
+            tables.extend(self.untraced_tables());
+        }
+        tables
     }
 
     /// Returns the tables whose foreign keys wait for the final sync, because the target would
     /// validate them against outdated rows.
     pub fn tables_with_postponed_keys(&self) -> BTreeSet<TableNo> {
-        let synced = self.final_sync_tables();
-        if synced.is_empty() || !self.target.engine.facts().keys.are_checked {
+        let synced = BTreeSet::from_iter(self.deferred_tables());
+        if synced.is_empty()
+            || self.target.archive.is_some()
+            || !self.target.engine.facts().keys.are_checked
+        {
             return BTreeSet::new();
         }
         let names = BTreeSet::from_iter(synced.iter().map(|no| &self.table(*no).target.name));
@@ -114,7 +122,9 @@ impl Plan {
         );
         let mut check = Check::warning(CHECK_NAME, CheckScope::Both, Code::CheckFound, found)
             .means("the change log does not cover them, so their copies are outdated until then")
-            .fix("-- exclude tables whose rows are not needed, or convert them to ordinary tables");
+            .fix(
+                "-- exclude such tables, make them ordinary tables, or add their cascading parents",
+            );
         if cost_ms > spec.cutover.max_write_stop_ms {
             check = check.fix("-- raise max_write_stop, or the cutover is likely to roll back");
         }
@@ -123,7 +133,10 @@ impl Plan {
 
     /// Fails if a sync could not tell the job's rows in a deferred table from those of other writers.
     pub fn check_deferred_ownership(&self, spec: &JobSpec) -> Option<Check> {
-        let mut tables = self.deferred_tables().map(|no| self.table(no));
+        let mut tables = self
+            .final_sync_tables()
+            .into_iter()
+            .map(|no| self.table(no));
         let table = tables.find(|table| self.scope(spec, table).target.is_unknown())?;
         let found = format!(
             "the change log does not cover table {}, and no row filter identifies the job's rows \
@@ -162,17 +175,24 @@ impl Plan {
                 if stored.to_lowercase() != name.to_lowercase() {
                     continue;
                 }
-                if table.has_incomparable_column() {
-                    let what = format!(
-                        "table {name} has columns that cannot be compared, so its sync at failback \
-                         would overwrite all of their original values"
-                    );
-                    return Err(Failure::new(Code::CutoverRefused, what));
-                }
                 let gap = forward.log_gap(original);
                 self.strategy
                     .inherited_log_gaps
                     .extend(gap.map(|gap| (stored, gap)));
+            }
+        }
+        for table in self
+            .deferred_tables()
+            .chain(self.untraced_tables())
+            .map(|no| self.table(no))
+        {
+            if table.has_incomparable_column() {
+                let what = format!(
+                    "table {} has columns that cannot be compared, so its sync at failback would \
+                     overwrite all of their original values",
+                    table.source.full_name()
+                );
+                return Err(Failure::new(Code::CutoverRefused, what));
             }
         }
         Ok(())
@@ -185,7 +205,7 @@ impl Plan {
         self.schema_differences.retain(|it| {
             it.kind != "foreign_key" || it.found.is_some() || !postponed.contains(&it.object)
         });
-        let deferred = followed.source_names(followed.deferred_tables());
+        let deferred = followed.source_names(followed.final_sync_tables());
         for table in self
             .tables
             .extract_if(.., |it| deferred.contains(&it.source.full_name()))

@@ -21,6 +21,7 @@ pub mod split_and_loss_summary;
 pub mod strategy;
 mod table_groups;
 mod table_reload_planning;
+pub mod unlogged_cascades;
 
 use std::collections::BTreeSet;
 
@@ -391,6 +392,7 @@ pub fn build_plan_among(
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
     let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
+    strategy.external_cascades = unlogged_cascades::take(&mut catalog);
     strategy.claimed_tables = scope::take_claims(&mut catalog);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);

@@ -55,6 +55,10 @@ pub struct PlanStrategy {
     /// when the job was planned.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
+    /// The source names of the tables with a cascading foreign key to a table outside the job. `None`
+    /// if the source logs cascades, or no table has such an action.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_cascades: Option<BTreeSet<String>>,
     /// The source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
@@ -79,6 +83,7 @@ impl PlanStrategy {
             ports_objects: false,
             table_groups: Vec::new(),
             inherited_log_gaps: BTreeMap::new(),
+            external_cascades: None,
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),
         }

@@ -244,25 +244,39 @@ async fn cascades_while_an_intermediate_table_is_reloaded() {
 /// After a parent is reloaded, a key change cannot be distinguished from a delete, nor a replaced
 /// row from an unchanged one.
 #[tokio::test(flavor = "multi_thread")]
-async fn children_are_reloaded_after_missed_cascades() {
-    for drift in ["apply", "stop"] {
-        let forum = ForumFixture::new(Kind::Postgres).await;
-        forum.follow_a_while().await;
-        let unseen = [
-            "ALTER TABLE member ADD seen date DEFAULT '2020-02-02'",
-            "UPDATE member SET id = 50, name = 'other' WHERE id = 4",
-            "REPLACE INTO member (id, name) VALUES (6, 'm6')",
-        ];
-        forum.source.exec(&unseen).await;
-        if drift == "stop" {
-            forum.complete(&[]).run().await;
-            let reloaded = forum.complete(&["--reload", "member"]).run().await;
-            let why = "while member was reloaded, which affects post, remark, tag, visit, vote";
-            assert!(reloaded.stderr.contains(why), "{reloaded}");
-        }
-        let ended = forum.complete(&["--drift", "apply"]).run().await;
-        forum.assert_same(&ended).await;
+async fn children_are_synced_after_missed_cascades() {
+    let forum = ForumFixture::new(Kind::Postgres).await;
+    forum.follow_a_while().await;
+    let unseen = [
+        "ALTER TABLE member ADD seen date DEFAULT '2020-02-02'",
+        "UPDATE member SET id = 50, name = 'other' WHERE id = 4",
+        "REPLACE INTO member (id, name) VALUES (6, 'm6')",
+    ];
+    forum.source.exec(&unseen).await;
+    forum.complete(&[]).run().await;
+    let ended = forum.complete(&["--reload", "member"]).run().await;
+    forum.assert_same(&ended).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cascades_from_an_excluded_parent_are_synced() {
+    let forum = ForumFixture::new(Kind::Sqlite).await;
+    let (source, target, options) = (&forum.source, &forum.target, ["-x", "member"]);
+    let check = ["check", &source.url, &target.url, "--follow"];
+    let checked = Sterna::new(forum.lab.dir.path(), &check)
+        .args(&options)
+        .run()
+        .await;
+    for name in ["deferred-tables", "text-cascades"] {
+        assert!(checked.stdout.contains(name), "{checked}");
     }
+    forum
+        .lab
+        .follow_until_synced(source, target, &options)
+        .await;
+    source.exec(CHANGES).await;
+    forum.complete(&options).ok().await;
+    row_diff::assert_same(source, target, &["member"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -331,9 +345,7 @@ async fn unsupported_cascades_are_rejected_before_copying() {
     let plan = ["plan", &forum.source.url, &forum.target.url, "-x", "tag"];
     let planned = Sterna::new(forum.lab.dir.path(), &plan).ok().await;
     assert!(
-        planned
-            .stdout
-            .contains("changes that ON DELETE CASCADE makes to vote"),
+        planned.stdout.contains("omits cascades to vote"),
         "{planned}"
     );
 }

@@ -216,7 +216,7 @@ async fn final_verification_reports_a_later_statement_event() {
 
 /// MySQL logs the rows that a cascade changes, unless it logs the statement.
 #[tokio::test(flavor = "multi_thread")]
-async fn statement_event_also_reloads_cascaded_tables() {
+async fn statements_and_partial_json_updates_are_synced() {
     let Some(lab) = TestEnv::new(&[Kind::Mysql9]).await else {
         return;
     };
@@ -227,6 +227,8 @@ async fn statement_event_also_reloads_cascaded_tables() {
             "CREATE TABLE bill (id INT PRIMARY KEY)",
             "CREATE TABLE item (id INT PRIMARY KEY, bill INT, FOREIGN KEY (bill) REFERENCES bill (id) ON DELETE CASCADE)",
             "CREATE TABLE note (id INT PRIMARY KEY, item INT, FOREIGN KEY (item) REFERENCES item (id) ON DELETE SET NULL)",
+            "CREATE TABLE doc (id INT PRIMARY KEY, body JSON)",
+            "INSERT INTO doc VALUES (1, JSON_OBJECT('pad', repeat('x', 99), 'n', 1))",
             "INSERT INTO bill VALUES (1), (2)",
             "INSERT INTO item VALUES (1, 1), (2, 2)",
             "INSERT INTO note VALUES (1, 1), (2, 2)",
@@ -237,10 +239,10 @@ async fn statement_event_also_reloads_cascaded_tables() {
         .exec(&[
             "SET binlog_format = STATEMENT",
             "DELETE FROM bill WHERE id = 1",
+            "SET binlog_format = ROW, binlog_row_value_options = PARTIAL_JSON",
+            "UPDATE doc SET body = JSON_SET(body, '$.n', 2)",
         ])
         .await;
-    lab.follow(&source, &target, &["--complete", "--drift", "apply"])
-        .ok()
-        .await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
 }

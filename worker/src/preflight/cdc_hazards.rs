@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
-use common::cdc::foreign_key_cascade::Cascades;
+use common::cdc::foreign_key_cascade::{Cascades, cascading_clause};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, TablePlan, build_plan};
+use common::plan::{Plan, TablePlan, build_plan, unlogged_cascades};
 use common::schema::{CanonicalType, Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::Expression;
@@ -110,8 +110,38 @@ async fn check_filtered_cascades(
             format_name_list(&links)
         );
         Check::warning(check, CheckScope::Both, Code::LogUnusable, found)
-            .means("a cascade through an excluded row is missed, and only verification finds that")
+            .means("a cascade through an excluded row reaches the target only when writes stop")
             .fix("-- make sure that the job's rows reference only rows that pass the filters")
+    })
+}
+
+/// Warns about unlogged cascades on text keys, which another engine may compare differently.
+pub fn check_text_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    let applies = spec.follow == FollowMode::Live
+        && catalog.source.engine != catalog.target.engine
+        && unlogged_cascades::is_recorded(catalog);
+    let has_text_key = |table: &&TableSchema| {
+        let keys = table
+            .foreign_keys
+            .iter()
+            .filter(|key| cascading_clause(key).is_some());
+        keys.flat_map(|key| &key.columns)
+            .filter_map(|name| table.column(name))
+            .any(|column| matches!(column.canonical, CanonicalType::Text { .. }))
+    };
+    let tables = applies
+        .then_some(&catalog.tables)?
+        .iter()
+        .map(|it| &it.schema);
+    let names = Vec::from_iter(tables.filter(has_text_key).map(TableSchema::full_name));
+    (!names.is_empty()).then(|| {
+        let found = format!(
+            "unlogged cascades use text keys in {}",
+            format_name_list(&names)
+        );
+        Check::warning("text-cascades", CheckScope::Both, Code::CheckFound, found)
+            .means("a child whose key differs from its parent's in case or accents misses them")
+            .fix("-- give such rows the exact key of their parent")
     })
 }
 

@@ -1,28 +1,34 @@
 //! Reports the tables that a CDC job syncs when writes stop, and what that costs.
 
-use common::plan::build_plan;
 use common::plan::preflight_result::Check;
+use common::plan::{build_plan, unlogged_cascades};
 use common::schema::{Catalog, Engine, TableSchema};
 use common::spec::job::JobSpec;
 
-/// Returns whether the job defers any of the `tables` of its `source`.
+/// Returns whether the job may sync any of the `tables` of its `source` when writes stop.
 pub fn is_required<'a>(
     spec: &JobSpec,
     source: Engine,
     mut tables: impl Iterator<Item = &'a TableSchema>,
+    may_miss_cascades: bool,
 ) -> bool {
     spec.purpose.is_migration()
         && spec.may_defer_tables()
         && spec.reload.is_none()
         && spec.reverse.is_none()
         && !spec.target.is_archive()
-        && tables.any(|table| source.dialect().log_gap(table).is_some())
+        && (may_miss_cascades || tables.any(|table| source.dialect().log_gap(table).is_some()))
 }
 
 /// `catalog` must have the job's claims.
 pub fn check(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     let tables = catalog.tables.iter().map(|table| &table.schema);
-    if !is_required(spec, catalog.source.engine, tables) {
+    if !is_required(
+        spec,
+        catalog.source.engine,
+        tables,
+        unlogged_cascades::is_recorded(catalog),
+    ) {
         return None;
     }
     let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;

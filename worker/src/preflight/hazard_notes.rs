@@ -6,7 +6,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
-const HAZARDS: [&str; 13] = [
+const HAZARDS: [&str; 14] = [
     "default-privileges",
     "deferred-tables",
     "extension-privileges",
@@ -19,6 +19,7 @@ const HAZARDS: [&str; 13] = [
     "shared-keys",
     "target-only-children",
     "target-only-columns",
+    "text-cascades",
     "write-stop-account",
 ];
 

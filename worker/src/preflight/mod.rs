@@ -41,6 +41,7 @@ pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::inspect::source_and_target::inspect_both;
+use crate::task::inspect::table_selection::external_cascades;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND_CHECK: &str = "left-behind";
@@ -103,7 +104,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
         let tests_ddl = ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects);
-        let objects = (&from.objects[..], &objects[..]);
+        let (inspection, objects) = (from, (&from.objects[..], &objects[..]));
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
@@ -115,7 +116,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
-        let needs_plan = tests_ddl || checks_planned_rows(spec, from.1, &tables);
+        let needs_plan = tests_ddl || checks_planned_rows(spec, inspection, &tables);
         if needs_plan && blocking_error(&checks).is_none() {
             checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
         }
@@ -135,11 +136,17 @@ pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Op
     may_resync.then(|| store.check()).flatten()
 }
 
-fn checks_planned_rows(spec: &JobSpec, source: &EndpointFacts, tables: &[TableSchema]) -> bool {
+fn checks_planned_rows(spec: &JobSpec, source: &Inspection, tables: &[TableSchema]) -> bool {
+    let children = external_cascades(tables, &[], &source.notes).unwrap_or_default();
     row_ownership::is_required(spec)
         || change_ownership::is_required(spec)
         || cdc_hazards::is_required(spec)
-        || deferred_tables::is_required(spec, source.engine, tables.iter())
+        || deferred_tables::is_required(
+            spec,
+            source.facts.engine,
+            tables.iter(),
+            !children.is_empty(),
+        )
 }
 
 /// Runs [`check_catalog`], unless the databases cannot be inspected.
@@ -169,6 +176,7 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
+        .chain(cdc_hazards::check_text_cascades(spec, catalog))
         .chain(deferred_tables::check(spec, catalog))
         .collect()
 }

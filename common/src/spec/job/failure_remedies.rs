@@ -121,7 +121,8 @@ impl JobSpec {
             failure.set_remedies(remedies.clone(), RunMode::Cluster);
         }
         let recreates = remedies.iter().any(Remedy::recreates_tables);
-        let reloads = remedies.iter().any(Remedy::reloads_tables);
+        let is_in_place = can_resync && failure.code == Code::ReplayMismatch;
+        let reloads = !is_in_place && remedies.iter().any(Remedy::reloads_tables);
         let last = if self.is_lost_backup(&failure) {
             remedies = remedies.into_iter().filter_map(before_new_backup).collect();
             match self.since() {

@@ -31,6 +31,9 @@ impl State {
         id: JobId,
         tables: Vec<String>,
     ) -> Result<Applied, Rejected> {
+        if self.reload_in_place(id, &tables) {
+            return Ok(Applied::Done);
+        }
         // After a cutover, tables are reloaded from the active side.
         let mirror = self
             .stream_of(id)
@@ -290,7 +293,12 @@ impl State {
             return;
         };
         let by = reload.spec.name.clone();
+        let children = reload
+            .plan
+            .as_ref()
+            .and_then(|it| it.strategy.external_cascades.clone());
         let job = self.existing_job(id);
+        job.add_external_cascades(children);
         let suspended = &job.apart.aside;
         job.rewrite
             .unrepaired_tables

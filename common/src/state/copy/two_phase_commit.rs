@@ -263,6 +263,7 @@ impl State {
                 .lose_holder(worker, lease.unit, &failure);
         }
         let is_fatal = stop
+            && !self.sync_conflicting_copy(lease, &failure)
             && !self.suspend_failed_table(lease, &failure)
             && !self.replace_failed_task(lease, class, &failure);
         match reload {

@@ -43,7 +43,7 @@ impl State {
             self.log(Some(id), EventKind::JobFailed { failure });
             return self.enter_phase(id, Phase::Failed);
         }
-        if job.recovers_from_drift(&failure) {
+        if job.recovers_from_drift(&failure) || job.recovers_by_sync(&failure) {
             // Return to replication, as if the job had been resumed.
             job.drop_tasks();
             job.add_trigger_removal();

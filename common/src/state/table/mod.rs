@@ -6,6 +6,7 @@
 mod dropped_tables;
 mod final_sync;
 pub(super) mod resync;
+mod stale_causes;
 mod suspended_tables;
 mod sync;
 mod sync_parts;
@@ -113,10 +114,15 @@ impl State {
                 name,
             }
         };
-        let mut all = Vec::new();
+        let (mut all, synced_last) = (Vec::new(), job.final_sync_tables());
         let planned = job.plan.iter().flat_map(|plan| &plan.tables);
         for (no, table) in (0u32..).map(TableNo).zip(planned) {
-            let (name, state) = (table.source.full_name(), job.table_state(no));
+            let name = table.source.full_name();
+            let state = match job.table_state(no) {
+                // The log lacks some cascades to this table.
+                TableState::Streaming if synced_last.contains(&no) => TableState::Deferred,
+                state => state,
+            };
             // A dropped table may have been created again.
             if state != TableState::Dropped {
                 new.remove(&name);
@@ -191,16 +197,9 @@ impl Job {
 
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub(crate) fn can_sync(&self, table: TableNo) -> bool {
-        let spec = &self.spec;
-        let planned = self
-            .plan
-            .as_ref()
-            .and_then(|plan| plan.tables.get(table.0 as usize));
-        // Rewriting a column that cannot be compared would overwrite all of its original values.
-        planned.is_some_and(|it| spec.reverse.is_none() || !it.has_incomparable_column())
-            && self.is_followed()
-            && !spec.source.is_archive()
-            && !spec.target.is_archive()
-            && !self.shares_table(table)
+        self.plan.iter().any(|plan| {
+            let planned = plan.tables.get(table.0 as usize);
+            planned.is_some_and(|it| plan.can_sync(&self.spec, it))
+        })
     }
 }

@@ -18,7 +18,7 @@ use crate::state::{Job, Phase};
 
 impl Job {
     /// Returns the job's specification with `patterns` as its include list.
-    fn spec_with_includes(&self, patterns: &[String]) -> JobSpec {
+    pub(super) fn spec_with_includes(&self, patterns: &[String]) -> JobSpec {
         JobSpec {
             include: patterns.to_vec(),
             ..self.spec.clone()
@@ -152,6 +152,7 @@ impl Job {
     /// Stops replicating the tables that were excluded after being copied, and treats them as
     /// dropped.
     pub(crate) fn release_excluded_tables(&mut self) {
+        self.record_excluded_parents();
         for (no, name) in self.excluded() {
             self.record_table_event(no, TableEvent::Excluded);
             self.to_reload.remove(&exact_pattern(&name));
@@ -179,7 +180,7 @@ impl Job {
         named.filter(|(_, name)| !selected.contains(name)).collect()
     }
 
-    /// Schedules a reload if only that can resolve the failure: the change log contains an unusable
+    /// Schedules a sync or reload if only that can resolve the failure: the change log contains an unusable
     /// value, or the table was altered during its copy.
     pub(crate) fn queue_reload_for_failure(&mut self, failure: &Failure, failed_in: Phase) {
         if self.spec.has_fixed_tables() || self.spec.target.is_archive() {
@@ -193,18 +194,26 @@ impl Job {
         let altered = failure.code == Code::SchemaDrift && failed_in == Phase::Copying;
         if let Some(table) = failure.table.as_ref().filter(|_| value || altered) {
             let patterns = vec![exact_pattern(table)];
-            self.queue_reload(patterns, &failure.what);
+            let rest = self.sync_instead_of_reload(&patterns, Some(failure.code), &failure.what);
+            if rest.is_none() {
+                self.queue_reload(patterns, &failure.what);
+            }
         }
     }
 
-    /// Handles a verification failure in a table that may have missed cascades. A job that recovers
-    /// automatically reloads all affected child tables; otherwise the cause is added to the
-    /// message.
+    /// Handles a verification failure in a table that may have missed cascades. A job that cannot
+    /// sync the child tables reloads them with `--drift apply`, or else adds the cause to the message.
     pub(crate) fn handle_missed_cascades(
         &mut self,
         missed: &MissedCascades,
         mut differs: Failure,
     ) -> Failure {
+        if self.sync_missed_cascades(&missed.below, &differs.what) {
+            differs
+                .what
+                .push_str("; a foreign key cascade may have been missed");
+            return differs;
+        }
         let name = |no: &TableNo| {
             let table = self.plan.as_ref()?.tables.get(no.0 as usize)?;
             Some(table.source.full_name())

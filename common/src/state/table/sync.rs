@@ -99,7 +99,8 @@ impl Job {
             .values()
             .any(|cause| cause.needs_safeguards())
         {
-            (overrides.allow_mass_delete, overrides.no_save_rows) = (true, true);
+            overrides.allow_mass_delete = true;
+            overrides.no_save_rows |= sync.mode == SyncMode::NoReplay;
         }
         overrides
     }
@@ -342,6 +343,7 @@ impl Job {
             .retain(|no, it| it.stale_cause().is_none() || scope.cause(*no).is_none());
         checkpoint.apart.merge(&known);
         self.adopt_checkpoint(checkpoint);
+        self.reload_altered_mismatches();
         self.revision += 1;
         if self.stale_tables().next().is_some() {
             return self.restart_sync();

@@ -41,6 +41,8 @@ use connector_base::{ChangeStream, Connector, Error, LookupSnapshot, Result, Rol
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
+use self::apply::cascade_tracker::VacatedKeys;
+pub(super) use self::apply::missed_cascades::explain_difference;
 pub(super) use self::apply::target_session::lane_session;
 pub use self::apply::unique_conflicts::DisplacingApplier;
 use self::progress::CdcProgressReporter;
@@ -99,6 +101,8 @@ struct CdcTask<'a> {
     changed_tables: ChangedTables,
     /// Set while the changes come from the spool, whose idle events say nothing about the source.
     spool_end: Option<spool::SpoolEnd>,
+    /// Passed from one stream of a replay to the next, if all of its changes were committed.
+    vacated_keys: Option<VacatedKeys>,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -187,6 +191,7 @@ impl<'a> CdcTask<'a> {
             revised_objects: None,
             changed_tables: ChangedTables::new(),
             spool_end: None,
+            vacated_keys: None,
         }
     }
 
@@ -214,7 +219,8 @@ impl<'a> CdcTask<'a> {
                 continue;
             }
             if error.class != ErrorClass::Transient || self.last_progress.elapsed() > wait_limit {
-                return Err(error);
+                Box::pin(self.suspend_failed_table(error)).await?;
+                continue;
             }
             attempt = if self.last_progress > started {
                 1
@@ -256,6 +262,11 @@ impl<'a> CdcTask<'a> {
                 return Err(error);
             }
         };
+        if !self.strict() {
+            buffer
+                .table_editor()
+                .resume_replay(self.ctx, self.vacated_keys.take());
+        }
         let mut reading = BackgroundReader::start(stream);
         let followed = self.apply_events(&mut buffer, &mut reading).await;
         // An error of the batch that is still being committed comes first in the log.
@@ -267,9 +278,8 @@ impl<'a> CdcTask<'a> {
             self.in_order.insert(no);
             return Ok(None);
         }
-        if let (Some(no), Err(refused)) = (buffer.rereader.failed_table(), &followed) {
-            drop(buffer);
-            return Box::pin(self.handle_reread_failure(no, refused.clone())).await;
+        if followed.is_ok() && !buffer.has_work() {
+            self.vacated_keys = Some(std::mem::take(&mut buffer.cascades.history));
         }
         let is_spool_replayed =
             matches!(followed, Ok(StreamExit::Reopen)) && self.has_replayed_spool(&buffer);

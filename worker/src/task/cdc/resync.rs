@@ -23,7 +23,7 @@ use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fenc
 use super::{spool, start_position, unlogged_cascades};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::inspect::lineage;
+use crate::task::inspect::{lineage, table_selection};
 use crate::task::schema::sync_definitions;
 use crate::task::verify::repair::resync_part;
 
@@ -164,8 +164,10 @@ async fn suspend_changed_tables(
     stale: &BTreeSet<TableNo>,
     checkpoint: &mut Checkpoint,
 ) -> Result<()> {
-    let (seen, dropped) = inspect_source_tables(ctx, source, stale).await?;
+    let (mut seen, dropped) = inspect_source_tables(ctx, source, stale).await?;
     let (plan, logs_cascades) = (ctx.plan()?, source.followable()?.logs_cascades().await?);
+    let names = Vec::from_iter(plan.tables.iter().map(|it| it.source.name.clone()));
+    table_selection::remove_dangling_keys(&mut seen, &names);
     let present = TableIndex::new(&seen);
     // CDC stops at these changes even if the job does not manage the target's definitions.
     let affects_rows = |no: &TableNo| {

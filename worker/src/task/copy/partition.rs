@@ -85,7 +85,9 @@ pub async fn run(ctx: &TaskContext, specs: Vec<PartitionSpec>, decided: Option<E
                         // The leader suggests reloading the table, which the lease does not identify.
                         error.failure.table = Some(plan.source.full_name());
                     }
-                    let is_duplicate = writer.met_duplicate(&error);
+                    // No value can move within a single read of the whole table.
+                    let is_duplicate =
+                        writer.met_duplicate(&error) && !specs[current].ranges.is_empty();
                     exit_with_error(
                         schema_drift::explain_table_error(ctx, &plan, error, is_duplicate).await,
                     )

@@ -7,4 +7,4 @@ pub(super) mod lineage;
 mod match_target_tables;
 pub(super) mod schema_drift;
 pub(crate) mod source_and_target;
-pub(super) mod table_selection;
+pub(crate) mod table_selection;

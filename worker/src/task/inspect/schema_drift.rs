@@ -40,11 +40,18 @@ pub async fn explain_table_error(
     let has_moved = is_duplicate
         && follows
         && ctx.job.spec.makes_tables()
+        // A server gets the unique keys of a new table only after the copy.
+        && ctx.plan().is_ok_and(|it| it.target.engine.facts().is_file)
         && plan.shaped.is_none()
         && have_same_columns(&plan.source, &plan.target);
     let what = match tables.find(|table| table.full_name() == name) {
         Some(now) if !have_same_columns(now, &plan.source) => "was altered",
         Some(now) if now.primary_key != plan.source.primary_key => "had its primary key changed",
+        Some(_) if is_duplicate && syncs_after_duplicate(ctx, plan) => {
+            let mut failure = Failure::new(Code::ReplayMismatch, error.failure.what);
+            failure.table = Some(name);
+            return Error::refused(failure);
+        }
         Some(_) if has_moved => "had a unique value moved to another row",
         Some(_) => return error,
         None => "was dropped or renamed",
@@ -74,6 +81,17 @@ pub async fn explain_table_error(
         Failure::new(Code::SourceChanged, what).remedy(Action::Recreate)
     };
     Error::refused(failure)
+}
+
+/// Returns whether a sync completes the table's copy after a duplicate key, because a unique value
+/// may have moved between two partitions. If the target rejects the source's rows, the sync fails too.
+fn syncs_after_duplicate(ctx: &TaskContext, table: &TablePlan) -> bool {
+    let spec = &ctx.job.spec;
+    ctx.plan().is_ok_and(|plan| {
+        (!spec.makes_tables() || plan.target.engine.facts().is_file)
+            && table.source.indexes.iter().any(|index| index.unique)
+            && plan.syncs_when_stale(spec, table)
+    })
 }
 
 /// Replaces a permanent error with a specific one if any planned table was altered. Used by

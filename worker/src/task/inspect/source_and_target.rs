@@ -10,13 +10,13 @@ use common::base::fault_injection::Fault;
 use common::base::remedy::{Remedy, StepKind};
 use common::cdc::FollowMode;
 use common::plan::preflight_result::Check;
-use common::plan::{mapping, naming};
+use common::plan::{mapping, naming, unlogged_cascades};
 use common::protocol::task::TaskResult;
 use common::schema::{
     Catalog, CdcAvailability, EndpointFacts, Engine, ExistingObjects, InspectedTable, SchemaObject,
     TableRef, TableSchema,
 };
-use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::spec::job::{BackupChainRole, JobPurpose, JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
@@ -114,7 +114,7 @@ async fn upload(ctx: &TaskContext, mut catalog: Catalog) -> Result<TaskResult> {
 struct SampledSource {
     log: Option<CdcAvailability>,
     tables: Vec<InspectedTable>,
-    notes: Vec<String>,
+    omits_cascades: bool,
 }
 
 /// The result of inspecting both databases, before keys are sampled.
@@ -122,8 +122,8 @@ pub struct InspectedPair {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
-    /// Notes that apply only if the source's change log omits foreign key cascades.
-    cascade_notes: Vec<String>,
+    /// See [`table_selection::external_cascades`].
+    external_cascades: Option<Vec<String>>,
     /// The names of all tables on the target.
     target_tables: Vec<TableRef>,
     notes: Vec<String>,
@@ -164,7 +164,7 @@ pub async fn inspect_both(
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
-    let cascaded = table_selection::external_cascade_notes(&tables, &others);
+    let cascaded = table_selection::external_cascades(&tables, &others, &notes);
     notes.extend(remove_dangling_keys(&mut tables, &others));
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
@@ -188,7 +188,7 @@ pub async fn inspect_both(
         at_source,
         target: at_target.facts,
         tables,
-        cascade_notes: cascaded,
+        external_cascades: cascaded,
         target_tables,
         notes,
         target_notes: if spec.purpose.is_migration() {
@@ -390,7 +390,7 @@ impl InspectedPair {
         spec: &JobSpec,
         slots: u32,
     ) -> Result<SampledSource> {
-        let log = match spec.follow {
+        let mut log = match spec.follow {
             _ if !spec.purpose.is_migration() => None,
             // An archive does not change.
             _ if self.at_source.facts.archive.is_some() => None,
@@ -403,24 +403,32 @@ impl InspectedPair {
                 Err(error) => CdcAvailability::Unusable(error.failure),
             }),
         };
-        let mut notes = self.cascade_notes.clone();
-        if log != Some(CdcAvailability::Usable)
-            || notes.is_empty()
-            || source.followable()?.logs_cascades().await?
-        {
-            notes.clear();
+        let omits_cascades = log == Some(CdcAvailability::Usable)
+            && self.external_cascades.is_some()
+            && !source.followable()?.logs_cascades().await?;
+        let is_full_backup =
+            spec.target.is_archive() && matches!(spec.chain, None | Some(BackupChainRole::Begins));
+        let child = self.external_cascades.iter().flatten().next();
+        if let Some(child) = child.filter(|_| omits_cascades && is_full_backup) {
+            // An archive cannot be synced, so the backup needs snapshot mode.
+            let what =
+                format!("the change log omits cascades to {child} from a table outside the backup");
+            let fix = format!("use --snapshot, or exclude {child}");
+            log = Some(CdcAvailability::Unusable(
+                Failure::new(Code::LogUnusable, what).fix(fix),
+            ));
         }
         Ok(SampledSource {
             log,
-            notes,
+            omits_cascades,
             tables: sample_tables(source, self.tables.clone(), spec, slots, &self.target).await?,
         })
     }
 
     fn into_catalog(self, sampled: SampledSource) -> Catalog {
         let mut notes = self.notes;
-        notes.extend(sampled.notes.into_iter().chain(self.target_notes));
-        Catalog {
+        notes.extend(self.target_notes);
+        let mut catalog = Catalog {
             log: sampled.log,
             there: self.existing,
             source: self.at_source.facts,
@@ -430,7 +438,14 @@ impl InspectedPair {
             mark: self.at_source.mark,
             notes,
             servers: None,
+        };
+        if let Some(children) = self.external_cascades.filter(|_| sampled.omits_cascades) {
+            catalog.notes.extend(children.iter().map(|child| {
+                format!("the change log omits cascades to {child} from a table outside the job")
+            }));
+            unlogged_cascades::record(&mut catalog, children);
         }
+        catalog
     }
 }
 

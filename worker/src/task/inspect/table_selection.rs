@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::cdc::{FollowMode, foreign_key_cascade};
 use common::plan::naming;
+use common::plan::unlogged_cascades::other_database_note;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
@@ -160,25 +161,31 @@ fn lowercase_table_names(tables: &[TableSchema], others: &[String]) -> BTreeSet<
     names.map(|name| name.to_lowercase()).collect()
 }
 
-/// Returns a warning for each cascading foreign key whose parent is outside the job, for sources
-/// that do not log cascades.
-pub fn external_cascade_notes(tables: &[TableSchema], others: &[String]) -> Vec<String> {
-    let (names, mut notes) = (lowercase_table_names(tables, others), Vec::new());
+/// Returns the tables with a cascading foreign key to a table outside the job, or `None` if no
+/// cascade can change any of `tables`. `notes` are those of the source's inspection.
+pub fn external_cascades(
+    tables: &[TableSchema],
+    others: &[String],
+    notes: &[String],
+) -> Option<Vec<String>> {
+    let (names, notes) = (
+        lowercase_table_names(tables, others),
+        BTreeSet::from_iter(notes),
+    );
+    let mut children: Option<Vec<String>> = None;
     for table in tables {
+        let mut is_external = notes.contains(&other_database_note(&table.name));
         for key in &table.foreign_keys {
-            let (child, parent) = (&table.name, &key.references_table);
-            if let Some(rule) = foreign_key_cascade::cascading_clause(key)
-                .filter(|_| !names.contains(&parent.to_lowercase()))
-            {
-                notes.push(format!(
-                    "changes that {rule} makes to {child} are not in the change log and are \
-                     replicated only if {parent} is copied too: verification fails if any are \
-                     missed"
-                ));
+            if foreign_key_cascade::cascading_clause(key).is_some() {
+                children.get_or_insert_default();
+                is_external |= !names.contains(&key.references_table.to_lowercase());
             }
         }
+        if is_external {
+            children.get_or_insert_default().push(table.full_name());
+        }
     }
-    notes
+    children
 }
 
 /// Removes the foreign keys that reference tables outside the job. Returns a note for each.

@@ -25,7 +25,7 @@ use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
 use super::table_split;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::unlogged_cascades;
+use crate::task::cdc::explain_difference;
 use crate::task::inspect::schema_drift;
 
 /// Maximum number of differing rows that are reported in detail.
@@ -124,7 +124,6 @@ async fn compare(
             in_flight_changes::mark_in_flight(ctx, applied_state, no, &mut mismatches).await?;
         }
         compared.counts.merge(&count_mismatches(&mismatches));
-
         let remaining = LISTED_MAX - listed.len();
         listed.extend(
             mismatches
@@ -139,10 +138,7 @@ async fn compare(
         (0, 0) => compared.at_target = compared.at_source,
         (0, _) => compared.written_since = true,
         _ if !has_log => {}
-        _ => {
-            let cascades = unlogged_cascades(ctx, &applied_state.tables).await?;
-            compared.missed = cascades.missed(&applied_state.tables, no);
-        }
+        _ => compared.missed = explain_difference(ctx, &plan, no).await?,
     }
     compared.listed = RowSamples::new(&listed).describe(range, &listed).await?;
     Ok(compared)

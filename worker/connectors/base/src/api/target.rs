@@ -312,8 +312,7 @@ pub trait TargetWriter: Send {
     /// that the server would alter or skip is an error.
     async fn load(&mut self, batch: RowBatch) -> Result<()>;
 
-    /// Returns whether a load error is a violation of a secondary unique key. Most engines create
-    /// such keys only after the copy and return false.
+    /// Returns whether a load error is a violation of a unique key, which may be the primary key.
     fn met_duplicate(&self, _refused: &Error) -> bool {
         false
     }

@@ -4,6 +4,8 @@
 //! are preserved. Secondary indexes and foreign keys are separated out, because they are created
 //! after the data is loaded.
 
+use common::cdc::foreign_key_cascade::cascading_clause;
+use common::plan::unlogged_cascades::other_database_note;
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn,
     TableSchema,
@@ -169,11 +171,14 @@ pub fn parse_foreign_keys(
             continue;
         };
         match key.references_schema.take() {
-            Some(other) if !other.eq_ignore_ascii_case(database) => notes.push(format!(
-                "foreign key {} of table {table} is not copied: it references another \
+            Some(other) if !other.eq_ignore_ascii_case(database) => {
+                notes.push(format!(
+                    "foreign key {} of table {table} is not copied: it references another \
                  database, {other}",
-                key.name
-            )),
+                    key.name
+                ));
+                notes.extend(cascading_clause(&key).map(|_| other_database_note(table)));
+            }
             _ => keys.push(key),
         }
     }

@@ -14,7 +14,7 @@ use common::base::limits;
 use common::plan::{LoadSummary, TablePlan};
 use common::protocol::lease::{Epoch, TxnId, WorkUnit};
 use common::row::batch::RowBatch;
-use common::schema::{Index, TableSchema};
+use common::schema::TableSchema;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, RecoveryOutcome, Result, Role, TargetWriter};
 use tokio::time::Instant;
@@ -22,7 +22,6 @@ use tokio::time::Instant;
 use super::batch_insert::BatchInserter;
 use super::metadata_tables;
 use crate::connection::session::{OpenMode, SqliteSession};
-use crate::ddl::schema_tasks::is_explicit_index;
 
 /// The state of a partition's transaction in the two-phase commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,27 +43,20 @@ pub struct SqlitePartitionWriter {
     unit: String,
     insert: BatchInserter,
     table: String,
-    /// The error text that SQLite reports for a violation of each `UNIQUE` constraint of the table.
-    unique_violations: Vec<String>,
+    /// The error text that SQLite reports for a violation of the primary key.
+    key_violation: String,
     session: Option<SqliteSession>,
     stage: SqliteWriterState,
     rows: u64,
     snapshot: Option<String>,
 }
 
-fn unique_violation_messages(table: &TableSchema) -> Vec<String> {
-    let words = |index: &Index| {
-        let columns = index.columns.iter();
-        let columns: Vec<String> = columns
-            .map(|column| format!("{}.{}", table.name, column.name))
-            .collect();
-        format!("UNIQUE constraint failed: {}", columns.join(", "))
-    };
-    let clauses = table
-        .indexes
-        .iter()
-        .filter(|index| !is_explicit_index(index));
-    clauses.map(words).collect()
+const UNIQUE_VIOLATION: &str = "UNIQUE constraint failed: ";
+
+fn key_violation_message(table: &TableSchema) -> String {
+    let columns = table.primary_key.iter();
+    let columns = Vec::from_iter(columns.map(|column| format!("{}.{column}", table.name)));
+    format!("{UNIQUE_VIOLATION}{}", columns.join(", "))
 }
 
 impl SqlitePartitionWriter {
@@ -75,7 +67,7 @@ impl SqlitePartitionWriter {
             txn,
             insert: BatchInserter::new(table),
             table: table.target.name.clone(),
-            unique_violations: unique_violation_messages(&table.target),
+            key_violation: key_violation_message(&table.target),
             session: None,
             stage: SqliteWriterState::Idle,
             rows: 0,
@@ -186,8 +178,8 @@ impl SqlitePartitionWriter {
 #[async_trait]
 impl TargetWriter for SqlitePartitionWriter {
     fn met_duplicate(&self, error: &Error) -> bool {
-        let matches_error = |message: &String| error.server_message() == message;
-        self.unique_violations.iter().any(matches_error)
+        let message = error.server_message();
+        message.starts_with(UNIQUE_VIOLATION) && message != self.key_violation
     }
 
     async fn begin(&mut self, _decided: Option<Epoch>) -> Result<RecoveryOutcome> {

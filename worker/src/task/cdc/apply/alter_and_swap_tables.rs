@@ -10,9 +10,9 @@ use common::plan::TablePlan;
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{SwapGuard, TableSwap};
 
-use super::cascade_tracker::{CascadeTracker, unlogged_cascades};
+use super::cascade_tracker::{CascadeTracker, VacatedKeys, unlogged_cascades};
 use super::checkpoint::Checkpointer;
-use super::orphan_row_cleanup;
+use super::missed_cascades;
 use super::target_session::ApplySession;
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -48,6 +48,18 @@ impl TableEditor<'_, '_> {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Prepares the cascades of a replay. Without the `history` of its earlier part, it cannot tell
+    /// the children of a reused key from those of the key's former owner, so they become stale.
+    pub(crate) fn resume_replay(&mut self, ctx: &TaskContext, history: Option<VacatedKeys>) {
+        let (plan, pending) = (&self.session.plan, &mut self.checkpoints.pending);
+        if let Some(history) = history {
+            self.cascades.history = history;
+        } else {
+            let (children, detail) = (pending.orphaned.clone(), "the replay was interrupted");
+            missed_cascades::mark_stale(plan, &ctx.job.spec, pending, children, detail);
+        }
     }
 
     /// Records the source tables that match the job's patterns but are not in its plan.
@@ -163,11 +175,13 @@ impl TableEditor<'_, '_> {
         }
         let plan = ctx.altered_plan(&self.checkpoints.pending.altered).await?;
         self.cascades.foreign_keys = unlogged_cascades(ctx, &plan.tables).await?;
-        orphan_row_cleanup::schedule_cleanup(
-            &self.cascades.foreign_keys,
+        let children = missed_cascades::after_reload(&self.cascades.foreign_keys, &reloaded);
+        let (pending, detail) = (
             &mut self.checkpoints.pending,
-            &reloaded,
+            "cascades were skipped during a reload",
         );
+        let unsynced = missed_cascades::mark_stale(&plan, &ctx.job.spec, pending, children, detail);
+        pending.orphaned.extend(unsynced);
         joining.foreign_keys = dropped_foreign_keys;
         self.checkpoints.pending.joining = Some(joining);
         self.checkpoints.commit(self.session).await

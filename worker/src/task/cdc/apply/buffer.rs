@@ -460,12 +460,12 @@ impl<'a> ApplyBuffer<'a> {
             ));
         }
         if !self.strict {
-            self.cascades.record_vacated(&actions);
+            self.cascades
+                .record_vacated(&actions, &mut self.checkpoints.pending);
         }
         if op == ChangeOp::Delete {
             if !self.strict {
-                self.cascades
-                    .defer(&mut actions, &self.keyless, &mut self.checkpoints.pending);
+                self.cascades.defer(&mut actions, &self.keyless);
             }
             self.bytes += self.cascades.schedule(actions);
         } else if !actions.is_empty() {

@@ -67,6 +67,12 @@ pub struct CascadeTracker {
     pending: PendingCascades,
     /// Tables that the pending actions may change.
     affected: BTreeSet<TableNo>,
+    pub history: VacatedKeys,
+}
+
+/// The parent keys that a replay has seen disappear.
+#[derive(Default)]
+pub struct VacatedKeys {
     /// Hashes of the foreign key number and values of deleted parents left to orphan cleanup.
     deferred: HashSet<u64>,
     /// Hashes of the foreign key number and values that a parent gave up during catch-up.
@@ -81,10 +87,13 @@ impl CascadeTracker {
         }
     }
 
-    /// Records the parent values that `actions` remove from child rows.
-    pub fn record_vacated(&mut self, actions: &PendingCascades) {
-        let vacated = &mut self.vacated;
+    /// Records the parent values that `actions` remove from child rows, and the affected tables in
+    /// `checkpoint`.
+    pub fn record_vacated(&mut self, actions: &PendingCascades, checkpoint: &mut Checkpoint) {
+        let vacated = &mut self.history.vacated;
         for ((number, _), values) in actions {
+            let child = self.foreign_keys.keys()[*number].child;
+            self.foreign_keys.reach(child, &mut checkpoint.orphaned);
             for values in values
                 .iter()
                 .take(TRACKED_VALUES_MAX.saturating_sub(vacated.len()))
@@ -96,7 +105,7 @@ impl CascadeTracker {
 
     /// Returns whether another parent had these values since the initial copy began.
     pub fn was_vacated(&self, number: usize, values: &OwnedRow) -> bool {
-        let vacated = &self.vacated;
+        let vacated = &self.history.vacated;
         vacated.contains(&vacated.hasher().hash_one((&number, values)))
     }
 
@@ -222,7 +231,8 @@ impl CascadeTracker {
             };
             Some(
                 pending.contains(&values)
-                    || (has_text_column(tables, key) && pending.iter().any(may_match)),
+                    || (has_text_column(&tables[&key.child].plan, key)
+                        && pending.iter().any(may_match)),
             )
         };
         self.has_pending()
@@ -257,21 +267,15 @@ impl CascadeTracker {
     }
 
     /// Removes the delete actions that catch-up leaves to orphan cleanup, because the child rows may be
-    /// newer than the delete. Records the affected tables in `checkpoint`.
-    pub fn defer(
-        &mut self,
-        actions: &mut PendingCascades,
-        keyless: &KeylessSnapshots,
-        checkpoint: &mut Checkpoint,
-    ) {
+    /// newer than the delete.
+    pub fn defer(&mut self, actions: &mut PendingCascades, keyless: &KeylessSnapshots) {
         actions.retain(|(number, _), values| {
             let child = self.foreign_keys.keys()[*number].child;
-            self.foreign_keys.reach(child, &mut checkpoint.orphaned);
             // Later changes identify a row without a key by all of its current values.
             if keyless.contains(child) {
                 return true;
             }
-            let deferred = &mut self.deferred;
+            let deferred = &mut self.history.deferred;
             for values in values
                 .iter()
                 .take(TRACKED_VALUES_MAX.saturating_sub(deferred.len()))
@@ -284,7 +288,7 @@ impl CascadeTracker {
 
     /// Removes and returns the deferred actions of deleted parents whose values the row `new` reuses.
     pub fn take_deferred(&mut self, no: TableNo, new: Option<&OwnedRow>) -> PendingCascades {
-        let (deferred, mut actions) = (&mut self.deferred, PendingCascades::new());
+        let (deferred, mut actions) = (&mut self.history.deferred, PendingCascades::new());
         let Some(new) = new.filter(|_| !deferred.is_empty()) else {
             return actions;
         };
@@ -314,8 +318,8 @@ pub fn unsupported_in_archive(tables: &ReplicatedTables, key: &Cascade) -> Error
 }
 
 /// Returns whether the foreign key includes a text column.
-pub fn has_text_column(tables: &ReplicatedTables, key: &Cascade) -> bool {
-    let columns = columns_at(tables[&key.child].plan.rows(), &key.columns);
+pub fn has_text_column(child: &TablePlan, key: &Cascade) -> bool {
+    let columns = columns_at(child.rows(), &key.columns);
     columns
         .iter()
         .any(|column| matches!(column.canonical, CanonicalType::Text { .. }))

@@ -43,7 +43,8 @@ impl CascadeWriter<'_, '_> {
             if !is_last {
                 // The old and new text may be equal in the target's collation; the search then
                 // returns the same rows again.
-                if action.is_moved() && has_text_column(&self.session.tables, &key) {
+                if action.is_moved() && has_text_column(&self.session.tables[&key.child].plan, &key)
+                {
                     search.limit = search.limit.max(rows.len() * 2);
                 }
                 steps.push((key.clone(), action.clone(), search));
@@ -65,6 +66,7 @@ impl CascadeWriter<'_, '_> {
                 keys.extend(self.tracker.foreign_keys.below(key));
             }
             keys.retain(|key| !self.checkpoint.apart.aside.contains_key(&key.child));
+            keys.retain(|key| !self.session.is_deferred(key.child));
             for chunk in Vec::from_iter(values).chunks(SEARCH_VALUES_MAX) {
                 for key in &keys {
                     let among = SearchCondition::Values(to_batch(key.columns.len(), chunk));

@@ -45,6 +45,10 @@ impl Checkpointer {
         let mut pending = committed.clone();
         pending.apart.merge(suspended);
         pending.apart.newcomers.retain(|name| !spec.excludes(name));
+        if !spec.target.is_archive() {
+            // Verification must compare these tables even if none of their changes is logged.
+            pending.touched.extend(ctx.plan()?.untraced_tables());
+        }
         let copy = spec.since().and_then(|base| base.copy.as_ref());
         if let Some(copy) = copy.filter(|copy| copy.to.order > committed.position.order) {
             let tables = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);

@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use common::base::id::TableNo;
-use common::cdc::Checkpoint;
 use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, Cascades, project_row};
 use common::cdc::net_changes::OwnedRow;
 use common::plan::TablePlan;
@@ -17,18 +16,6 @@ use connector_base::api::foreign_key_row_search::{SearchCondition, columns_named
 use connector_base::{CdcSource, ReadRequest, Result};
 
 use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch, to_rows};
-
-/// Schedules cleanup for reloaded tables and their descendants. No action from another table reached
-/// the new copy, and none passed through the table while it was suspended.
-pub fn schedule_cleanup(cascades: &Cascades, checkpoint: &mut Checkpoint, reloaded: &[TableNo]) {
-    let mut reached = BTreeSet::new();
-    for no in reloaded {
-        cascades.reach(*no, &mut reached);
-    }
-    let children = cascades.keys().iter().map(|key| key.child);
-    let children = children.filter(|child| reached.contains(child));
-    checkpoint.orphaned.extend(children);
-}
 
 /// Applies the ON DELETE actions to the orphans in the scheduled tables. Returns whether cleanup ran.
 pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn CdcSource) -> Result<bool> {
@@ -43,8 +30,10 @@ pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn CdcSource
         remaining.remove(&child);
         let keys = foreign_keys.keys().iter().filter(|key| key.child == child);
         for key in keys {
-            // Reloading a suspended table schedules its cleanup again.
-            let is_suspended = |no| writer.checkpoint.apart.aside.contains_key(no);
+            // The descendants of a suspended or deferred table are corrected together with it.
+            let is_suspended = |no: &TableNo| {
+                writer.checkpoint.apart.aside.contains_key(no) || writer.session.is_deferred(*no)
+            };
             if [key.parent, child].iter().any(is_suspended) {
                 continue;
             }

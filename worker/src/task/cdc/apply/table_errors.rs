@@ -17,11 +17,7 @@ pub fn shared_table_truncated(plan: &TablePlan) -> Error {
 }
 
 /// Adds the table name and the command that reloads the table to a permanent, table-specific error.
-/// `job` is `None` if the job cannot reload tables; the error is then returned unchanged.
-pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Error) -> Error {
-    let Some(job) = job else {
-        return error;
-    };
+pub fn with_table_context(job: &JobSpec, plan: &TablePlan, mut error: Error) -> Error {
     let is_table_specific = matches!(
         error.failure.code,
         Code::NotRepresentable
@@ -35,6 +31,11 @@ pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Er
         return error;
     }
     let table = plan.source.full_name();
+    let is_mismatch = error.failure.code == Code::ReplayMismatch;
+    if job.has_fixed_tables() && !is_mismatch {
+        error.failure.table = (!error.failure.names_a_value()).then_some(table);
+        return error;
+    }
     if job.shares_tables()
         && matches!(
             error.failure.code,
@@ -47,7 +48,11 @@ pub fn with_table_context(job: Option<&JobSpec>, plan: &TablePlan, mut error: Er
     if error.failure.fixes.is_empty() {
         error.failure.add_remedies([error.failure.code.remedy()]);
     }
-    error.failure = error.failure.remedy(job.reload_remedy(&table));
+    let mut reload = job.reload_remedy(&table);
+    if is_mismatch {
+        reload = reload.effect("makes this table equal to the source and resumes the job");
+    }
+    error.failure = error.failure.remedy(reload);
     error.failure.table = Some(table);
     error
 }

@@ -31,14 +31,12 @@ pub type RowKey = Vec<Vec<u8>>;
 
 /// A target session, the tables that it writes and the state of its transaction.
 pub struct ApplySession<'a> {
-    /// The job, or `None` for reverse replication, which writes to the application's own tables and
-    /// never reloads them.
-    pub reloadable_job: Option<&'a JobSpec>,
+    job: &'a JobSpec,
     pub meter: &'a ProgressMeter,
     /// The applier, which a background commit holds while it runs.
     pub applier: Arc<Mutex<Box<dyn TargetApplier>>>,
     /// The job's plan with the table definitions at the checkpoint.
-    plan: Arc<Plan>,
+    pub(super) plan: Arc<Plan>,
     pub tables: ReplicatedTables,
     /// Whether the target transaction contains uncommitted changes.
     pub in_transaction: bool,
@@ -56,9 +54,8 @@ impl<'a> ApplySession<'a> {
             let table = TablePlanRef::Shared(Arc::clone(&plan), no);
             Ok((no, ReplicatedTable::new(ctx, table, no)?))
         });
-        let spec = &ctx.job.spec;
         Ok(Self {
-            reloadable_job: Some(spec).filter(|_| !spec.has_fixed_tables()),
+            job: &ctx.job.spec,
             meter: &ctx.meter,
             applier: Arc::new(Mutex::new(applier)),
             tables: tables.collect::<Result<_>>()?,
@@ -99,7 +96,7 @@ impl<'a> ApplySession<'a> {
     /// Attributes an error to a table; see [`with_table_context`].
     pub fn table_error(&self, no: TableNo, error: Error) -> Error {
         match self.plan(no) {
-            Some(plan) => with_table_context(self.reloadable_job, plan, error),
+            Some(plan) => with_table_context(self.job, plan, error),
             None => error,
         }
     }

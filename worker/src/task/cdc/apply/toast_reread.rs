@@ -45,7 +45,6 @@ pub struct Rereader {
     omitted: BTreeMap<TableNo, OmittedValues>,
     /// The latest log position that rows read outside the snapshot may reflect.
     read_until: LogOrder,
-    failed_table: Option<TableNo>,
 }
 
 impl Rereader {
@@ -65,11 +64,6 @@ impl Rereader {
     /// Returns whether the target matches the source as it was just before the current transaction.
     pub fn is_exact(&self) -> bool {
         self.exact
-    }
-
-    /// Returns the table for which a re-read failed permanently, if any.
-    pub fn failed_table(&self) -> Option<TableNo> {
-        self.failed_table
     }
 
     /// Returns whether no row read from the source can be newer than `position`.
@@ -198,9 +192,11 @@ impl Rereader {
             for (cell, index) in chunk.iter().flatten().zip(table.key.iter().cycle()) {
                 request.keys.push(&table.source_value(*index, cell)?);
             }
-            let fetched = snapshot.fetch(request).await;
-            if matches!(&fetched, Err(error) if error.class == ErrorClass::Permanent) {
-                self.failed_table = Some(no);
+            let mut fetched = snapshot.fetch(request).await;
+            if let Err(error) = &mut fetched
+                && error.class == ErrorClass::Permanent
+            {
+                error.failure.table = Some(table.plan.source.full_name());
             }
             let rows = table.transform_rows(fetched?)?;
             count = if rows.is_full() {

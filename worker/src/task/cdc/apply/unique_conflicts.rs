@@ -159,10 +159,9 @@ impl DisplacingApplier {
                 .find(table)
                 .map(|it| unwritten_columns(table, it))
                 .unwrap_or_default();
-            // A wrong row outside the requested ranges is not written again. Without safeguards, it is
-            // not the user who has set `no_save_rows`.
+            // A wrong row outside the requested ranges is not written again.
             if (!columns.is_empty() || cause == StaleCause::Requested)
-                && (!extension.options.overrides.no_save_rows || !cause.needs_safeguards())
+                && !extension.options.overrides.no_save_rows
                 && UniqueColumns::new(table).is_some_and(|it| !it.indexes.is_empty())
             {
                 let saved = SavedTable {

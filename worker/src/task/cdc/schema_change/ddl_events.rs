@@ -25,7 +25,7 @@ use connector_base::{Connector, Error, Result, Role};
 use super::indexes_and_constraints::{
     self, columns_changed, dropped_unique_key, has_same_row_layout, lost_change_key, replan_table,
 };
-use super::{backup_history, new_tables};
+use super::{backup_history, new_tables, stale_tables};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::ApplyBuffer;
 
@@ -38,7 +38,7 @@ pub enum SchemaChangeOutcome {
     Skipped,
     /// The target table matches the source again, and CDC continues with this new table plan.
     Altered(TableNo, Box<TablePlan>),
-    /// These tables are suspended or new, and are not replicated until they are reloaded.
+    /// These tables are suspended or new, and are not replicated until they are reloaded or synced.
     Suspended(UnreplicatedTables),
     /// The change log contains rows of these tables, which are not part of the job.
     IgnoredTables(BTreeSet<String>),
@@ -95,6 +95,9 @@ pub async fn resolve_schema_change(
         && let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await?
     {
         return Ok(settled);
+    }
+    if let Some(stale) = stale_tables::after_unlogged_rows(ctx, buffer, drift, &affected) {
+        return Ok(stale);
     }
     let is_exempt = |no: &TableNo| {
         buffer

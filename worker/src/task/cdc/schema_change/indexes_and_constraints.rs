@@ -344,7 +344,7 @@ fn has_same_constraints(before: &TableSchema, now: &TableSchema) -> bool {
 
 /// Returns whether two tables with the same columns also have the same constraints, defaults,
 /// indexes and foreign keys.
-fn has_same_definition(before: &TableSchema, now: &TableSchema) -> bool {
+pub fn has_same_definition(before: &TableSchema, now: &TableSchema) -> bool {
     let same = |(one, two): (&Column, &Column)| one.default == two.default;
     has_same_constraints(before, now)
         && before.columns.iter().zip(&now.columns).all(same)

@@ -6,4 +6,4 @@ pub(super) mod ddl_events;
 pub(super) mod enum_values;
 pub(super) mod indexes_and_constraints;
 pub(super) mod new_tables;
-mod toast_reread_failure;
+mod stale_tables;

@@ -15,8 +15,9 @@ use connector_base::{Error, Result};
 use mysql_common::binlog::BinlogCtx;
 use mysql_common::binlog::consts::EventType;
 use mysql_common::binlog::events::{
-    DeleteRowsEvent, DeleteRowsEventV1, FormatDescriptionEvent, PartialUpdateRowsEvent, RowsEventData, TableMapEvent,
-    UpdateRowsEvent, UpdateRowsEventV1, WriteRowsEvent, WriteRowsEventV1,
+    DeleteRowsEvent, DeleteRowsEventV1, FormatDescriptionEvent, PartialUpdateRowsEvent,
+    RowsEventData, TableMapEvent, UpdateRowsEvent, UpdateRowsEventV1, WriteRowsEvent,
+    WriteRowsEventV1,
 };
 use mysql_common::io::ParseBuf;
 

@@ -1,0 +1,191 @@
+//! The failures and requests that make a table stale. CDC tasks report further causes in their
+//! checkpoint.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::TableState;
+use crate::base::error_code::{Code, Failure};
+use crate::base::id::{JobId, TableNo};
+use crate::base::limits::FINAL_SCHEMA_CHECKS_MAX;
+use crate::cdc::StaleCause;
+use crate::cdc::foreign_key_cascade::Cascades;
+use crate::protocol::lease::{Lease, WorkUnit};
+use crate::protocol::task::TaskKind;
+use crate::spec::job::exact_pattern;
+use crate::state::{Intent, Job, Phase, State, Task};
+
+impl State {
+    /// Serves a reload request by a sync for the tables that cannot or need not be swapped. Returns
+    /// false, and changes nothing, if there is no such table.
+    pub(crate) fn reload_in_place(&mut self, id: JobId, patterns: &[String]) -> bool {
+        let Ok(id) = self.syncing_job(id) else {
+            return false;
+        };
+        let job = self.existing_job(id);
+        let has_failed = job.phase == Phase::Failed && job.failed_in >= Some(Phase::Copying);
+        let is_ending = job.ending.is_some() || job.unfinished.is_some();
+        if is_ending
+            || job.intent == Intent::Cancel
+            || !(has_failed || job.phase == Phase::Following)
+        {
+            return false;
+        }
+        let (code, why) = (
+            job.failure.as_ref().map(|it| it.code),
+            "a reload was requested",
+        );
+        let Some(rest) = job.sync_instead_of_reload(patterns, code, why) else {
+            return false;
+        };
+        if has_failed {
+            if !rest.is_empty() {
+                job.queue_reload(rest, why);
+            }
+            job.intent = Intent::Run;
+            self.resume(id);
+        } else {
+            job.to_reload.extend(rest);
+        }
+        true
+    }
+
+    /// Leaves the rest of a table's copy to a sync if a unique value has moved between two of its
+    /// partitions. Returns whether it did.
+    pub(crate) fn sync_conflicting_copy(&mut self, lease: Lease, failure: &Failure) -> bool {
+        let now = self.now;
+        let (Some(job), WorkUnit::Partition(no)) = (self.jobs.get_mut(&lease.job), lease.unit)
+        else {
+            return false;
+        };
+        let is_stale = failure.code == Code::ReplayMismatch
+            && job.failed_table(no, failure).is_some_and(|table| {
+                job.mark_stale(table, StaleCause::UniqueConflict, &failure.what)
+            });
+        if is_stale {
+            job.partitions[no.0 as usize].attempts = 0;
+            job.unassign_partition(no, now);
+        }
+        is_stale
+    }
+}
+
+impl Job {
+    /// Marks as stale the tables matching `patterns` that are better synced than swapped after a
+    /// failure with `code`. Returns the patterns that remain to be reloaded, unless it marked none.
+    pub(super) fn sync_instead_of_reload(
+        &mut self,
+        patterns: &[String],
+        code: Option<Code>,
+        why: &str,
+    ) -> Option<Vec<String>> {
+        let plan = self
+            .plan
+            .clone()
+            .filter(|_| code != Some(Code::SchemaDrift))?;
+        // If the sync itself has failed, the target's definition may be the cause.
+        let is_about_rows =
+            matches!(code, Some(Code::ReplayMismatch | Code::LogUnusable)) && !self.is_resyncing();
+        let (mut rest, mut has_marked) = (Vec::new(), false);
+        for pattern in patterns {
+            let spec = self.spec_with_includes(std::slice::from_ref(pattern));
+            let mut names =
+                spec.choose(plan.source.engine, plan.tables.iter().map(|it| &it.source));
+            let matched = names.len();
+            for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+                let name = table.source.full_name();
+                let is_unaltered = self
+                    .apart
+                    .aside
+                    .get(&no)
+                    .is_none_or(|it| it.stale_cause().is_some());
+                // Other failures may need a new definition, and the swap then looks for foreign rows.
+                let may_be_shared =
+                    table.has_filter() && matches!(code, None | Some(Code::Differences));
+                if names.contains(&name)
+                    && is_unaltered
+                    && (is_about_rows || may_be_shared || !table.is_replaceable(&self.spec))
+                    && plan.syncs_when_stale(&self.spec, table)
+                    && self.mark_stale(no, StaleCause::Mismatch, why)
+                {
+                    names.remove(&name);
+                }
+            }
+            if names.len() == matched {
+                rest.push(pattern.clone());
+            } else {
+                has_marked = true;
+                let new = self
+                    .apart
+                    .newcomers
+                    .iter()
+                    .filter(|name| spec.chooses(name));
+                rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
+            }
+        }
+        has_marked.then_some(rest)
+    }
+
+    /// Falls back to a swap for the tables whose reload in place has found them altered.
+    pub(super) fn reload_altered_mismatches(&mut self) {
+        let altered = self.apart.aside.keys().copied().filter(|no| {
+            self.sync_cause(*no) == Some(StaleCause::Mismatch)
+                && self.table_state(*no) == TableState::Suspended
+        });
+        let altered = BTreeSet::from_iter(altered);
+        self.reload_outdated_tables(&altered);
+    }
+
+    /// Marks `tables` as stale because verification has found a difference that a missed cascade
+    /// can explain. Returns whether it did.
+    pub(super) fn sync_missed_cascades(&mut self, tables: &BTreeSet<TableNo>, why: &str) -> bool {
+        let mut has_marked = false;
+        for table in tables {
+            // Another writer may have caused the difference, so the safeguards apply.
+            has_marked |= self.mark_stale(*table, StaleCause::Mismatch, why);
+        }
+        has_marked
+    }
+
+    /// Returns whether the final verification has failed on tables that the job syncs before it
+    /// verifies again.
+    pub(crate) fn recovers_by_sync(&self, failure: &Failure) -> bool {
+        let is_check = |task: &&Task| matches!(task.kind, TaskKind::Catalogue { .. });
+        failure.code == Code::Differences
+            && self.phase == Phase::Verifying
+            && self.needs_sync()
+            && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&self.tasks.iter().filter(is_check).count())
+    }
+
+    /// Adds to the tables whose cascading parent is outside the job.
+    pub(crate) fn add_external_cascades(&mut self, children: Option<BTreeSet<String>>) {
+        let (Some(plan), Some(children)) = (&mut self.plan, children) else {
+            return;
+        };
+        let known = plan.strategy.external_cascades.as_ref();
+        if plan.strategy.syncs_tables && known.is_none_or(|known| !children.is_subset(known)) {
+            let strategy = &mut Arc::make_mut(plan).strategy;
+            strategy
+                .external_cascades
+                .get_or_insert_default()
+                .extend(children);
+            self.revision += 1;
+        }
+    }
+
+    /// Records that the cascades from tables that were excluded after planning are not reproduced.
+    pub(super) fn record_excluded_parents(&mut self) {
+        let plan = self.plan.as_ref();
+        let children = plan
+            .filter(|it| it.strategy.external_cascades.is_some())
+            .map(|plan| {
+                let (excluded, cascades) = (self.excluded(), Cascades::of(&plan.tables));
+                let keys = cascades
+                    .keys()
+                    .iter()
+                    .filter(|key| excluded.contains_key(&key.parent));
+                plan.source_names(keys.map(|key| key.child))
+            });
+        self.add_external_cascades(children);
+    }
+}
