@@ -31,7 +31,7 @@ pub const SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::DeferredTable, 25, "follow|apply !from-sqlite !append !restore-point"),
     (Setup::SerialKey, 50, ""),
     (Setup::SmallPartitions, 35, ""),
-    (Setup::Spool, 50, "follow|apply !to-sqlite !rules"),
+    (Setup::Spool, 50, "follow|apply !to-sqlite"),
     (Setup::Cascade, 40, "!from-mariadb|!append !from-mariadb|!row-filter"),
     (Setup::View, 40, ""),
     (Setup::RowSecurity, 35, "from-postgres same-engine !stock-source !standby-source"),

@@ -291,7 +291,7 @@ impl<'a> Job<'a> {
         let code = error_code(&failed.stderr).unwrap_or("unexpected exit");
         let output = failed.to_string();
         // Sterna's verification has found wrong rows, which a repair would hide from the oracles.
-        if code == "ST6001" && !self.has_undetectable_changes(&output) {
+        if code == "ST6001" && !self.has_undetectable_changes() {
             return Oracle::Dumps.reject(code, output);
         }
         self.follow_remedy(code, parse_remedies(&output), &output, databases)
@@ -377,12 +377,10 @@ impl<'a> Job<'a> {
     }
 
     /// Returns whether the run has changes that CDC cannot detect: those listed in
-    /// docs/reference/ddl-statements.md, and cascades during a reload, which only `--drift apply`
-    /// repairs automatically.
-    fn has_undetectable_changes(&self, output: &str) -> bool {
+    /// docs/reference/ddl-statements.md.
+    fn has_undetectable_changes(&self) -> bool {
         let story = self.story;
-        story.mode != Mode::Apply && output.contains("foreign key cascades may have been missed")
-            || story.has_statement("not-logged")
+        story.has_statement("not-logged")
             || story.from == Kind::Sqlite && story.has_statement("column-made-again")
     }
 }

@@ -263,10 +263,14 @@ impl Run<'_> {
     }
 
     /// Returns whether the manual allows schema changes on the active side. After a cutover, that
-    /// needs one engine and no rules. The random statements are also specific to their engine.
+    /// needs one engine and no rule but renames. The random statements are also specific to their
+    /// engine.
     fn replicates_ddl(&self) -> bool {
         let story = self.story;
-        !self.has_switched() || story.from == story.to && !story.has_rules() && self.job.has_reverse
+        !self.has_switched()
+            || story.from == story.to
+                && !story.has_any(&[Setup::RowFilter, Setup::MaskRule])
+                && self.job.has_reverse
     }
 
     /// Makes sure that every event is followed by writes, however fast the story proceeds.
