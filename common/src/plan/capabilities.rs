@@ -1,7 +1,7 @@
 //! What a job can do with each of its tables.
 //!
-//! Log coverage follows from a table's planned definition. A connector, which receives only that
-//! definition, therefore agrees with the plan, also after the table was reloaded.
+//! Each capability follows from a table's planned definition. A connector, which receives only
+//! that definition, therefore agrees with the plan, also after the table was reloaded.
 
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
@@ -9,14 +9,6 @@ use crate::schema::log_gap::LogGap;
 use crate::schema::{CellForm, Engine};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
-
-/// The capabilities of one planned table.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct TableCapabilities {
-    /// Why the source's change log does not cover the table; `None` if it does.
-    pub log_gap: Option<LogGap>,
-}
 
 impl TablePlan {
     /// Returns whether a rule keeps rows or values from the target. The spool, which is on the target
@@ -69,12 +61,6 @@ impl TablePlan {
 }
 
 impl Plan {
-    pub fn capabilities(&self, table: TableNo) -> TableCapabilities {
-        TableCapabilities {
-            log_gap: self.log_gap(self.table(table)),
-        }
-    }
-
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub(crate) fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
         // Rewriting a column that cannot be compared would overwrite all of its original values.
@@ -97,7 +83,7 @@ impl Plan {
     /// Returns whether the job uses CDC but cannot replicate the table's changes. Such a table is
     /// synced when writes stop.
     pub fn is_deferred(&self, table: TableNo) -> bool {
-        self.follow != FollowMode::Off && self.capabilities(table).log_gap.is_some()
+        self.follow != FollowMode::Off && self.log_gap(self.table(table)).is_some()
     }
 
     /// Returns the tables for which [`Plan::is_deferred`] holds.

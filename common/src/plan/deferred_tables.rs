@@ -149,10 +149,17 @@ impl Plan {
     }
 
     /// Has each deferred table read by one statement if a unique value could otherwise move between
-    /// its parts, and be copied twice.
+    /// its parts, and be copied twice. Notes what it adds to a backup.
     pub(super) fn restrict_deferred_splits(&mut self) {
         for no in Vec::from_iter(self.deferred_tables()) {
             let table = &mut self.tables[no.0 as usize];
+            if self.target.archive.is_some() {
+                self.notes.push(format!(
+                    "{}: not in the change log, so every backup copies all of it ({})",
+                    table.source.full_name(),
+                    format_bytes(table.source.bytes_estimate)
+                ));
+            }
             let has_unique = table.target.indexes.iter().any(|index| index.unique);
             if has_unique || !matches!(table.split, TableSplit::Bucketed { .. }) {
                 table.split = TableSplit::Whole;
