@@ -46,6 +46,16 @@ impl StaleCause {
         found.expect("every cause has a name").1
     }
 
+    /// Returns the cause of a stale table that may already need a sync for the reason `earlier`. The
+    /// sync then covers the whole table, and keeps its safeguards.
+    pub(crate) fn added_to(self, earlier: Option<StaleCause>) -> StaleCause {
+        if self == Self::Requested || earlier.is_some_and(Self::needs_safeguards) {
+            Self::Mismatch
+        } else {
+            self
+        }
+    }
+
     /// Returns whether the target may have the only copy of some rows, so that the deletion limit
     /// applies. Otherwise the source's own deletions, of any size, explain the difference.
     pub fn needs_safeguards(self) -> bool {

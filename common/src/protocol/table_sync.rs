@@ -98,10 +98,6 @@ pub struct SyncContext {
 }
 
 impl SyncContext {
-    pub(crate) fn is_default(&self) -> bool {
-        *self == SyncContext::default()
-    }
-
     /// Returns why the table is synced, or `None` if it is not.
     pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
         match self.mode {

@@ -66,7 +66,7 @@ impl State {
                 overrides: job.rewrite_overrides(),
                 ..job.extension.clone()
             },
-            sync: job.resync.as_ref().map(|sync| sync.scope.clone()),
+            sync: job.sync_context(),
             suspended_tables: job
                 .apart
                 .aside
@@ -80,7 +80,11 @@ impl State {
                 .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
-            unrepaired_tables: job.rewrite.unrepaired_tables.clone(),
+            unrepaired_tables: job
+                .tables
+                .having(|it| it.is_unrepaired.then_some(()))
+                .map(|(no, ())| no)
+                .collect(),
         }
     }
 }

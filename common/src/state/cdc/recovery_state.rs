@@ -1,13 +1,13 @@
 //! The replicated state of a job's source failovers and table syncs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{Millis, TableNo};
-use crate::cdc::{Position, ResyncSnapshots, StaleCause};
+use crate::base::id::{Millis, TaskNo};
+use crate::cdc::{Position, ResyncSnapshots};
 use crate::protocol::recovery_task::{ResyncPart, RewrittenRows};
-use crate::protocol::table_sync::{SyncContext, SyncOutcome, SyncRequest};
+use crate::protocol::table_sync::{SyncMode, SyncOutcome, SyncRequest, SyncStep};
 use crate::spec::job::RewriteOverrides;
 
 /// What a job records for source failovers.
@@ -77,8 +77,13 @@ pub(crate) struct Resync {
     pub parts_done: u32,
     pub rows: RewrittenRows,
     pub snapshots: ResyncSnapshots,
-    #[serde(default, skip_serializing_if = "SyncContext::is_default")]
-    pub scope: SyncContext,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub mode: SyncMode,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<SyncRequest>,
+    /// The job's newest `Seal` task and its meaning.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step_task: Option<(TaskNo, SyncStep)>,
     /// The overrides for a sync of chosen tables. Those of a resync also apply to its reloads.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overrides: Option<RewriteOverrides>,
@@ -90,15 +95,16 @@ pub(crate) struct Resync {
     pub keeps_ledger: bool,
 }
 
-/// The tables and ranges that await a job's next sync, besides those that its checkpoint reports.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+/// The request that awaits a job's next sync, and the outcome of the most recent request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SyncQueue {
-    /// The checkpoint of a CDC task that started earlier does not list these tables as stale.
-    pub stale: BTreeMap<TableNo, StaleCause>,
     pub request: Option<SyncRequest>,
-    /// The tables of `request`.
-    pub requested: BTreeSet<TableNo>,
+    /// Its rows and notes are filled in when it is read.
     pub outcome: Option<SyncOutcome>,
     /// The number of syncs since the job last needed none.
     pub in_a_row: u32,
@@ -107,13 +113,5 @@ pub(crate) struct SyncQueue {
 impl SyncQueue {
     pub fn is_unused(&self) -> bool {
         *self == SyncQueue::default()
-    }
-
-    pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
-        let requested = self
-            .requested
-            .contains(&table)
-            .then_some(StaleCause::Requested);
-        self.stale.get(&table).copied().or(requested)
     }
 }

@@ -300,9 +300,8 @@ impl State {
         let job = self.existing_job(id);
         job.add_external_cascades(children);
         let suspended = &job.apart.aside;
-        job.rewrite
-            .unrepaired_tables
-            .retain(|no| suspended.contains_key(no));
+        job.tables
+            .update_all(|no, it| it.is_unrepaired &= suspended.contains_key(&no));
         self.inherit_from_reload(id, join.job);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);

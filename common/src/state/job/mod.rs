@@ -31,6 +31,7 @@ use self::task_state::{OpenTasks, set_membership};
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
+use super::table::record::TableRecords;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
@@ -145,6 +146,8 @@ pub struct Job {
     pub(crate) resync: Option<Box<Resync>>,
     #[serde(default, skip_serializing_if = "SyncQueue::is_unused")]
     pub(crate) sync_queue: Box<SyncQueue>,
+    #[serde(default, skip_serializing_if = "TableRecords::is_empty")]
+    pub(crate) tables: TableRecords,
     #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
     pub(crate) rewrite: RewritePlan,
     /// Whether the user has requested completion of a live job.
@@ -344,6 +347,7 @@ impl Job {
             changed_hosts: ChangedHosts::default(),
             resync: None,
             sync_queue: Box::default(),
+            tables: TableRecords::default(),
             rewrite: RewritePlan::default(),
             complete: false,
             apart: UnreplicatedTables::default(),

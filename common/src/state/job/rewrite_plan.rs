@@ -29,31 +29,17 @@ pub(crate) struct RewritePlan {
     pub has_adopted: bool,
     /// The compared parts that await the second pass, by lane or range number.
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
-    /// The totals of the parts that need no second pass.
-    equal: BTreeMap<TableNo, PlannedChanges>,
     /// The ranges of a repair job that the target has rejected, each with the range whose task
     /// rewrites it in the second round.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub rejected_ranges: BTreeMap<u32, u32>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
-    /// The tables that were suspended when the repairs of a resync ended, until they are reloaded.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub unrepaired_tables: BTreeSet<TableNo>,
 }
 
 impl RewritePlan {
     pub fn is_unused(&self) -> bool {
         *self == RewritePlan::default()
-    }
-
-    pub fn restart(&mut self) {
-        *self = RewritePlan {
-            unrepaired_tables: std::mem::take(&mut self.unrepaired_tables),
-            has_adopted: self.has_adopted,
-            notes: std::mem::take(&mut self.notes),
-            ..RewritePlan::default()
-        };
     }
 
     pub fn awaits_rewrite(&self, part: u32) -> bool {
@@ -72,6 +58,16 @@ impl RewritePlan {
 }
 
 impl Job {
+    /// Forgets the first pass.
+    pub(crate) fn restart_rewrite(&mut self) {
+        self.tables.update_all(|_, it| it.equal_parts = None);
+        self.rewrite = RewritePlan {
+            has_adopted: self.rewrite.has_adopted,
+            notes: std::mem::take(&mut self.rewrite.notes),
+            ..RewritePlan::default()
+        };
+    }
+
     pub(crate) fn rewrite_stage(&self) -> RewriteStage {
         // The automatic resync of an older job may start during a rolling upgrade.
         let is_older = self
@@ -129,7 +125,11 @@ impl Job {
         match earlier {
             [TaskResult::Examined(found)] => {
                 let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
-                plan.equal.entry(table).or_default().merge(changes);
+                self.tables
+                    .entry(table)
+                    .equal_parts
+                    .get_or_insert_default()
+                    .merge(changes);
             }
             [TaskResult::Noted(notes)] => plan.add_notes(notes),
             _ => {}
@@ -150,7 +150,7 @@ impl Job {
         if !is_due {
             return Ok(false);
         }
-        let mut totals = rewrite.equal.clone();
+        let mut totals: BTreeMap<_, _> = self.tables.having(|it| it.equal_parts).collect();
         for (table, changes) in rewrite.differing.values() {
             totals.entry(*table).or_default().merge(*changes);
         }
@@ -178,7 +178,7 @@ impl Job {
     }
 
     fn limits_deletions(&self, table: TableNo) -> bool {
-        let cause = self.running_sync().and_then(|sync| sync.scope.cause(table));
+        let cause = self.sync_cause(table);
         !self.apart.aside.contains_key(&table)
             && match cause {
                 // The rows of a table that is not replicated may all have changed since its copy.
@@ -199,7 +199,7 @@ impl Job {
                 let is_repair = matches!(self.spec.purpose, JobPurpose::Repair(_));
                 let tables = (0u32..).map(TableNo).zip(&plan.tables).map(|(no, table)| {
                     let mut changes = totals.get(&no).copied().unwrap_or_default();
-                    let cause = self.running_sync().and_then(|sync| sync.scope.cause(no));
+                    let cause = self.sync_cause(no);
                     if is_repair || cause == Some(StaleCause::Requested) {
                         changes = changes.of_some_ranges(table);
                     }

@@ -1,10 +1,11 @@
 //! The lifecycle of a table, and the sync that makes a target table match the source again.
 //!
-//! [`TableState`] is computed here and nowhere else. It is not stored, because the checkpoint on the
-//! target decides which tables are replicated, and its format is released.
+//! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
+//! checkpoint, whose format is released, and the table's record.
 
 mod dropped_tables;
 mod final_sync;
+pub(super) mod record;
 pub(super) mod resync;
 mod stale_causes;
 mod suspended_tables;
@@ -175,9 +176,9 @@ impl Job {
         let phase = self.effective_phase();
         if phase < Phase::Copying || totals.committed < totals.partitions {
             TableState::Copying
-        } else if let Some(cause) = self.running_sync().and_then(|it| it.scope.cause(table)) {
+        } else if let Some(cause) = self.sync_cause(table) {
             TableState::Syncing(cause)
-        } else if let Some(cause) = self.sync_queue.cause(table) {
+        } else if let Some(cause) = self.tables.get(table).queued {
             TableState::Stale(cause)
         } else if !self.is_followed() || phase.is_ended() || phase == Phase::CutOver {
             TableState::Copied

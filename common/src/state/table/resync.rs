@@ -88,7 +88,7 @@ impl State {
     pub(crate) fn resync_automatically(&mut self, id: JobId, failure: &Failure) -> bool {
         let job = self.existing_job(id);
         let is_hopeless = job.resync.iter().any(|resync| match resync.step {
-            _ if resync.scope.mode != SyncMode::NewPosition => false,
+            _ if resync.mode != SyncMode::NewPosition => false,
             ResyncStep::Starting => true,
             ResyncStep::Finished => false,
             _ => resync.restarts + 1 >= AUTOMATIC_STARTS_MAX,
@@ -109,7 +109,7 @@ impl State {
         let job = self.existing_job(id);
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
         job.rewrite.is_automatic = failure.is_some();
-        job.rewrite.unrepaired_tables.clear();
+        job.tables.update_all(|_, it| it.is_unrepaired = false);
         job.extension.overrides = RewriteOverrides::default();
         job.failover.abandon();
         self.stop_reading(id);
@@ -154,7 +154,7 @@ impl Job {
 
     pub(crate) fn is_starting_resync(&self) -> bool {
         self.resync.iter().any(|resync| {
-            resync.step == ResyncStep::Starting && resync.scope.mode == SyncMode::NewPosition
+            resync.step == ResyncStep::Starting && resync.mode == SyncMode::NewPosition
         })
     }
 

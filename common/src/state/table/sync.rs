@@ -43,7 +43,7 @@ impl Job {
         let resync = self
             .resync
             .as_deref()
-            .filter(|it| it.scope.mode != SyncMode::NoReplay)?;
+            .filter(|it| it.mode != SyncMode::NoReplay)?;
         let pending = match resync.step {
             ResyncStep::Starting => 0,
             _ => resync.pending.len() as u32,
@@ -76,28 +76,44 @@ impl Job {
 
     /// Returns the mode of the running sync.
     pub fn sync_mode(&self) -> Option<SyncMode> {
-        self.running_sync().map(|sync| sync.scope.mode)
+        self.running_sync().map(|sync| sync.mode)
+    }
+
+    /// Returns why the running sync covers the table, if it does.
+    pub(crate) fn sync_cause(&self, table: TableNo) -> Option<StaleCause> {
+        match self.sync_mode()? {
+            SyncMode::NewPosition => Some(StaleCause::LostPosition),
+            _ => self.tables.get(table).syncing,
+        }
+    }
+
+    pub(crate) fn sync_context(&self) -> Option<SyncContext> {
+        self.resync.as_ref().map(|sync| SyncContext {
+            mode: sync.mode,
+            tables: self.tables.having(|it| it.syncing).collect(),
+            request: sync.request.clone(),
+            step: sync.step_task,
+        })
     }
 
     /// Returns the job's newest `Seal` task and the step that it performs.
     pub fn sync_step(&self) -> Option<(TaskNo, SyncStep)> {
-        self.resync.as_ref()?.scope.step
+        self.resync.as_ref()?.step_task
     }
 
     /// Returns the safeguards that do not apply to the rows that the job rewrites now.
     pub(crate) fn rewrite_overrides(&self) -> RewriteOverrides {
         let Some(sync) = self
             .running_sync()
-            .filter(|it| it.scope.mode != SyncMode::NewPosition)
+            .filter(|it| it.mode != SyncMode::NewPosition)
         else {
             return self.extension.overrides;
         };
         let mut overrides = sync.overrides.unwrap_or_default();
-        if !sync
-            .scope
+        if !self
             .tables
-            .values()
-            .any(|cause| cause.needs_safeguards())
+            .having(|it| it.syncing)
+            .any(|(_, cause)| cause.needs_safeguards())
         {
             overrides.allow_mass_delete = true;
             overrides.no_save_rows |= sync.mode == SyncMode::NoReplay;
@@ -106,38 +122,33 @@ impl Job {
     }
 
     /// Replaces the job's sync by a new one. The caller must drop the tasks of an unfinished one.
-    pub(super) fn begin_sync(&mut self, mode: SyncMode, mut tables: BTreeMap<TableNo, StaleCause>) {
+    pub(super) fn begin_sync(&mut self, mode: SyncMode, tables: BTreeMap<TableNo, StaleCause>) {
         let interrupts = self.sync_mode() == Some(mode);
         let keeps_ledger =
             mode != SyncMode::NewPosition && self.resync.iter().all(|it| it.keeps_ledger);
         let previous = *self.resync.take().unwrap_or_default();
-        let mut request = previous.scope.request;
+        let mut request = previous.request;
         let mut overrides = previous.overrides.filter(|_| interrupts);
         if mode != SyncMode::NoReplay {
-            let queue = &mut self.sync_queue;
-            queue.stale.clear();
-            let requested = std::mem::take(&mut queue.requested);
-            for table in requested
-                .into_iter()
-                .filter(|_| mode == SyncMode::KeptPosition)
-            {
-                tables.entry(table).or_insert(StaleCause::Requested);
-            }
-            if let Some(queued) = queue.request.take() {
+            self.tables.update_all(|_, it| {
+                let queued = it.queued.take().filter(|_| mode == SyncMode::KeptPosition);
+                it.syncing = queued.filter(|cause| *cause == StaleCause::Requested);
+            });
+            if let Some(queued) = self.sync_queue.request.take() {
                 overrides = Some(queued.overrides);
                 request = Some(queued);
             }
         }
+        for (table, cause) in tables {
+            self.tables.entry(table).syncing = Some(cause);
+        }
         // Starting a resync changes the revision only when it has its position.
         self.revision += u32::from(mode != SyncMode::NewPosition);
-        self.rewrite.restart();
+        self.restart_rewrite();
         self.resync = Some(Box::new(Resync {
-            scope: SyncContext {
-                mode,
-                tables,
-                request,
-                step: previous.scope.step,
-            },
+            mode,
+            request,
+            step_task: previous.step_task,
             overrides,
             keeps_ledger,
             may_have_written: interrupts && previous.may_have_written,
@@ -156,20 +167,13 @@ impl Job {
         else {
             return;
         };
-        let mut tables = std::mem::take(&mut self.resync_mut().scope.tables);
+        let mut tables: BTreeMap<_, _> = self.tables.having(|it| it.syncing).collect();
         for (table, cause) in self
             .stale_tables()
             .filter(|_| mode == SyncMode::KeptPosition)
         {
-            let is_guarded = tables.get(&table).is_some_and(|it| it.needs_safeguards());
-            tables.insert(
-                table,
-                if is_guarded {
-                    StaleCause::Mismatch
-                } else {
-                    cause
-                },
-            );
+            let earlier = tables.get(&table).copied();
+            tables.insert(table, cause.added_to(earlier));
         }
         self.begin_sync(mode, tables);
     }
@@ -202,7 +206,7 @@ impl Job {
         else {
             return false;
         };
-        let (step, mode) = (sync.step, sync.scope.mode);
+        let (step, mode) = (sync.step, sync.mode);
         let replays = mode != SyncMode::NoReplay;
         let syncs_definitions = replays && self.syncs_tables();
         match step {
@@ -255,9 +259,9 @@ impl Job {
         self.finish_sync_request();
         // Workers must forget the tables and overrides of this sync.
         self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
-        let sync = self.resync_mut();
-        sync.step = ResyncStep::Finished;
-        sync.scope.tables.clear();
+        self.resync_mut().step = ResyncStep::Finished;
+        self.tables
+            .update_all(|_, it| (it.syncing, it.equal_parts) = (None, None));
     }
 
     pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
@@ -269,7 +273,7 @@ impl Job {
             self.stop_log_retention();
         }
         let no = TaskNo(self.tasks.len() as u32);
-        self.resync_mut().scope.step = Some((no, step));
+        self.resync_mut().step_task = Some((no, step));
         let task = ResyncTask::Seal {
             // A job without CDC has no position, and its task only fences lanes.
             from: self.secured.clone().unwrap_or_else(|| StartPosition {
@@ -319,12 +323,14 @@ impl Job {
             (SyncStep::Seal, TaskResult::Done) => {
                 if self.sync_mode() == Some(SyncMode::NewPosition) {
                     self.rewrite.has_adopted = self.spec.adopt;
-                    self.rewrite.unrepaired_tables = self.apart.aside.keys().copied().collect();
+                    for table in self.apart.aside.keys() {
+                        self.tables.entry(*table).is_unrepaired = true;
+                    }
                 }
                 let sync = self.resync_mut();
                 sync.pending.clear();
                 sync.snapshots.clear();
-                if sync.scope.mode != SyncMode::NoReplay {
+                if sync.mode != SyncMode::NoReplay {
                     sync.step = ResyncStep::Replaying;
                 }
             }
@@ -337,10 +343,9 @@ impl Job {
     fn record_hold(&mut self, mut checkpoint: Checkpoint) {
         // The task does not receive the suspensions that no CDC task has stored yet.
         let mut known = self.apart.clone();
-        let scope = &self.resync_mut().scope;
         known
             .aside
-            .retain(|no, it| it.stale_cause().is_none() || scope.cause(*no).is_none());
+            .retain(|no, it| it.stale_cause().is_none() || self.sync_cause(*no).is_none());
         checkpoint.apart.merge(&known);
         self.adopt_checkpoint(checkpoint);
         self.reload_altered_mismatches();

@@ -35,10 +35,7 @@ impl Job {
     }
 
     fn is_syncing(&self, table: TableNo) -> bool {
-        !self.apart.aside.contains_key(&table)
-            && self
-                .running_sync()
-                .is_some_and(|sync| sync.scope.cause(table).is_some())
+        !self.apart.aside.contains_key(&table) && self.sync_cause(table).is_some()
     }
 
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
@@ -60,7 +57,7 @@ impl Job {
 
     pub(super) fn plan_sync_parts(&mut self) {
         let plan = self.plan.clone().expect("a sync follows planning");
-        let scope = self.resync_mut().scope.clone();
+        let scope = self.sync_context().unwrap_or_default();
         let mut requested: BTreeMap<&str, Vec<&TableRange>> = BTreeMap::new();
         for range in scope.request.iter().flat_map(|request| &request.ranges) {
             requested
@@ -213,14 +210,12 @@ impl Job {
         sync.snapshots
             .extend(snapshot.map(|snapshot| (part.table, snapshot)));
         add(&mut sync.rows);
-        let outcome = self
-            .sync_queue
-            .outcome
-            .as_mut()
-            .filter(|it| !it.is_finished);
-        if let (Some(outcome), Some(plan)) = (outcome, &self.plan) {
-            let name = plan.table(part.table).source.full_name();
-            add(outcome.rows.entry(name).or_default());
+        if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
+            add(self
+                .tables
+                .entry(part.table)
+                .repaired
+                .get_or_insert_default());
         }
     }
 }

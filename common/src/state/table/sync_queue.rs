@@ -28,7 +28,7 @@ impl State {
             .check_sync_request(&request)
             .map_err(Rejected::Refused)?;
         let has_failed = job.phase == Phase::Failed;
-        let served = job.running_sync().and_then(|it| it.scope.request.as_ref());
+        let served = job.running_sync().and_then(|it| it.request.as_ref());
         match job.sync_queue.request.as_ref().or(served) {
             // A retry of a request whose response was lost.
             Some(pending) if *pending == request => {}
@@ -62,6 +62,10 @@ impl State {
         let job = self.stream_of(id).map(|(_, job)| job).or(self.job(id))?;
         let mut outcome = job.sync_queue.outcome.clone()?;
         outcome.notes = job.rewrite_notes();
+        let (plan, repaired) = (job.plan.as_ref()?, job.tables.having(|it| it.repaired));
+        outcome.rows = repaired
+            .map(|(no, rows)| (plan.table(no).source.full_name(), rows))
+            .collect();
         if !outcome.is_finished && job.phase.is_ended() {
             let ended = Failure::new(Code::WrongState, format!("the job is {}", job.phase));
             outcome.failure = job.failure.clone().or(Some(ended));
@@ -73,11 +77,11 @@ impl State {
     fn due_sync(&self, id: JobId) -> Option<BTreeMap<TableNo, StaleCause>> {
         let job = &self.jobs[&id];
         let is_ready = job.phase == Phase::Following
-            && job.needs_sync()
             && job.ending.is_none()
             && job.restored.is_none()
             && !job.waits
             && !job.is_resyncing()
+            && job.needs_sync()
             && !job.awaits_source()
             && self.cutover_owner(id).is_none();
         is_ready.then(|| job.stale_tables().collect())
@@ -130,7 +134,7 @@ impl State {
         let requested: BTreeSet<TableNo> = job
             .pending_resync_parts()
             .map(|part| part.table)
-            .filter(|no| sync.scope.cause(*no) == Some(StaleCause::Requested))
+            .filter(|no| job.sync_cause(*no) == Some(StaleCause::Requested))
             .collect();
         // Only a complete rewrite gives a table without a key a known position in the log.
         let is_replayable =
@@ -143,12 +147,11 @@ impl State {
         if !is_refusal || !is_repairing || !is_replayable || requested.is_empty() {
             return false;
         }
-        job.resync_mut()
-            .scope
-            .tables
-            .retain(|no, _| !requested.contains(no));
+        for table in requested {
+            job.tables.entry(table).syncing = None;
+        }
         job.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
-        job.rewrite.restart();
+        job.restart_rewrite();
         job.revision += 1;
         self.restart_phase(id, Phase::Following);
         true
@@ -159,23 +162,16 @@ impl Job {
     /// Returns the tables that await a sync as a whole.
     pub(super) fn stale_tables(&self) -> impl Iterator<Item = (TableNo, StaleCause)> + '_ {
         let suspended = &self.apart.aside;
-        let marked = self
-            .sync_queue
-            .stale
-            .iter()
-            .map(|(no, cause)| (*no, *cause));
-        let reported = suspended
-            .iter()
-            .filter_map(|(no, it)| Some((*no, it.stale_cause()?)));
-        marked
-            .filter(move |(no, _)| !suspended.contains_key(no))
+        let reported = suspended.iter().filter_map(move |(no, it)| {
+            Some((*no, it.stale_cause()?.added_to(self.tables.get(*no).queued)))
+        });
+        self.tables
+            .having(|it| it.queued)
+            .filter(move |(no, cause)| {
+                *cause != StaleCause::Requested && !suspended.contains_key(no)
+            })
             .chain(reported)
             .filter(move |(no, _)| self.can_sync(*no))
-            // A request would restrict the sync to its ranges, and would not resume the table.
-            .map(|(no, cause)| match cause {
-                StaleCause::Requested => (no, StaleCause::Mismatch),
-                cause => (no, cause),
-            })
     }
 
     pub(crate) fn needs_sync(&self) -> bool {
@@ -238,8 +234,18 @@ impl Job {
                 self.mark_stale(*table, StaleCause::Mismatch, "a repair was requested");
             }
         }
+        self.tables.update_all(|_, it| {
+            it.queued = it.queued.filter(|cause| *cause != StaleCause::Requested);
+            it.repaired = None;
+        });
+        for table in tables {
+            self.tables
+                .entry(table)
+                .queued
+                .get_or_insert(StaleCause::Requested);
+        }
         let queue = &mut self.sync_queue;
-        (queue.request, queue.requested) = (Some(request), tables);
+        queue.request = Some(request);
         (queue.outcome, queue.in_a_row) = (Some(SyncOutcome::default()), 0);
         if has_failed && self.sync_mode() == Some(SyncMode::KeptPosition) {
             self.restart_sync();
@@ -248,7 +254,7 @@ impl Job {
 
     /// Ends the request that the running sync serves, unless a newer one has replaced it.
     pub(super) fn finish_sync_request(&mut self) {
-        let served = self.resync_mut().scope.request.take();
+        let served = self.resync_mut().request.take();
         let Some(request) = served.filter(|_| self.sync_queue.request.is_none()) else {
             return;
         };

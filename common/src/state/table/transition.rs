@@ -59,7 +59,8 @@ impl Job {
         let is_possible = self.syncs_tables() && self.can_sync(table);
         if is_possible {
             self.record_table_event(table, TableEvent::BecameStale(cause, detail));
-            self.sync_queue.stale.entry(table).or_insert(cause);
+            let record = self.tables.entry(table);
+            record.queued = Some(cause.added_to(record.queued));
         }
         is_possible
     }

@@ -1,0 +1,68 @@
+//! What a job stores about a table besides its checkpoint: its part in the next, the running and
+//! the last sync.
+
+use std::collections::BTreeMap;
+use std::ops::Not;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::id::TableNo;
+use crate::cdc::StaleCause;
+use crate::protocol::recovery_task::RewrittenRows;
+use crate::verify::deletion_limit::PlannedChanges;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TableRecord {
+    /// Why the next sync must cover the table, even if no checkpoint lists it as stale.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queued: Option<StaleCause>,
+    /// Why the running sync of chosen tables covers the table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub syncing: Option<StaleCause>,
+    /// The totals of the compared parts that need no second pass.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub equal_parts: Option<PlannedChanges>,
+    /// The rows written for the most recent request.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub repaired: Option<RewrittenRows>,
+    /// Whether the table was suspended when the repairs of a resync ended, until it is reloaded.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_unrepaired: bool,
+}
+
+/// The records that differ from the default, which in a replicating job is usually none.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct TableRecords(BTreeMap<TableNo, TableRecord>);
+
+impl TableRecords {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn get(&self, table: TableNo) -> TableRecord {
+        self.0.get(&table).copied().unwrap_or_default()
+    }
+
+    pub fn entry(&mut self, table: TableNo) -> &mut TableRecord {
+        self.0.entry(table).or_default()
+    }
+
+    /// Returns the tables for which `field` is set, with its value.
+    pub fn having<T: 'static>(
+        &self,
+        field: fn(&TableRecord) -> Option<T>,
+    ) -> impl Iterator<Item = (TableNo, T)> + '_ {
+        self.0
+            .iter()
+            .filter_map(move |(no, record)| Some((*no, field(record)?)))
+    }
+
+    pub fn update_all(&mut self, update: impl Fn(TableNo, &mut TableRecord)) {
+        self.0.retain(|no, record| {
+            update(*no, record);
+            *record != TableRecord::default()
+        });
+    }
+}
