@@ -279,6 +279,9 @@ fn fill_in_parameters(task: &mut TaskKind, state: &State, job: &Job, worker: Wor
             let slots = state.worker(worker).map_or(1, |record| record.hello.slots);
             job.complete_snapshot_task(task, slots);
         }
+        TaskKind::Repair { range, spec } if job.spec.purpose.is_migration() => {
+            *spec = job.rewritten_range(PartitionNo(*range)).map(Box::new);
+        }
         TaskKind::Repair { range, spec } => *spec = job.range(*range).map(Box::new),
         TaskKind::Verify { part, spec, .. } | TaskKind::Compare { part, spec, .. }
             if part.is_some() =>

@@ -371,8 +371,10 @@ impl TaskKind {
 
     /// Returns whether, in snapshot mode, the task must run on a worker that holds the snapshot.
     pub(crate) fn reads_snapshot(&self) -> bool {
-        matches!(self, TaskKind::LargeObjects { .. })
-            || self.snapshot().is_some_and(SnapshotTask::reads_rows)
+        matches!(
+            self,
+            TaskKind::LargeObjects { .. } | TaskKind::Repair { .. }
+        ) || self.snapshot().is_some_and(SnapshotTask::reads_rows)
     }
 
     /// Returns whether the task occupies a worker slot. Background tasks and tasks that only keep a

@@ -1,6 +1,6 @@
 //! Tests snapshot mode against a modeled source that receives writes, while workers crash, drain
 //! and lose sessions and the job is paused or fails. The target's rows must always correspond to a
-//! single point in the source's history.
+//! single point in the source's history, except while partitions are being rewritten.
 
 use std::collections::BTreeMap;
 
@@ -50,6 +50,8 @@ struct SnapshotWorld {
     /// missed.
     unread_rows: u64,
     workers_started: u32,
+    /// Whether a rewrite has begun since the copy last continued.
+    is_rewriting: bool,
 }
 
 fn digest(version: u32) -> Digest {
@@ -75,6 +77,7 @@ impl SnapshotWorld {
             target: BTreeMap::new(),
             unread_rows: 0,
             workers_started: 0,
+            is_rewriting: false,
         };
         world.start_worker();
         world.start_worker();
@@ -158,7 +161,7 @@ impl SnapshotWorld {
             self.start_worker();
         }
         assert!(
-            self.history.iter().any(|point| self.target_matches(point)),
+            self.is_rewriting || self.history.iter().any(|point| self.target_matches(point)),
             "{:?} mixes {:?}",
             self.target,
             self.history
@@ -241,6 +244,23 @@ impl SnapshotWorld {
                 .iter()
                 .for_each(|unit| self.resolve(unit.partition, unit.decided));
         }
+        if let TaskKind::Repair {
+            range,
+            spec: Some(rows),
+        } = task
+        {
+            let table = self.job().table_of(PartitionNo(*range));
+            for (no, (epoch, _)) in self.target.clone() {
+                let own = self.job().partition_spec(no).expect("planned");
+                if Some(own.table) == table && own.ranges.iter().all(|it| rows.ranges.contains(it))
+                {
+                    self.target.insert(no, (epoch, self.read(worker, no)));
+                }
+            }
+            self.is_rewriting = true;
+            return TaskResult::Done;
+        }
+        self.is_rewriting &= !matches!(task.snapshot(), Some(SnapshotTask::Count { .. }));
         let now = self.history.len() - 1;
         let counters = Some(WriteCounters(now.to_string()));
         TaskResult::Snapshot(match task.snapshot() {

@@ -30,6 +30,8 @@ struct Report {
     notes: Vec<String>,
     /// Describes the columns that were not compared.
     uncompared: Option<String>,
+    /// Whether the ranges were compared after the repair.
+    is_compared: bool,
 }
 
 pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
@@ -73,8 +75,8 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
                 outcome = Box::pin(owner.sync(&spec, &request, &args, &secrets)) => outcome?,
                 stop = signals.wait_for_stop() => return Ok(embedded::report_stopped(stop, &message, None, global)),
             };
-            if !owner.is_streaming() {
-                // The job's final verification compares the tables.
+            if !owner.is_streaming() && selects_all_rows(&request) {
+                // A comparison without CDC would count the source's later writes.
                 return report_result(&Report::default().with_sync(outcome), &args, global);
             }
             synced = Some(outcome);
@@ -91,6 +93,10 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         signals,
     ))
     .await
+}
+
+fn selects_all_rows(request: &SyncRequest) -> bool {
+    request.only.is_empty() && request.ranges.iter().all(|range| range.keys.is_empty())
 }
 
 async fn run_repair_job(
@@ -204,6 +210,7 @@ impl Report {
             tables: tables.filter(|(_, found)| found.ranges > 0).collect(),
             notes: status.notes.clone(),
             uncompared: describe_uncompared(status),
+            is_compared: true,
         })
     }
 
@@ -220,6 +227,10 @@ impl Report {
                 (rows.inserted, rows.updated, rows.deleted);
         }
         self.notes = outcome.notes;
+        if !self.is_compared {
+            let note = "the ranges were not compared again; let the job continue, and verify it";
+            self.notes.push(note.to_owned());
+        }
         self
     }
 
@@ -287,6 +298,9 @@ fn render_text(report: &Report, dry_run: bool) -> String {
     let headers = ["TABLE", "#INSERTED", "#UPDATED", "#DELETED", "#REMAINING"];
     let closing = match (dry_run, report.left()) {
         (true, _) => "dry run: nothing was changed".to_owned(),
+        (false, 0) if !report.is_compared => {
+            "repaired: the job has rewritten the ranges in the plan".to_owned()
+        }
         (false, 0) => match &report.uncompared {
             Some(left_out) => format!("repaired: the compared columns are equal; {left_out}"),
             None => "repaired: source and target now match for all rows in the plan".to_owned(),

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::{Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::protocol::snapshot_task::{OutdatedPartitions, SnapshotRowCounts};
+use crate::row::digest::Digest;
 use crate::schema::WriteCounters;
 
 /// The steps of the Copying phase in snapshot mode, in order. A step ends when its tasks are done.
@@ -44,6 +45,9 @@ pub(crate) struct SnapshotState {
     pub(super) changed: BTreeSet<PartitionNo>,
     /// Partitions whose rows must be deleted from the target before the copy continues.
     pub(super) outdated: Vec<OutdatedPartitions>,
+    /// Partitions that must be rewritten in place before the copy continues, with their new digests.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) rewrites: BTreeMap<TableNo, BTreeMap<PartitionNo, Digest>>,
     pub(super) counted: Option<SnapshotRowCounts>,
     /// Tables that snapshots do not cover and that were written to during the copy.
     pub(super) unstable: BTreeSet<TableNo>,

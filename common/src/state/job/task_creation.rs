@@ -179,7 +179,7 @@ impl Job {
 
     /// Returns whether a table is created without its primary key, because the target loads faster
     /// that way. An archive only records keys in its schema.
-    pub(super) fn builds_key_after_rows(&self, table: TableNo) -> bool {
+    pub(crate) fn builds_key_after_rows(&self, table: TableNo) -> bool {
         self.plan.as_ref().is_some_and(|plan| {
             plan.target.engine.facts().keys.after_rows
                 && plan.target.archive.is_none()

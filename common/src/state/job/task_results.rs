@@ -24,6 +24,8 @@ impl Job {
             {
                 return Ok(self.apply_batch_results(members, results));
             }
+            (TaskKind::Repair { .. }, TaskResult::Done) if self.uses_snapshot() => {}
+            (TaskKind::Key { table }, TaskResult::Done) if self.has_rewrites(*table) => {}
             (TaskKind::Key { table }, TaskResult::Done) => self.add_early_indexes(*table),
             (TaskKind::EarlyIndexes { table, .. }, TaskResult::Done) => {
                 self.record_early_indexes(*table)

@@ -57,6 +57,8 @@ pub(crate) struct RangeReader<'a> {
     rows_per_second: Option<u64>,
     /// Whether the source is read in a snapshot with a known log position.
     pub pinned: bool,
+    /// If not empty, the source's rows are these columns' ranges in the job's snapshot.
+    pub snapshot_parts: Vec<(Vec<String>, Vec<KeyRange>)>,
     pub target_hashing: TargetHashing,
     /// Further columns to read from the target, which follow the compared ones in each row.
     pub target_only_columns: Vec<Column>,
@@ -80,6 +82,7 @@ impl<'a> RangeReader<'a> {
             key,
             rows_per_second,
             pinned: false,
+            snapshot_parts: Vec::new(),
             target_hashing: TargetHashing::Normalized,
             target_only_columns: Vec::new(),
         })
@@ -136,6 +139,7 @@ impl<'a> RangeReader<'a> {
     async fn open(
         &self,
         end: MonitoredSide,
+        part: usize,
         reservation: &MemoryReservation,
         filtered: Arc<AtomicU64>,
     ) -> Result<Box<dyn SourceReader>> {
@@ -157,6 +161,14 @@ impl<'a> RangeReader<'a> {
             filtered.fetch_add(rows, Ordering::Relaxed);
             unit_throttle.record_filtered(rows, bytes);
         };
+        if let Some((columns, ranges)) = self.snapshot_parts.get(part).cloned() {
+            let mut partition = ReadRequest::source(&self.table, columns, ranges)
+                .matching(row_scope::source_condition(self.ctx, &self.scope));
+            (partition.portion, partition.room) = (request.portion, request.room);
+            let opening =
+                transforming_reader::read_for_copy(self.ctx, partition, transform, left_out)?;
+            return Box::pin(opening).await;
+        }
         transforming_reader::read_transformed(&*source, request, transform, left_out).await
     }
 
@@ -224,21 +236,29 @@ impl<'a> RangeReader<'a> {
             }
             visit(hashes, cells);
         };
-        let read = self.read(end, |batch| hasher.each(batch, &mut visit)).await;
-        match end {
-            MonitoredSide::Source => read,
-            MonitoredSide::Target => read.map_err(Error::of_target),
+        let mut visit = |batch: &RowBatch| hasher.each(batch, &mut visit);
+        if end == MonitoredSide::Target {
+            return self
+                .read(end, 0, &mut visit)
+                .await
+                .map_err(Error::of_target);
         }
+        let mut snapshot = None;
+        for part in 0..self.snapshot_parts.len().max(1) {
+            snapshot = self.read(end, part, &mut visit).await?;
+        }
+        Ok(snapshot)
     }
 
     async fn read(
         &self,
         end: MonitoredSide,
+        part: usize,
         mut visit: impl FnMut(&RowBatch),
     ) -> Result<Option<String>> {
         let reservation = MemoryReservation::for_rows_of(&self.table.source);
         let filtered = Arc::new(AtomicU64::new(0));
-        let opening = Box::pin(self.open(end, &reservation, Arc::clone(&filtered)));
+        let opening = Box::pin(self.open(end, part, &reservation, Arc::clone(&filtered)));
         let mut scan = RangeScan::open(self.ctx, end, self.rows_per_second, opening).await?;
         let filter = match end {
             MonitoredSide::Source => None,

@@ -11,6 +11,7 @@
 mod holding_workers;
 mod page_range_tables;
 mod recopy_outdated_partitions;
+mod rewrite_partitions;
 
 use std::collections::BTreeSet;
 
@@ -129,7 +130,8 @@ impl Job {
         let step = self.snapshot.step;
         let is_awaited = |no: TaskNo| match &self.tasks[no.0 as usize].kind {
             kind if self.is_early_work(kind) => {
-                step == SnapshotStep::Rechecking && self.snapshot.needs_recheck
+                step == SnapshotStep::Rechecking
+                    && (self.snapshot.needs_recheck || !self.snapshot.rewrites.is_empty())
             }
             kind => !matches!(kind.snapshot(), Some(SnapshotTask::Hold(_))),
         };
@@ -140,6 +142,7 @@ impl Job {
 
     fn begin_copying(&mut self) -> SnapshotStep {
         self.snapshot.outdated.clear();
+        self.finish_rewrites();
         if self.snapshot.counted.is_none() {
             let check_schema = self.mark.is_none() || self.mark != self.snapshot.mark;
             self.add_snapshot_task(SnapshotTask::Count { check_schema });

@@ -1,4 +1,5 @@
-//! After a new snapshot was taken: finds the copied partitions that differ from it and has them copied again.
+//! After a new snapshot was taken: finds the copied partitions that differ from it. Those that cannot
+//! be rewritten in place are discarded and copied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,10 +57,14 @@ impl Job {
     }
 
     pub(super) fn record_recheck(&mut self, no: PartitionNo, found: Digest) {
-        if self
-            .committed_transaction(no)
-            .is_some_and(|copied| copied.loaded.digest != found)
-        {
+        let (Some(copied), Some(table)) = (self.committed_transaction(no), self.table_of(no))
+        else {
+            return;
+        };
+        let differs = copied.loaded.digest != found;
+        if self.snapshot.step == SnapshotStep::Rechecking && self.rewrites_in_place(table) {
+            self.record_rewrite(table, no, found, differs);
+        } else if differs {
             self.snapshot.changed.insert(no);
         }
     }
@@ -97,6 +102,7 @@ impl Job {
                 ranges: Vec::new(),
             });
         }
+        self.add_rewrite_tasks();
         Ok(SnapshotStep::Discarding)
     }
 
@@ -167,7 +173,7 @@ fn outdated_groups(
 }
 
 /// The source's columns by which the ranges of a table's partitions select the same rows on the target.
-fn target_key(plan: &Plan, table: TableNo) -> Option<Vec<String>> {
+pub(super) fn target_key(plan: &Plan, table: TableNo) -> Option<Vec<String>> {
     let mut table = plan.table(table).clone();
     use_rowid_alias(&mut table, plan.source.engine);
     match &table.split {

@@ -227,7 +227,7 @@ fn unowned_rows_error(range: &RangeReader<'_>) -> Error {
 
 /// Returns the target's digest, the differences, and their source rows, which are staged in the
 /// read that compares them.
-async fn compare_in_snapshot(
+pub(super) async fn compare_in_snapshot(
     range: &RangeReader<'_>,
 ) -> Result<(Digest, MismatchList, Option<StagedRows>)> {
     let (target_sums, target_hashes) = Box::pin(hash_side(range, MonitoredSide::Target)).await?;
@@ -255,7 +255,7 @@ async fn compare_in_snapshot(
 
 /// Returns the mismatches to repair. Another representation of a value counts only if values are
 /// copied unconverted.
-async fn stale_rows(
+pub(super) async fn stale_rows(
     range: &RangeReader<'_>,
     found: &MismatchList,
     selection: &Selection<'_>,
