@@ -218,7 +218,7 @@ impl Plan {
             .extract_if(.., |it| deferred.contains(&it.source.full_name()))
         {
             self.notes.push(format!(
-                "the rows of table {} were not compared: it is synced and verified when writes stop",
+                "table {}: rows not compared; deferred tables are verified when writes stop",
                 table.source.full_name()
             ));
         }

@@ -25,7 +25,12 @@ pub fn use_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
 /// Replaces the object name in a `CREATE TABLE` or `CREATE INDEX` statement. SQLite stores the
 /// leading keywords normalized and the rest as written.
 fn rename_in_create(sql: &str, name: &str) -> String {
-    const PREFIXES: [&str; 3] = ["CREATE TABLE ", "CREATE INDEX ", "CREATE UNIQUE INDEX "];
+    const PREFIXES: [&str; 4] = [
+        "CREATE TABLE ",
+        "CREATE VIRTUAL TABLE ",
+        "CREATE INDEX ",
+        "CREATE UNIQUE INDEX ",
+    ];
     let parts = |start: &&'static str| Some((*start, sql.strip_prefix(*start)?));
     let Some((start, rest)) = PREFIXES.iter().find_map(parts) else {
         return sql.to_owned();
@@ -133,6 +138,10 @@ mod tests {
         for (sql, expected) in [
             ("CREATE TABLE t(a)", "CREATE TABLE \"x\"(a)"),
             ("CREATE TABLE \"a \"\"b\" (a)", "CREATE TABLE \"x\" (a)"),
+            (
+                "CREATE VIRTUAL TABLE t USING fts5(a)",
+                "CREATE VIRTUAL TABLE \"x\" USING fts5(a)",
+            ),
             ("CREATE TABLE [a b](a)", "CREATE TABLE \"x\"(a)"),
             ("CREATE TABLE t\n(a)", "CREATE TABLE \"x\"\n(a)"),
             (
