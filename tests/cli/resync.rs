@@ -209,6 +209,26 @@ async fn resync_recovers_from_a_mistyped_position() {
     }
 }
 
+async fn http_page(cluster: &Cluster, path: &str) -> String {
+    let (name, http) = (&cluster.coordinators[0].name, &cluster.coordinators[0].http);
+    let curl = format!(
+        "curl -s --noproxy '*' -H 'Accept: text/html' \
+         -H \"Authorization: Bearer $(cat {name}/dashboard-token)\" http://{http}/{path}"
+    );
+    Sterna::shell(cluster.dir.path(), &curl).ok().await.stdout
+}
+
+/// Asserts that the status, the metrics and the dashboard show this state of the only table.
+async fn assert_table_state(cluster: &Cluster, state: &str) {
+    let status = cluster.status("j").await;
+    assert_eq!(status["table_states"]["t"]["state"], state, "{status:#}");
+    let metrics = http_page(cluster, "metrics").await;
+    let sample = format!("sterna_tables{{job=\"j\",state=\"{state}\",migration=\"j\"}} 1");
+    assert!(metrics.contains(&sample), "{metrics}");
+    let page = http_page(cluster, "api/v1/jobs/j/tables").await;
+    assert!(page.contains(state), "{page}");
+}
+
 async fn wait_until(cluster: &Cluster, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
     until(what, short_wait(), || async {
         Some(cluster.status("j").await).filter(&condition)
@@ -256,23 +276,32 @@ async fn cluster_advises_runs_and_reports_a_resync() {
         "{text}"
     );
 
+    assert_table_state(&cluster, "syncing").await;
     cluster.start_worker("w9", &[]);
     let status = wait_until(&cluster, "the end of the resync", in_sync).await;
     assert_eq!(status["follow"]["resync"]["finished"], true, "{status:#}");
     let text = cluster.sterna(&["status", "-j", "j"]).ok().await;
     assert!(text.stdout.contains(SUMMARY), "{text}");
-    let (name, http) = (&cluster.coordinators[0].name, &cluster.coordinators[0].http);
-    let curl = format!(
-        "curl -s --noproxy '*' -H 'Accept: text/html' \
-         -H \"Authorization: Bearer $(cat {name}/dashboard-token)\" http://{http}/api/v1/jobs/j"
-    );
-    let page = Sterna::shell(cluster.dir.path(), &curl).ok().await;
-    assert!(page.stdout.contains(SUMMARY), "{page}");
+    let page = http_page(&cluster, "api/v1/jobs/j").await;
+    assert!(page.contains(SUMMARY), "{page}");
+    assert_table_state(&cluster, "streaming").await;
     let events = cluster.events("j").await;
     let starts = events
         .iter()
         .filter(|event| event["event"] == "resync_started");
     assert_eq!(starts.count(), 1, "{events:#?}");
+
+    source
+        .exec(&["CREATE TABLE added (id INTEGER PRIMARY KEY)"])
+        .await;
+    // A CDC task looks for new tables when it starts.
+    for verb in ["pause", "resume"] {
+        cluster.sterna(&[verb, "-j", "j"]).ok().await;
+    }
+    wait_until(&cluster, "a new table to withhold in_sync", |it| {
+        it["table_states"]["added"]["state"] == "new" && it["follow"]["lag_ms"] == 0 && !in_sync(it)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

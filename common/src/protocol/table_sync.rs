@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::recovery_task::RewrittenRows;
 use crate::base::error_code::Failure;
-use crate::base::id::{TableNo, TaskNo};
+use crate::base::id::{JobUid, TableNo, TaskNo};
 use crate::cdc::{Checkpoint, LogOrder, Resynced, StaleCause};
 use crate::plan::Plan;
 use crate::spec::job::RewriteOverrides;
@@ -95,6 +95,37 @@ pub struct SyncContext {
     pub request: Option<SyncRequest>,
     /// The meaning of the job's newest `Seal` task. It changes without a new revision.
     pub step: Option<(TaskNo, SyncStep)>,
+    /// Set on a new target server, where the sync also restores the definitions of all other tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub new_target: Option<FinishedWork>,
+}
+
+/// The work that a new target server must have, because replaying the log would not repeat it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FinishedWork {
+    /// The last `Seal` task, which has stored its number on the target.
+    pub sealed: Option<TaskNo>,
+    /// The position of the last reported checkpoint, which follows every catch-up and table swap.
+    pub position: LogOrder,
+    /// The last reload in that checkpoint. The position of an idle source does not show it.
+    pub swapped: Option<JobUid>,
+}
+
+impl FinishedWork {
+    /// Returns whether a target with this checkpoint and `Seal` task lacks some of the work.
+    pub fn is_lost(&self, checkpoint: &Checkpoint, sealed: Option<TaskNo>) -> bool {
+        let position = checkpoint.position.order;
+        let swap = checkpoint
+            .joining
+            .as_deref()
+            .filter(|it| it.tables.is_empty());
+        let lacks_swap = self.swapped.is_some() && swap.map(|it| &it.job) != self.swapped.as_ref();
+        sealed < self.sealed
+            || position < self.position
+            || (position == self.position && lacks_swap)
+    }
 }
 
 impl SyncContext {

@@ -451,3 +451,54 @@ async fn reverse_replication_does_not_resync_from_a_replica_that_missed_the_cuto
     let dry_run = ["resync", "-j", JOB, "--dry-run", "--trust-source"];
     assert_eq!(cluster.json(&dry_run).await["tables"][0]["deleted"], 1);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_target_regains_an_index_but_must_have_the_last_sync() {
+    let Some(mut pair) = ReplicaPair::start(Kind::Mariadb, &[]).await else {
+        return;
+    };
+    pair.primary.exec(&["CREATE DATABASE shop"]).await;
+    let server = mariadb::acquire().await;
+    let source = Database {
+        kind: Kind::Mariadb,
+        url: server.create(SHOP).await,
+        name: SHOP.to_owned(),
+    };
+    source
+        .exec(&["CREATE TABLE t (id INT PRIMARY KEY, v INT, KEY by_v (v))"])
+        .await;
+    let address = Proxy::to(pair.primary.port()).await;
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    accounts::use_superuser(cluster.dir.path(), "the target is reached through a proxy");
+    let target = format!("mysql://root@127.0.0.1:{}/{SHOP}", address.port);
+    cluster
+        .apply(JOB, &source.url, &target, LIVE)
+        .await
+        .expect_ok();
+    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    cluster.wait_status(JOB, "CDC", short_wait(), in_sync).await;
+
+    address.take_down();
+    pair.switch_over().await;
+    let drop_index = "DROP INDEX by_v ON shop.t";
+    pair.primary.exec(&[drop_index]).await;
+    address.switch_to(pair.primary.port());
+    address.refuse(0);
+    source.exec(&["INSERT INTO t VALUES (1, 1)"]).await;
+    until_events(&cluster, "resync_finished", 1).await;
+    // This fails unless the index exists again.
+    pair.primary.exec(&[drop_index]).await;
+
+    pair.detach_replica().await;
+    pair.replica.exec(&["SET GLOBAL read_only = OFF"]).await;
+    cluster.sterna(&["resync", "-j", JOB]).ok().await;
+    until_events(&cluster, "resync_finished", 2).await;
+    address.switch_to(pair.replica.port());
+    address.disconnect_all();
+    source.exec(&["INSERT INTO t VALUES (2, 2)"]).await;
+    let has_failed = |status: &Value| status["phase"] == "Failed";
+    let status = cluster
+        .wait_status(JOB, "the refusal", short_wait(), has_failed)
+        .await;
+    assert_eq!(status["failure"]["code"], "ST3011", "{status:#}");
+}

@@ -99,7 +99,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The request that awaits a job's next sync, and the outcome of the most recent request.
+/// What a job's next sync must do, and what it must know about the earlier ones.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct SyncQueue {
@@ -108,6 +108,10 @@ pub(crate) struct SyncQueue {
     pub outcome: Option<SyncOutcome>,
     /// The number of syncs since the job last needed none.
     pub in_a_row: u32,
+    /// Whether the job has accepted a new target server, which no sync has checked yet.
+    pub has_new_target: bool,
+    /// The last task that has sealed a sync on the target.
+    pub sealed: Option<TaskNo>,
 }
 
 impl SyncQueue {

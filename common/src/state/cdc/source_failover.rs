@@ -6,6 +6,7 @@
 //!
 //! A new target needs no such task. Its ledger and checkpoint were committed with the rows, so the
 //! job continues from them, and stops if a partition or the change log that it needs is missing.
+//! The next table sync checks the rest: definitions, and the results of earlier syncs and reloads.
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, PartitionNo};
@@ -83,6 +84,12 @@ impl State {
     pub(crate) fn continue_on_new_target(&mut self, id: JobId, failure: &Failure) {
         let job = self.existing_job(id);
         job.accept_new_target(failure);
+        // The earlier phases build all indexes again when they restart.
+        let has_finished_work = job.effective_phase() >= Phase::Following || job.resync.is_some();
+        job.sync_queue.has_new_target |= failure.code == Code::TargetOther
+            && job.syncs_tables()
+            && job.is_followed()
+            && has_finished_work;
         if failure.code == Code::TargetOther && job.is_resyncing() && !job.awaits_source() {
             self.repeat_sync(id);
         }
@@ -136,7 +143,7 @@ impl Job {
     }
 
     /// A target that has lost commits is reported without the remedy to resume. An automatic resync
-    /// is preferred, because it also restores the indexes that a failover may have lost.
+    /// is preferred, because it also recovers from such a loss.
     fn can_change_target(&self, failure: &Failure) -> bool {
         let resyncs = self.spec.auto_resync && self.can_resync();
         self.syncs_tables()

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::cdc::{Checkpoint, Position, StaleCause, StartPosition};
 use crate::protocol::recovery_task::{RecoveryResult, ResyncTask};
-use crate::protocol::table_sync::{SyncContext, SyncMode, SyncStep};
+use crate::protocol::table_sync::{FinishedWork, SyncContext, SyncMode, SyncStep};
 use crate::protocol::task::{CdcStopPoint, TaskKind, TaskResult};
 use crate::spec::job::RewriteOverrides;
 use crate::state::cdc::recovery_state::{Resync, ResyncStatus, ResyncStep};
@@ -93,7 +93,20 @@ impl Job {
             tables: self.tables.having(|it| it.syncing).collect(),
             request: sync.request.clone(),
             step: sync.step_task,
+            new_target: self.sync_queue.has_new_target.then(|| self.finished_work()),
         })
+    }
+
+    fn finished_work(&self) -> FinishedWork {
+        let reported = self.followed.as_ref();
+        let swap = reported.and_then(|it| it.joining.as_deref());
+        FinishedWork {
+            sealed: self.sync_queue.sealed,
+            position: reported.map(|it| it.position.order).unwrap_or_default(),
+            swapped: swap
+                .filter(|it| it.tables.is_empty())
+                .map(|it| it.job.clone()),
+        }
     }
 
     /// Returns the job's newest `Seal` task and the step that it performs.
@@ -257,6 +270,7 @@ impl Job {
 
     fn finish_sync(&mut self) {
         self.finish_sync_request();
+        self.sync_queue.has_new_target &= self.sync_mode() == Some(SyncMode::NoReplay);
         // Workers must forget the tables and overrides of this sync.
         self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
         self.resync_mut().step = ResyncStep::Finished;
@@ -332,6 +346,7 @@ impl Job {
                 sync.snapshots.clear();
                 if sync.mode != SyncMode::NoReplay {
                     sync.step = ResyncStep::Replaying;
+                    self.sync_queue.sealed = self.sync_step().map(|(task, _)| task);
                 }
             }
             (SyncStep::Finish, TaskResult::Done) => {}

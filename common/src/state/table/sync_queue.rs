@@ -175,7 +175,9 @@ impl Job {
     }
 
     pub(crate) fn needs_sync(&self) -> bool {
-        self.sync_queue.request.is_some() || self.stale_tables().next().is_some()
+        self.sync_queue.request.is_some()
+            || self.sync_queue.has_new_target
+            || self.stale_tables().next().is_some()
     }
 
     fn stale_table_failure(&self, table: TableNo) -> Failure {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
-use common::base::id::TableNo;
+use common::base::id::{TableNo, TaskNo};
 use common::cdc::foreign_key_cascade::cascades_differ;
 use common::cdc::{
     Checkpoint, Resynced, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
@@ -16,7 +16,9 @@ use common::protocol::table_sync::{SyncContext, SyncMode, SyncStep};
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use common::schema::table_index::TableIndex;
-use connector_base::api::change_stream_and_applier::{WRITE_BASELINE_LANE, format_checkpoint};
+use connector_base::api::change_stream_and_applier::{
+    SEALED_SYNC_LANE, WRITE_BASELINE_LANE, format_checkpoint,
+};
 use connector_base::{Connector, Error, Result};
 
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
@@ -87,7 +89,8 @@ async fn run_step(
     };
     let tables: BTreeSet<TableNo> = (0..plan.tables.len() as u32)
         .map(TableNo)
-        .filter(|no| sync.cause(*no).is_some() && !current.suspended_tables.contains(no))
+        .filter(|no| sync.cause(*no).is_some() || sync.new_target.is_some())
+        .filter(|no| !current.suspended_tables.contains(no))
         .collect();
     match step {
         SyncStep::Hold => {
@@ -117,6 +120,19 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
         position: from.position.clone(),
         ..Checkpoint::default()
     });
+    let sealed = stored
+        .lanes
+        .get(&SEALED_SYNC_LANE)
+        .and_then(|text| text.parse().ok())
+        .map(TaskNo);
+    if sync
+        .new_target
+        .iter()
+        .any(|work| work.is_lost(&checkpoint, sealed))
+    {
+        let what = "the new target server lacks a catch-up, table sync or reload that the job has finished";
+        return Err(Error::permanent(Code::TargetOther, what));
+    }
     // An earlier writer of the spool would continue to omit the stale tables.
     let spooled = spool::final_end(ctx, &stored).await?;
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
@@ -331,7 +347,10 @@ async fn seal(
         _ => DISCARDED_BASELINE,
     };
     let baseline = (WRITE_BASELINE_LANE, baseline.to_owned());
-    session
-        .commit(&[(0, format_checkpoint(&checkpoint)?), baseline])
-        .await
+    let mut lanes = vec![(0, format_checkpoint(&checkpoint)?), baseline];
+    lanes.extend(
+        sync.step
+            .map(|(task, _)| (SEALED_SYNC_LANE, task.0.to_string())),
+    );
+    session.commit(&lanes).await
 }

@@ -38,8 +38,10 @@ pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BT
     let (mut absent, mut empty) = (Vec::new(), Vec::new());
     for (no, state) in tables.iter().zip(states) {
         match state {
-            // A reload also restores the write block of the inactive side.
-            TargetTableState::Absent if spec.reverse.is_some() => _ = outdated.insert(*no),
+            // A reload also restores the write block of the inactive side, and rows that are not synced.
+            TargetTableState::Absent if spec.reverse.is_some() || cause(ctx, *no).is_none() => {
+                _ = outdated.insert(*no)
+            }
             TargetTableState::Absent => absent.push(plan.table(*no).definitions()),
             TargetTableState::Empty => empty.push(*no),
             TargetTableState::HoldsRows => {}

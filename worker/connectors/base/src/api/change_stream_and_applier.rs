@@ -236,6 +236,9 @@ pub const WRITE_BASELINE_LANE: u32 = u32::MAX;
 /// The reserved lane whose row names a live job and its databases, so that a repair can detect it.
 pub const ROUTE_LANE: u32 = 0xfffd;
 
+/// The reserved lane number whose row stores the number of the task that sealed the last table sync.
+pub const SEALED_SYNC_LANE: u32 = 0xfffc;
+
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 
