@@ -11,12 +11,12 @@ use common::cdc::{
 use common::protocol::lease::Lease;
 use common::protocol::messages::{WorkOrder, worker_directives};
 use common::protocol::recovery_task::{RecoveryResult, RewrittenRows};
-use common::protocol::table_sync::SyncStep;
+use common::protocol::table_sync::{SyncRequest, SyncStep};
 use common::protocol::task::{CdcStopPoint, SchemaCheckResult, TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
 use common::spec::job::DroppedTablePolicy;
-use common::state::{Command, EventKind, Intent, Phase, TableState, TaskStage};
-use common::verify::SchemaDifference;
+use common::state::{Command, EventKind, ExtendedCommand, Intent, Phase, TableState, TaskStage};
+use common::verify::{DifferenceKind, SchemaDifference, TableRange};
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
 
@@ -539,4 +539,39 @@ fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
     let tasks = state.job(JOB).expect("the job exists").tasks();
     let parts = tasks.filter_map(|(_, task)| Some(task.kind.resync_part()?.table));
     assert_eq!(parts.collect::<BTreeSet<_>>(), BTreeSet::from([table]));
+}
+
+#[test]
+fn a_failed_job_never_widens_a_partial_repair() {
+    let accepts = |cluster: &mut ReloadCluster, table: &str, only: &[DifferenceKind]| {
+        let mut request = SyncRequest::default();
+        request.only.extend_from_slice(only);
+        request.ranges.push(TableRange {
+            table: table.to_owned(),
+            columns: Vec::new(),
+            ranges: Vec::new(),
+            keys: Vec::new(),
+        });
+        let command = ExtendedCommand::SyncTables { job: JOB, request };
+        cluster
+            .model
+            .state
+            .apply_commands(cluster.model.view.now, [command])[0]
+            .is_ok()
+    };
+    let failure = || Err(Failure::new(Code::AccessDenied, "denied"));
+    let missing = [DifferenceKind::Missing];
+
+    let mut cluster = ReloadCluster::submitted(DriftMode::Stop);
+    cluster.run_until_idle(&|_, task| task.moves_target().then(failure));
+    assert_eq!(cluster.phase(JOB), Phase::Failed);
+    assert!(!accepts(&mut cluster, "users", &missing));
+    assert!(accepts(&mut cluster, "users", &[]));
+
+    let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    assert!(accepts(&mut cluster, "users", &missing));
+    cluster.run_until_idle(&|_, task| task.resync_part().map(|_| failure()));
+    assert_eq!(cluster.phase(JOB), Phase::Failed);
+    assert!(!accepts(&mut cluster, "orders", &[]));
+    assert!(accepts(&mut cluster, "users", &missing));
 }

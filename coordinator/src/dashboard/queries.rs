@@ -248,8 +248,8 @@ pub struct TablePage {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TableRow {
-    pub state: TableState,
-    /// Set while the job replicates changes.
+    pub state: CopyProgress,
+    /// Set while the job replicates changes, or the table needs a sync or reload.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replication: Option<TableStateStatus>,
     pub percent: u64,
@@ -257,10 +257,10 @@ pub struct TableRow {
     pub table: TableStatus,
 }
 
-/// The state of a table. Tables are listed in this order, and then by size.
+/// How far a table is copied and verified. Tables are listed in this order, and then by size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum TableState {
+pub enum CopyProgress {
     Differs,
     Copying,
     Comparing,
@@ -271,17 +271,17 @@ pub enum TableState {
     Dropped,
 }
 
-fn table_state(table: &TableStatus, verdict: Option<&TableVerdict>) -> (TableState, u64) {
+fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyProgress, u64) {
     let state = match verdict {
-        _ if table.gone => TableState::Dropped,
-        Some(verdict) if verdict.counts.differing() > 0 => TableState::Differs,
-        Some(verdict) if verdict.ranges_done < verdict.ranges => TableState::Comparing,
-        Some(_) => TableState::Verified,
-        None if table.verified => TableState::Verified,
-        None if is_copied(table) && table.indexed => TableState::Indexed,
-        None if is_copied(table) => TableState::Copied,
-        None if table.rows_copied + table.rows_in_flight > 0 => TableState::Copying,
-        None => TableState::Waiting,
+        _ if table.gone => CopyProgress::Dropped,
+        Some(verdict) if verdict.counts.differing() > 0 => CopyProgress::Differs,
+        Some(verdict) if verdict.ranges_done < verdict.ranges => CopyProgress::Comparing,
+        Some(_) => CopyProgress::Verified,
+        None if table.verified => CopyProgress::Verified,
+        None if is_copied(table) && table.indexed => CopyProgress::Indexed,
+        None if is_copied(table) => CopyProgress::Copied,
+        None if table.rows_copied + table.rows_in_flight > 0 => CopyProgress::Copying,
+        None => CopyProgress::Waiting,
     };
     let compared =
         |it: &TableVerdict| u64::from(it.ranges_done) * 100 / u64::from(it.ranges.max(1));
@@ -296,13 +296,20 @@ fn page_rows(limit: Option<usize>) -> usize {
 fn table_page(state: &State, status: &JobStatus, filter: &TableFilter) -> TablePage {
     let states = JobStatusExtension::from_state(state, status.id);
     let is_replicating = matches!(status.phase, Phase::Following | Phase::CutOver);
-    let replication =
-        |table: &TableStatus| states.state_of(status, table).filter(|_| is_replicating);
+    let replication = |table: &TableStatus| {
+        states.state_of(status, table).filter(|it| {
+            is_replicating
+                || matches!(
+                    it.state.as_str(),
+                    "stale" | "syncing" | "suspended" | "reloading"
+                )
+        })
+    };
     let search = filter.search.trim().to_lowercase();
     let verdict = |at: usize| status.verify.as_ref()?.tables.get(at);
     let mut found: Vec<_> = { status.tables.iter().enumerate() }
         .filter(|(_, table)| table.name.to_lowercase().contains(&search))
-        .map(|(at, table)| (table_state(table, verdict(at)), table))
+        .map(|(at, table)| (copy_progress(table, verdict(at)), table))
         .collect();
     found.sort_by_key(|((state, _), table)| (*state, Reverse(table.bytes_estimated), &table.name));
     found.sort_by_key(|(_, table)| replication(table).is_none_or(|it| it.in_sync));

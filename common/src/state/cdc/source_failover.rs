@@ -149,6 +149,7 @@ impl Job {
         self.syncs_tables()
             && self.spec.purpose.is_migration()
             && !resyncs
+            && !self.has_unverifiable_rewrites()
             && failure.remedies().iter().any(Remedy::continues_job)
             && !self.changed_hosts.may_explain(failure)
     }

@@ -56,6 +56,9 @@ pub(crate) struct SnapshotState {
     /// Outside snapshot mode, the unfinished tables whose page ranges are read in the snapshot.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) page_tables: BTreeSet<TableNo>,
+    /// Whether partitions were rewritten in place, which the ledger does not show.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_rewritten: bool,
 }
 
 impl SnapshotState {

@@ -569,6 +569,7 @@ impl Job {
     /// checkpoint are committed with the rows, so they show what that server lacks.
     pub(crate) fn accept_new_target(&mut self, failure: &Failure) {
         if failure.code == Code::TargetOther
+            && !self.has_unverifiable_rewrites()
             && self.spec.purpose.is_migration()
             && let Some(servers) = &mut self.servers
         {

@@ -32,11 +32,17 @@ impl State {
         match job.sync_queue.request.as_ref().or(served) {
             // A retry of a request whose response was lost.
             Some(pending) if *pending == request => {}
-            Some(_) if !has_failed => {
-                let what = "another repair of the job's tables is in progress";
+            // The running sync still needs the ranges and the selection of its request.
+            Some(pending)
+                if !has_failed
+                    || (&pending.ranges, &pending.only) != (&request.ranges, &request.only) =>
+            {
+                let what = "another repair of the job's tables is unfinished; wait for it, or resume the job if it has failed";
                 return Err(Rejected::Refused(Failure::new(Code::WrongState, what)));
             }
-            _ => job.queue_request(request, tables),
+            _ => job
+                .queue_request(request, tables)
+                .map_err(Rejected::Refused)?,
         }
         if has_failed {
             job.intent = Intent::Run;
@@ -225,13 +231,26 @@ impl Job {
         Ok(tables)
     }
 
-    fn queue_request(&mut self, request: SyncRequest, tables: BTreeSet<TableNo>) {
+    fn queue_request(
+        &mut self,
+        request: SyncRequest,
+        tables: BTreeSet<TableNo>,
+    ) -> Result<(), Failure> {
         let has_failed = self.phase == Phase::Failed;
         let step = self.running_sync().map(|sync| sync.step);
         if has_failed
             && (self.effective_phase() < Phase::Following || step == Some(ResyncStep::Replaying))
         {
             // The failed replay runs first, and would stop at the same change.
+            let partial = request
+                .ranges
+                .iter()
+                .find(|it| !request.only.is_empty() || !it.keys.is_empty());
+            if let Some(range) = partial {
+                let what = "the job has failed while catching up, so it can sync only whole tables";
+                let reload = self.spec.reload_remedy(&range.table);
+                return Err(Failure::new(Code::WrongState, what).remedy(reload));
+            }
             for table in &tables {
                 self.mark_stale(*table, StaleCause::Mismatch, "a repair was requested");
             }
@@ -252,6 +271,7 @@ impl Job {
         if has_failed && self.sync_mode() == Some(SyncMode::KeptPosition) {
             self.restart_sync();
         }
+        Ok(())
     }
 
     /// Ends the request that the running sync serves, unless a newer one has replaced it.

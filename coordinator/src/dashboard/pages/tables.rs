@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::widgets::{Tone, Viewer, badge, page_button, progress_bar, table, word};
 use crate::dashboard::partition_map::{Cell, PartitionMap};
-use crate::dashboard::queries::{TablePage, TableRow, TableState};
+use crate::dashboard::queries::{CopyProgress, TablePage, TableRow};
 
 pub fn render_tables(page: &TablePage, _: Viewer) -> Markup {
     let headers = [
@@ -44,10 +44,10 @@ pub fn render_tables(page: &TablePage, _: Viewer) -> Markup {
 
 fn table_row(row: &TableRow) -> Markup {
     let tone = match row.state {
-        TableState::Differs => Tone::Bad,
-        TableState::Copying | TableState::Comparing => Tone::Busy,
-        TableState::Waiting | TableState::Dropped => Tone::Idle,
-        TableState::Copied | TableState::Indexed | TableState::Verified => Tone::Good,
+        CopyProgress::Differs => Tone::Bad,
+        CopyProgress::Copying | CopyProgress::Comparing => Tone::Busy,
+        CopyProgress::Waiting | CopyProgress::Dropped => Tone::Idle,
+        CopyProgress::Copied | CopyProgress::Indexed | CopyProgress::Verified => Tone::Good,
     };
     let state = match &row.replication {
         Some(it) if it.in_sync => badge(tone, &it.state),

@@ -29,6 +29,11 @@ impl Job {
         })
     }
 
+    /// Returns whether nothing would show that a new target server lacks finished rewrites.
+    pub(crate) fn has_unverifiable_rewrites(&self) -> bool {
+        self.snapshot.has_rewritten && !self.is_verifiable()
+    }
+
     pub(crate) fn has_rewrites(&self, table: TableNo) -> bool {
         self.snapshot.rewrites.contains_key(&table)
     }
@@ -117,6 +122,7 @@ impl Job {
 
     /// Gives the rewritten partitions their new digests, against which the target is verified.
     pub(super) fn finish_rewrites(&mut self) {
+        self.snapshot.has_rewritten |= !self.snapshot.rewrites.is_empty();
         for (table, partitions) in std::mem::take(&mut self.snapshot.rewrites) {
             self.early.forget_table(table);
             for (no, digest) in partitions {
