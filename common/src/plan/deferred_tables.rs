@@ -1,7 +1,7 @@
 //! Plans the deferred tables of a CDC job, whose changes cannot be replicated. They are copied like
 //! all others, fall behind, and are synced once more when writes stop.
 //!
-//! No replay corrects such a copy. It must therefore satisfy the table's unique indexes by itself,
+//! No replay corrects such a copy. It should therefore satisfy the table's unique indexes by itself,
 //! and the foreign keys from or to the table are created only after the final sync.
 
 use std::collections::BTreeSet;
@@ -149,7 +149,8 @@ impl Plan {
     }
 
     /// Has each deferred table read by one statement if a unique value could otherwise move between
-    /// its parts, and be copied twice. Notes what it adds to a backup.
+    /// its parts, and be copied twice. A non-transactional table keeps its key ranges, because each
+    /// statement blocks its writers. Notes what it adds to a backup.
     pub(super) fn restrict_deferred_splits(&mut self) {
         for no in Vec::from_iter(self.deferred_tables()) {
             let table = &mut self.tables[no.0 as usize];
@@ -161,7 +162,8 @@ impl Plan {
                 ));
             }
             let has_unique = table.target.indexes.iter().any(|index| index.unique);
-            if has_unique || !matches!(table.split, TableSplit::Bucketed { .. }) {
+            let needs_one_read = has_unique && !table.source.non_transactional;
+            if needs_one_read || !matches!(table.split, TableSplit::Bucketed { .. }) {
                 table.split = TableSplit::Whole;
             }
         }

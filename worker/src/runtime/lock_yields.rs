@@ -11,6 +11,7 @@ use common::base::id::JobId;
 use common::protocol::lease::{Lease, WorkUnit};
 use common::protocol::messages::WorkUnitOutcome;
 use common::protocol::snapshot_task::SnapshotTask;
+use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::spec::job::TargetMode;
 use connector_base::api::snapshot::snapshot_lost_error;
@@ -105,6 +106,12 @@ impl LockYields {
     }
 }
 
+/// Returns whether reverse replication is in its final sync, which `max_write_stop` limits.
+fn is_failback_sync(ctx: &TaskContext) -> bool {
+    let sync = ctx.job.extension.sync.as_ref();
+    ctx.job.spec.reverse.is_some() && sync.is_some_and(|sync| sync.mode == SyncMode::NoReplay)
+}
+
 /// Runs a work unit, and releases it if it has to yield. `task` is `None` for a partition.
 pub async fn run_yielding(
     ctx: &TaskContext,
@@ -126,6 +133,8 @@ pub async fn run_yielding(
         (Some(TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::Resolve { .. }), _) => {
             return work.await;
         }
+        // A probe would take this task's own lock on a non-transactional table for a conflict.
+        (Some(TaskKind::Resync(_)), _) if is_failback_sync(ctx) => return work.await,
         (_, Some(owner)) if is_hold => Arc::clone(owner),
         (Some(task), _) if builds_new_table(ctx, task) => LockOwner::for_new_table(),
         _ => Arc::new(LockOwner::default()),
