@@ -3,6 +3,7 @@
 use test_support::oracle::row_diff;
 use test_support::processes::sterna_command::TestDir;
 use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::{secs, until};
 
 use super::engine_pairs::DatabasePair;
 use super::fixture::CutoverFixture;
@@ -23,17 +24,21 @@ async fn write_round(side: &Database, round: u32) {
     }
 }
 
-async fn check_round_trip(engine: Engine, definitions: [&str; 3]) {
+async fn check_round_trip(engine: Engine, definitions: &[&str]) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
         .await
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
-    source.exec(&definitions).await;
+    source.exec(definitions).await;
     write_round(source, 1).await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     for (round, verb, old) in [(2, "cutover", source), (3, "reverse", target)] {
         write_round(old, round).await;
+        if old.kind == Kind::Postgres {
+            // The comparison of both sides includes materialized views.
+            old.exec(&["REFRESH MATERIALIZED VIEW total"]).await;
+        }
         if verb == "cutover" {
             fixture.run(&["verify"]).await.expect_ok();
             let dry_run = fixture.run(&[verb, "--dry-run"]).await;
@@ -51,6 +56,10 @@ async fn check_round_trip(engine: Engine, definitions: [&str; 3]) {
     if target.kind == Kind::Postgres {
         let key = "SELECT convalidated::text FROM pg_constraint WHERE conname = 'a_n_fkey'";
         assert_eq!(query_strings(target, key).await, ["true"]);
+        assert_eq!(
+            query_strings(target, "SELECT count::text FROM total").await,
+            ["4"]
+        );
     }
     let dir = fixture.complete().await;
     pair.tear_down().await;
@@ -63,8 +72,9 @@ async fn unlogged_tables_are_synced_at_each_switch() {
         "CREATE UNLOGGED TABLE a (id int PRIMARY KEY, n int REFERENCES customer)",
         "CREATE UNLOGGED TABLE b (id int, n int)",
         "CREATE UNLOGGED TABLE c (id int UNIQUE, n int)",
+        "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM b",
     ];
-    Box::pin(check_round_trip(Engine::PostgresPrepared, definitions)).await;
+    Box::pin(check_round_trip(Engine::PostgresPrepared, &definitions)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -74,7 +84,7 @@ async fn other_storage_engines_are_synced_at_each_switch() {
         "CREATE TABLE b (id int, n int) ENGINE = MyISAM",
         "CREATE TABLE c (id int PRIMARY KEY, n int) WITH SYSTEM VERSIONING",
     ];
-    Box::pin(check_round_trip(Engine::Mariadb, definitions)).await;
+    Box::pin(check_round_trip(Engine::Mariadb, &definitions)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,4 +111,44 @@ async fn tables_that_leave_the_log_are_synced_at_completion() {
         .ok()
         .await;
     row_diff::assert_same(&source, &target, &[]).await;
+}
+
+/// The child of an excluded parent keeps streaming, so it must not stay partly synced.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_final_sync_of_a_streaming_table_is_repeated() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target, hold) = (&pair.source, &pair.target, dir.file("hold"));
+    let holds = Vec::from_iter((1..=50).map(|pass| format!("verify-midway=hold:{hold}@{pass}")));
+    let (urls, env) = (
+        (&*source.url, &*target.url),
+        [("STERNA_FAULT", holds.join(","))],
+    );
+    let fixture =
+        CutoverFixture::start_with(dir, urls, "reverse = false\n", &env, &["-t", "bill"]).await;
+    let mut session = HeldSession::connect(source).await;
+    session
+        .run("DELETE FROM customer WHERE id = 1")
+        .await
+        .expect("deleted");
+    session.close().await;
+    assert_ne!(fixture.run(&["verify"]).await.code, 0);
+    std::fs::write(&hold, "").expect("written");
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    fixture
+        .until("the final sync", |status| {
+            status.to_string().contains("\"syncing\"")
+        })
+        .await;
+    fixture.run(&["cutover", "abort"]).await.expect_ok();
+    std::fs::remove_file(&hold).expect("removed");
+    until("the cascade to arrive", secs(60), || async {
+        (query_strings(target, "SELECT CAST(id AS char) FROM bill").await == ["3"]).then_some(())
+    })
+    .await;
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
 }

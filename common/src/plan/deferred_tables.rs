@@ -12,6 +12,7 @@ use super::{Plan, TablePlan};
 use crate::base::count_formatting::{format_bytes, format_seconds};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
+use crate::engine::type_name_parser::contains_word;
 use crate::schema::log_gap::LogGap;
 use crate::spec::job::{FollowMode, JobSpec};
 
@@ -77,6 +78,27 @@ impl Plan {
             .collect()
     }
 
+    /// Returns whether a materialized view may read a deferred table, directly or through other
+    /// objects, so that its refresh must follow the final sync.
+    pub(crate) fn materializes_deferred_rows(&self) -> bool {
+        let tables = self
+            .deferred_tables()
+            .map(|no| self.table(no).target.name.as_str());
+        let mut names = Vec::from_iter(tables);
+        // Objects follow those that they depend on.
+        for object in &self.objects {
+            let reads = |sql: &String| names.iter().any(|name| contains_word(sql, name));
+            if !object.statements.iter().any(reads) {
+                continue;
+            }
+            if object.is_state() && !object.is_value() {
+                return true;
+            }
+            names.extend(object.name.split('(').next());
+        }
+        false
+    }
+
     /// Returns the source names of `tables`.
     pub fn source_names(&self, tables: impl IntoIterator<Item = TableNo>) -> BTreeSet<String> {
         tables
@@ -125,6 +147,11 @@ impl Plan {
             .fix(
                 "-- exclude such tables, make them ordinary tables, or add their cascading parents",
             );
+        if self.materializes_deferred_rows() {
+            check
+                .found
+                .push_str("; refreshing the materialized views adds to that");
+        }
         if cost_ms > spec.cutover.max_write_stop_ms {
             check = check.fix("-- raise max_write_stop, or the cutover is likely to roll back");
         }
@@ -214,7 +241,7 @@ impl Plan {
         self.schema_differences.retain(|it| {
             it.kind != "foreign_key" || it.found.is_some() || !postponed.contains(&it.object)
         });
-        let deferred = followed.source_names(followed.final_sync_tables());
+        let deferred = followed.source_names(followed.deferred_tables());
         for table in self
             .tables
             .extract_if(.., |it| deferred.contains(&it.source.full_name()))

@@ -65,6 +65,12 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         .zip(&job.totals)
         .filter(|(_, totals)| totals.written_since);
     notes.extend(written.map(|(table, _)| {
+        if job.plan.iter().any(|plan| plan.log_gap(table).is_some()) {
+            let name = table.source.full_name();
+            return format!(
+                "{name}: not verified: the table lacks any changes since its last sync"
+            );
+        }
         format!(
             "{}: not verified: some rows changed on the source after the target's replication \
              position; all other rows match",

@@ -250,6 +250,12 @@ impl State {
                 totals.verified = false;
             }
         }
+        // After a failback, no write stop follows in which these tables could be synced.
+        if job.authority.is_source() {
+            for table in job.final_sync_tables() {
+                job.totals[table.0 as usize].verified = false;
+            }
+        }
         job.add_cutover_cleanup(lift);
         self.log(Some(id), EventKind::CompletionAsked);
         Ok(Applied::Done)

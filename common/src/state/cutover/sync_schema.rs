@@ -81,10 +81,18 @@ impl State {
     }
 
     /// Adds the task that creates views, triggers and other objects on the new side. Triggers that
-    /// would fire on replicated changes wait until writes are blocked (`is_blocked`).
+    /// would fire on replicated changes wait until writes are blocked (`is_blocked`), as do
+    /// materialized views of deferred tables.
     pub(super) fn add_object_sync(&mut self, id: JobId, is_blocked: bool) {
         let job = self.schema_job(id).map(|stream| self.existing_job(stream));
-        if let Some(job) = job.filter(|job| job.has_firing_triggers() == is_blocked) {
+        let waits = |job: &Job| {
+            job.has_firing_triggers()
+                || job
+                    .plan
+                    .iter()
+                    .any(|plan| plan.materializes_deferred_rows())
+        };
+        if let Some(job) = job.filter(|job| waits(job) == is_blocked) {
             job.add_final_objects();
         }
     }

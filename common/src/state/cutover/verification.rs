@@ -114,8 +114,16 @@ impl Job {
     /// that the cutover will create do not count.
     fn cutover_blocker(&self, main: &Job) -> Option<String> {
         let mut rows = DifferenceCounts::default();
-        for verdict in &self.verdicts {
-            rows.merge(&verdict.counts);
+        // The cutover itself syncs and verifies these tables.
+        let synced = main.plan.as_ref().filter(|_| main.authority.is_source());
+        let synced = synced
+            .map(|plan| plan.source_names(plan.final_sync_tables()))
+            .unwrap_or_default();
+        for (at, verdict) in self.verdicts.iter().enumerate() {
+            let table = self.plan.as_ref().and_then(|plan| plan.tables.get(at));
+            if table.is_none_or(|table| !synced.contains(&table.source.full_name())) {
+                rows.merge(&verdict.counts);
+            }
         }
         let is_applied = |change: &&SchemaDifference| {
             let plan = main.plan.as_deref();

@@ -50,7 +50,10 @@ impl Job {
     pub(crate) fn add_postponed_foreign_keys(&mut self) -> bool {
         let tables = self.present_tables(Plan::tables_with_postponed_keys);
         if tables.is_empty()
-            || !self.spec.migrates_objects()
+            || !self
+                .plan
+                .iter()
+                .any(|plan| plan.strategy.creates_objects(&self.spec))
             || self.has_task_after_last_change(|kind| matches!(kind, TaskKind::ForeignKeys { .. }))
         {
             return false;

@@ -206,7 +206,17 @@ impl Job {
     /// Ends a sync without a replay, whose tasks the caller drops. The next sync fences its parts.
     pub(crate) fn abandon_sync(&mut self) {
         if self.sync_mode() == Some(SyncMode::NoReplay) {
+            let mut unfinished = Vec::from_iter(self.pending_resync_parts().map(|part| part.table));
+            unfinished.retain(|no| !self.plan.iter().any(|plan| plan.is_deferred(*no)));
             self.finish_sync();
+            // CDC must not continue on a table that is partly rewritten, or still being written.
+            for table in unfinished {
+                self.mark_stale(
+                    table,
+                    StaleCause::MissedCascade,
+                    "its final sync was interrupted",
+                );
+            }
         }
     }
 

@@ -203,9 +203,20 @@ impl CutoverEndpoint {
         // Dropped and unwatched tables keep their places, so that table numbers are the same as when
         // CDC started.
         let mut tables = schemas_on_side(self.side, ctx.plan()?.tables.clone());
+        let (synced, dialect) = (
+            ctx.plan()?.final_sync_tables(),
+            ctx.plan()?.target.engine.dialect(),
+        );
+        // The writes to an unwatched table partition would be counted under its parents.
+        let syncs_partition = synced
+            .iter()
+            .any(|no| tables[no.0 as usize].member.is_some());
         for (no, table) in (0u32..).map(TableNo).zip(&mut tables) {
-            // The cutover syncs a deferred table, and an earlier attempt may have done so.
-            if !is_watched(table) || ctx.plan()?.is_deferred(no) {
+            // The cutover syncs and verifies such a table, and an earlier attempt may have done so.
+            if !is_watched(table)
+                || synced.contains(&no)
+                || (syncs_partition && dialect.is_partitioned(table))
+            {
                 UNWATCHED_TABLE.clone_into(&mut table.name);
             }
         }

@@ -498,7 +498,10 @@ impl WriteBlocker for SqliteConnector {
         let gaps = if unblockable.is_empty() {
             Check::passed(name, work.end, work.gaps("DDL", ""))
         } else {
-            let found = format_name_list(&unblockable);
+            let found = format!(
+                "virtual tables stay writable: {}",
+                format_name_list(&unblockable)
+            );
             // Only the source can be blocked by another method.
             let check = if role == CutoverRole::Old && work.end == CheckScope::Source {
                 Check::failed(name, work.end, Code::CheckFound, found)
