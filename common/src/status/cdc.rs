@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::ResyncProgress;
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
-use crate::cdc::{ChangeCounts, FollowProgress, LogState, detach_dropped_partitions};
+use crate::cdc::{ChangeCounts, DriftMode, FollowProgress, LogState, detach_dropped_partitions};
 use crate::control::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
 use crate::cutover::schema_changes::unlinks_dropped_table;
 use crate::plan::{Plan, TablePlan};
@@ -342,6 +342,8 @@ fn new_table_note(job: &Job, table: &str) -> String {
         "copy it with a separate job".to_owned()
     } else if job.not_reloaded.contains_key(table) {
         format!("fix the cause, then run `{command}`")
+    } else if job.spec.drift == DriftMode::Apply {
+        "the job will copy it automatically".to_owned()
     } else {
         format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };
