@@ -198,7 +198,7 @@ async fn suspend_changed_tables(
                 });
                 before != after
                     || planned.primary_key != now.primary_key
-                    || start_position::has_left_log(plan.source.engine, planned, now)
+                    || start_position::log_coverage_differs(plan.source.engine, planned, now)
                     || (!logs_cascades && cascades_differ(planned, now))
             })
     };

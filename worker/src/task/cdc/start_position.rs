@@ -175,7 +175,7 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
             }
         }
         if !matches_plan(&planned.source, &now)
-            || has_left_log(plan.source.engine, &planned.source, &now)
+            || log_coverage_differs(plan.source.engine, &planned.source, &now)
         {
             outdated.insert(no);
         }
@@ -183,9 +183,13 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
     Ok(outdated)
 }
 
-/// Returns whether the change log has stopped covering a table, which only a new plan can defer.
-pub(super) fn has_left_log(source: Engine, planned: &TableSchema, now: &TableSchema) -> bool {
-    source.dialect().log_gap(planned).is_none() && source.dialect().log_gap(now).is_some()
+/// Returns whether the change log has started or stopped covering a table, which takes a new plan.
+pub(super) fn log_coverage_differs(
+    source: Engine,
+    planned: &TableSchema,
+    now: &TableSchema,
+) -> bool {
+    source.dialect().log_gap(planned).is_some() != source.dialect().log_gap(now).is_some()
 }
 
 /// Returns whether the table still has its planned columns, keys and constraints. Keys added since

@@ -238,7 +238,7 @@ async fn check_reverse_replication(
     let request = CheckRequest {
         role: Role::Source,
         spec: stream.clone(),
-        tables: new.work.tables.clone(),
+        tables: reverse_checked_tables(plan, old, new),
         objects: Vec::new(),
         other: None,
     };
@@ -265,6 +265,23 @@ async fn check_reverse_replication(
     }
     named.extend(check_omitted_columns(&omitted));
     Ok(named)
+}
+
+/// Returns the new side's tables, except deferred ones without a key. Their changes are not applied,
+/// and the reverse job gives them a replica identity itself.
+fn reverse_checked_tables(
+    plan: &Plan,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Vec<TableSchema> {
+    let dialect = plan.source.engine.dialect();
+    let pairs = old.work.tables.iter().zip(&new.work.tables);
+    let checked = pairs.filter(|(original, table)| {
+        new.side == Side::Source
+            || !table.primary_key.is_empty()
+            || dialect.log_gap(original).is_none()
+    });
+    checked.map(|(_, table)| table.clone()).collect()
 }
 
 /// Returns the columns that reverse replication from the `new` side must omit.

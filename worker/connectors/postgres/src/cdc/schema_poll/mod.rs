@@ -264,7 +264,7 @@ impl SchemaPoller {
                 };
                 if !is_logged(&plan.source) {
                     // Only the definition matters, because the rows are synced when writes stop.
-                    (seen.is_published, seen.is_unlogged) = (true, false);
+                    seen.is_published = true;
                     (seen.may_have_new_file, seen.came, seen.now) = (false, None, None);
                 }
                 let before = self.state.partitions.get(&seen.no);
@@ -399,7 +399,10 @@ fn detect_table_change(
     if seen.is_made || (seen.is_renamed && (tables_changed || !seen.is_published)) {
         return rows("the table was replaced by another table with the same name");
     }
-    if seen.is_unlogged {
+    if !seen.is_unlogged && !is_logged(&plan.source) {
+        return rows("the table is now logged");
+    }
+    if seen.is_unlogged && is_logged(&plan.source) {
         return rows("the table or one of its table partitions is now unlogged");
     }
     if !seen.is_published && seen.came.is_some() {
@@ -419,10 +422,8 @@ fn detect_table_change(
         let is_named = |name: &str| planned.iter().any(|(known, _)| *known == name);
         let columns =
             { columns.iter() }.filter(|(name, _, is_generated)| !is_generated || is_named(name));
-        let columns = columns.map(|(name, native, _)| (name.as_str(), native.as_str()));
-        let columns: Vec<(&str, &str)> = columns.collect();
-        let retained = { columns.iter().copied() }.filter(|column| planned.contains(column));
-        let retained: Vec<(&str, &str)> = retained.collect();
+        let columns = Vec::from_iter(columns.map(|(name, native, _)| (&**name, &**native)));
+        let retained = Vec::from_iter(columns.iter().copied().filter(|it| planned.contains(it)));
         let now = describe_columns(columns.iter().copied());
         if retained != planned {
             return rows(&now);
