@@ -3,6 +3,7 @@
 
 use super::page_ranges::{HeapLayout, PageSplit};
 use super::partitioner::{TableSplit, partition_count};
+use super::scope::RowScope;
 use super::{Plan, TablePlan, buckets_wanted};
 use crate::schema::{Catalog, CellForm};
 use crate::spec::job::{FollowMode, JobSpec};
@@ -49,7 +50,7 @@ impl HeapLayouts {
 
 fn prefers_pages(plan: &Plan, table: &TablePlan, heap: HeapLayout, spec: &JobSpec) -> bool {
     // Recovery from a lost snapshot or a rewrite deletes all rows of the target table.
-    if spec.shares_tables() {
+    if spec.shares_tables() || plan.scope(spec, table).target == RowScope::Evaluated {
         return false;
     }
     // Holding a snapshot takes a connection in addition to those that read.

@@ -117,6 +117,25 @@ async fn has_excluded_rows(
     Ok(false)
 }
 
+/// Fails unless deleting the table's copied partitions spares the rows of other writers. Without the
+/// filter in SQL, such a row could arrive between a search and the deletion.
+pub(super) async fn ensure_discardable(ctx: &TaskContext, table: &TablePlan) -> Result<()> {
+    let spec = &ctx.job.spec;
+    let is_exclusive = spec.overwrite_active_target || spec.staging().is_some();
+    if is_exclusive || table_scope(ctx, table)?.target != RowScope::Evaluated {
+        return ensure_no_excluded_rows(ctx, table, Code::SourceChanged, "copying it again").await;
+    }
+    let what = format!(
+        "the filter of {} has no SQL form, so copying the table again could delete rows of other \
+         writers",
+        table.target.full_name()
+    );
+    let fix = "if only this job writes to the table, add --overwrite-active-target";
+    Err(Error::refused(
+        Failure::new(Code::SourceChanged, what).fix(fix),
+    ))
+}
+
 /// Fails if a statement that empties the table or a key range could delete rows that fail a filter
 /// without an SQL form. `action` names the cause.
 pub(super) async fn ensure_no_excluded_rows(

@@ -44,8 +44,8 @@ pub async fn run(ctx: &TaskContext, table: TableNo) -> Result<TaskResult> {
         Err(error) if error.class == ErrorClass::Permanent => return stays(&error.failure.what),
         confirmed => confirmed?,
     }
-    let (target, scope) = (ctx.target()?, row_scope::deletable_rows(ctx, plan)?);
-    if row_scope::may_hold_foreign_rows(&*target, plan, &scope).await? {
+    // Another writer could add a row between a search for such rows and the drop.
+    if !row_scope::deletable_rows(ctx, plan)?.is_all() {
         return stays("it may hold rows that the job does not own");
     }
     match ctx.run_ddl(TaskKind::Drop { table }).await {

@@ -150,8 +150,7 @@ async fn discard(
         Some(key) => target_read_request(ctx, &table, key, ranges),
         None => ReadRequest::target(&table),
     };
-    row_scope::ensure_no_excluded_rows(ctx, &table, Code::SourceChanged, "copying it again")
-        .await?;
+    row_scope::ensure_discardable(ctx, &table).await?;
     let scope = row_scope::table_scope(ctx, &table)?;
     let rows = rows.matching(row_scope::target_condition(&scope));
     let work = ctx.ddl_request(
