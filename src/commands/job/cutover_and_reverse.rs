@@ -353,8 +353,13 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
                 let lag = reverse.lag_ms.map_or("lag unknown".to_owned(), |ms| {
                     format!("lag {}", cdc_status::format_seconds(ms))
                 });
+                let state = if reverse.warnings.is_empty() {
+                    "available"
+                } else {
+                    "needs attention"
+                };
                 lines.push(format!(
-                    "failback    available: replicating to the {}, {lag}",
+                    "failback    {state}: replicating to the {}, {lag}",
                     reverse.feeds
                 ));
             }
