@@ -127,9 +127,12 @@ impl State {
         }
         let job = &self.jobs[&self.running_replication_job(id)?];
         if job.is_resyncing() {
-            return Err(wrong_state(
-                "a resync is in progress; wait for it to finish",
-            ));
+            let tables = self
+                .describe_unsynced_tables(stream)
+                .map_or(String::new(), |it| format!("; {it}"));
+            return Err(wrong_state(format!(
+                "a table sync or resync is in progress; wait for it to finish{tables}"
+            )));
         }
         if job.awaits_source() {
             return Err(wrong_state(
