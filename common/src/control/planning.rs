@@ -57,7 +57,8 @@ fn followed_job<'a>(state: &'a State, spec: &JobSpec) -> Option<&'a Job> {
         let uid = options.following.as_ref()?;
         return state.jobs().map(|(_, job)| job).find(|job| job.uid == *uid);
     }
-    state.job(spec.reverse.as_ref().filter(|it| it.feeds.is_source())?.of)
+    let (_, stream) = state.stream_of(spec.reverse.as_ref()?.of)?;
+    Some(stream)
 }
 
 /// Returns the filtered or appending job that a verification follows, or else the latest one with

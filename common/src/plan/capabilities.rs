@@ -38,7 +38,9 @@ impl TablePlan {
     /// Returns whether reverse replication mirrors the schema, but neither alters nor reloads this
     /// table. A definition that is rebuilt through a rule would lack parts of the original one.
     pub fn is_exempt_from_mirroring(&self, spec: &JobSpec) -> bool {
-        spec.mirrors_schema() && self.rule.is_some()
+        // A reload would also destroy the history of a system-versioned table.
+        let gap = || spec.source.engine().and_then(|engine| self.log_gap(engine));
+        spec.mirrors_schema() && (self.rule.is_some() || gap() == Some(LogGap::SystemVersioned))
     }
 
     /// Returns whether a reloaded copy can replace the target table without discarding the rows that

@@ -196,7 +196,7 @@ impl Plan {
         }
     }
 
-    /// Defers, in this plan of replication to the original source, the tables that `forward` defers.
+    /// Defers, in this plan of reverse replication, the tables that the opposite direction defers.
     /// Changes could not be applied to them exactly once, or would be lost in a restart.
     ///
     /// # Errors
@@ -205,10 +205,21 @@ impl Plan {
     pub fn inherit_deferred_tables(&mut self, forward: &Plan) -> Result<(), Failure> {
         for original in forward.deferred_tables().map(|no| forward.table(no)) {
             let name = original.target.full_name();
+            let mut definition = original.source.native_ddl.iter();
+            if self.source.engine != self.target.engine
+                && definition.any(|sql| sql.contains("PERIOD FOR SYSTEM_TIME"))
+            {
+                let what = format!(
+                    "only the source can fill the ROW START and ROW END columns of table {name}"
+                );
+                return Err(Failure::new(Code::CutoverRefused, what));
+            }
             // The target may store the name in another case.
             for table in &self.tables {
                 let stored = table.source.full_name();
-                if stored.to_lowercase() != name.to_lowercase() {
+                if stored.to_lowercase() != name.to_lowercase()
+                    || table.log_gap(self.source.engine).is_some()
+                {
                     continue;
                 }
                 let gap = forward.log_gap(original);

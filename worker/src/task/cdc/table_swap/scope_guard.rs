@@ -39,9 +39,9 @@ impl<'a> ScopeGuard<'a> {
         let mut tables = BTreeMap::new();
         for (no, table) in reloaded {
             let plan = live.get(no.0 as usize).unwrap_or(table);
-            if plan.is_exempt_from_mirroring(&ctx.job.spec) {
+            if (no.0 as usize) < live.len() && plan.is_exempt_from_mirroring(&ctx.job.spec) {
                 let what = format!(
-                    "table {} has a rule, so it cannot be reloaded after a cutover",
+                    "table {} has a rule or a history, so it cannot be reloaded after a cutover",
                     plan.source.full_name()
                 );
                 let fix = "make the same change on the inactive side, and resync the job";
