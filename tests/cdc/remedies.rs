@@ -326,8 +326,9 @@ async fn unusable_log_events_are_synced_in_place() {
     let unusable = [
         "SET SESSION binlog_row_image = MINIMAL",
         "UPDATE t SET v = 2",
+        "CREATE SQL SECURITY INVOKER VIEW every_other AS SELECT id FROM other",
         "SET SESSION binlog_format = STATEMENT",
-        "INSERT INTO other VALUES (2)",
+        "INSERT INTO every_other VALUES (2)",
     ];
     job.source.exec(&unusable).await;
     job.assert_completes_equal(&[]).await;

@@ -1,4 +1,4 @@
-//! Finds the tables that a statement may write to indirectly, through triggers, stored routines and
+//! Finds the tables that a statement may write to indirectly, through views, triggers, routines and
 //! foreign key cascades. Statement-based logging records only the top-level statement.
 //!
 //! The analysis is conservative: every table and function named in a program body counts as used.
@@ -31,7 +31,7 @@ type DatabaseObjectName = (String, String);
 
 #[derive(Debug)]
 struct StoredProgram {
-    /// The table that fires the trigger or cascade, or the name of the routine.
+    /// The table that fires the trigger or cascade, or the name of the routine or view.
     invoked_by: DatabaseObjectName,
     /// The objects named in the body, or `None` if the user cannot read the body.
     uses: Option<BTreeSet<DatabaseObjectName>>,
@@ -47,7 +47,11 @@ impl StoredPrograms {
                    FROM information_schema.routines WHERE routine_schema NOT IN ('sys', 'mysql')";
         let mariadb = session.info.mariadb;
         let mut programs = Vec::new();
-        for row in session.query_rows(sql).await? {
+        let views = "SELECT table_schema, table_name, table_schema, NULLIF(view_definition, ''), '' \
+                     FROM information_schema.views WHERE table_schema NOT IN ('sys', 'mysql')";
+        let mut rows = session.query_rows(sql).await?;
+        rows.extend(session.query_rows(views).await?);
+        for row in rows {
             let cell = |at: usize| row.get(at).cloned().flatten();
             let text = |at: usize| cell(at).unwrap_or_default();
             let modes = text(4);

@@ -192,7 +192,8 @@ impl BinlogChangeStream {
                 self.handle_statement_dml(&written, sql, seconds).await
             }
             StatementClass::Programs | StatementClass::Nothing => {
-                if class == StatementClass::Programs {
+                // A standalone statement may have changed a view.
+                if class == StatementClass::Programs || !in_transaction {
                     self.programs = None;
                 }
                 if !in_transaction {
