@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::TargetTables;
 use crate::task::inspect::{schema_drift, table_selection};
 use crate::throttle::rate_limiter::UnitThrottle;
 
@@ -268,12 +269,67 @@ async fn compare_with_plan(
     seen: Inspection,
     checkpoint: Checkpoint,
 ) -> Result<(Cow<'_, Plan>, Vec<SchemaDifference>)> {
+    let lost = Box::pin(find_lost_checks(ctx, &checkpoint)).await?;
     if checkpoint.altered.is_empty() && schema_drift::is_as_planned(ctx, &seen)? {
-        return Ok((Cow::Borrowed(ctx.plan()?), Vec::new()));
+        return Ok((Cow::Borrowed(ctx.plan()?), lost));
     }
     let (now, spec) = replan(ctx, seen)?;
-    let changed = Box::pin(changed_since(ctx, &now, &spec, checkpoint)).await?;
+    let mut changed = Box::pin(changed_since(ctx, &now, &spec, checkpoint)).await?;
+    for lost in lost {
+        let table = now
+            .tables
+            .iter()
+            .find(|it| it.source.full_name() == lost.object);
+        let is_current = table.is_some_and(|it| {
+            it.target
+                .checks
+                .iter()
+                .any(|check| Some(&check.expression) == lost.expected.as_ref())
+        });
+        if is_current
+            && !changed
+                .iter()
+                .any(|it| it.object == lost.object && it.kind == lost.kind)
+        {
+            changed.push(lost);
+        }
+    }
     Ok((Cow::Owned(now), changed))
+}
+
+/// Returns the CHECK constraints that a resynced or adopted target lacks, which no sync creates.
+async fn find_lost_checks(
+    ctx: &TaskContext,
+    checkpoint: &Checkpoint,
+) -> Result<Vec<SchemaDifference>> {
+    let (plan, spec, mut lost) = (ctx.plan()?, &ctx.job.spec, Vec::new());
+    if checkpoint.resynced.is_none()
+        || !is_same_dialect(plan)
+        || !(spec.makes_tables() || spec.adopt)
+    {
+        return Ok(lost);
+    }
+    let target = ctx.target()?;
+    let stored = TargetTables::read(&*target, spec).await?;
+    for table in &plan.tables {
+        let Some(found) = stored.find(table) else {
+            continue;
+        };
+        for check in &table.target.checks {
+            if !found.checks.iter().any(|it| {
+                (it.name == check.name && !it.name.is_empty()) || it.expression == check.expression
+            }) {
+                lost.push(SchemaDifference {
+                    object: table.source.full_name(),
+                    kind: "check".to_owned(),
+                    name: check.name.clone(),
+                    expected: Some(check.expression.clone()),
+                    found: None,
+                });
+            }
+        }
+    }
+    Ok(lost)
 }
 
 /// Returns the job's CDC checkpoint from the target, which also lists altered and suspended tables.
