@@ -152,3 +152,27 @@ async fn an_interrupted_final_sync_of_a_streaming_table_is_repeated() {
     pair.tear_down().await;
     drop(dir);
 }
+
+/// The sync must run beside the CDC task, although the target has only one writer.
+#[tokio::test(flavor = "multi_thread")]
+async fn virtual_tables_are_synced_into_a_file() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Sqlite; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&["CREATE VIRTUAL TABLE found USING fts5(body)"])
+        .await;
+    let stop = "stop = { exec = ['true'] }\n";
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
+    source.exec(&["INSERT INTO found VALUES ('late')"]).await;
+    fixture.switch("cutover").await;
+    assert_eq!(
+        query_strings(target, "SELECT body FROM found('late')").await,
+        ["late"]
+    );
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -234,7 +234,12 @@ impl WriterPolicy {
             return WriterPolicy::Unrestricted;
         }
         let writes = |task: &Task| !task.kind.is_reading();
-        if job.leased_tasks().any(|(_, task)| writes(task)) {
+        // During a cutover's final sync, CDC keeps running but has nothing left to apply.
+        let is_idle = |task: &Task| job.is_resyncing() && task.kind.is_endless();
+        if job
+            .leased_tasks()
+            .any(|(_, task)| writes(task) && !is_idle(task))
+        {
             return WriterPolicy::SingleWriter(None);
         }
         let first = job.next_waiting_task(None, |_, task| writes(task));
