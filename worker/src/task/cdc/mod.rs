@@ -49,7 +49,8 @@ use self::progress::CdcProgressReporter;
 use self::schema_change::backup_history::{self, ChangedTables};
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 pub(super) use self::schema_change::enum_values::enum_values_changed;
-use self::schema_change::{enum_values, indexes_and_constraints, new_tables};
+pub(super) use self::schema_change::new_tables::find_new_tables;
+use self::schema_change::{enum_values, indexes_and_constraints};
 use self::stream_reader::BackgroundReader;
 use super::inspect::schema_drift;
 use super::schema::replicate_drop_table::unlink_old_copies;
@@ -457,8 +458,7 @@ impl<'a> CdcTask<'a> {
             redefined = indexes_and_constraints::record_new_keys(ctx, buffer, &tables).await?;
         }
         if self.strict() {
-            let new_table_names =
-                new_tables::find_new_tables(ctx, tables, &buffer.existing_plans())?;
+            let new_table_names = find_new_tables(ctx, tables, &buffer.existing_plans())?;
             buffer
                 .table_editor()
                 .record_new_tables(new_table_names)

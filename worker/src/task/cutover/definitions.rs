@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
-use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::access_limits::AccessLimits;
 use common::schema::{ObjectStage, TableRef, TableSchema};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -15,6 +15,7 @@ use connector_base::{Result, Role};
 use super::endpoint::CutoverEndpoint;
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::find_new_tables;
 use crate::task::verify::schema_check;
 
 /// Checks for schema changes that the new side lacks, and whether it accepts the objects, owners and
@@ -102,13 +103,39 @@ async fn check_schema_changes(ctx: &TaskContext, step: &CutoverTask) -> Result<V
     let (plan, changed) = (ctx.plan()?, schema_check::find_schema_changes(ctx).await?);
     let changed =
         schema_changes::without_dropped_tables(changed, plan, &ctx.job.spec, &step.dropped);
-    let check = schema_changes::check_schema_changes(&changed, plan, &ctx.job.spec);
+    let mut check = schema_changes::check_schema_changes(&changed, plan, &ctx.job.spec);
+    if check.grade != CheckOutcome::Failed
+        && let Some(failure) = Box::pin(find_unplanned_tables(ctx)).await?
+    {
+        let failed = Check::failed(&check.name, CheckScope::Both, failure.code, failure.what)
+            .means("their rows would be missing after the cutover");
+        check = failure.fixes.into_iter().fold(failed, Check::fix);
+    }
     let mut checks = vec![schema_changes::with_side_names(check, &ctx.job.spec)];
     if ctx.job.spec.mirrors_schema() {
         let target = ctx.target()?;
         checks.extend(target.writable()?.check_replacements(&changed).await?);
     }
     Ok(checks)
+}
+
+/// Reports the new tables that CDC has not found yet. Comparing the catalogs misses those that were
+/// created on both sides.
+async fn find_unplanned_tables(ctx: &TaskContext) -> Result<Option<Failure>> {
+    let spec = &ctx.job.spec;
+    if spec.has_fixed_tables() {
+        return Ok(None);
+    }
+    let seen = ctx.source()?.inspect(Role::Source, spec).await?.tables;
+    let planned = Vec::from_iter(&ctx.plan()?.tables);
+    let names = Vec::from_iter(find_new_tables(ctx, seen, &planned)?);
+    Ok(names.first().map(|first| {
+        let what = format!(
+            "new tables are not replicated: {}",
+            format_name_list(&names)
+        );
+        Failure::new(Code::SchemaDrift, what).remedy(spec.reload_remedy(first))
+    }))
 }
 
 /// Fails if a table or column was added on the old side after the pre-cutover checks, because its
