@@ -6,7 +6,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
-const HAZARDS: [&str; 14] = [
+const HAZARDS: [&str; 15] = [
     "default-privileges",
     "deferred-tables",
     "extension-privileges",
@@ -20,6 +20,7 @@ const HAZARDS: [&str; 14] = [
     "target-only-children",
     "target-only-columns",
     "text-cascades",
+    "versioning-columns",
     "write-stop-account",
 ];
 

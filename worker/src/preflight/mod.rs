@@ -23,6 +23,7 @@ pub mod same_database;
 pub(crate) mod table_limit;
 pub(crate) mod target_exposure;
 mod text_encoding;
+mod versioning_columns;
 
 use std::path::PathBuf;
 
@@ -87,13 +88,13 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         check_endpoint(&source, &at_source, request(Role::Source, &at_target)),
         check_endpoint(&target, &at_target, request(Role::Target, &at_source))
     );
-    if let (Ok(source), Ok(from)) = (&source, &at_source) {
+    if let (Ok(source), Ok(from)) = (source.as_deref(), &at_source) {
         let to = facts(&at_target).map_or(from.facts.engine, |to| to.after(&from.facts).engine);
-        let source = &**source;
         checks.extend(catalog_visibility::check(source, CheckScope::Source, spec, &tables).await);
         checks.extend(lock_waits::check_rows(source, &tables, to).await);
         checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
+    checks.extend(versioning_columns::check(spec, &tables));
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
         let facts = (&from.facts, &to.facts);
@@ -219,6 +220,7 @@ pub async fn before_job(
     checks.extend(at_target);
     checks.extend(host_checks);
     checks.extend(exposure);
+    checks.extend(versioning_columns::check(spec, tables));
     checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
     checks.extend(

@@ -117,6 +117,13 @@ pub async fn run(
         ))
         .await?;
         range.target_only_columns.clear();
+    } else if !rows.deleted.is_empty() {
+        Box::pin(saved_rows::save_at_failback(
+            range,
+            &mut old.file,
+            &rows.deleted,
+        ))
+        .await;
     }
     writer
         .write_all(RepairOperation::Delete, &mut old.file, &rows.deleted)

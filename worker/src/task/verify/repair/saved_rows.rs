@@ -9,6 +9,7 @@ use std::sync::Arc;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use common::base::error_code::{Code, Failure};
 use common::plan::TablePlan;
+use common::protocol::table_sync::SyncMode;
 use common::row::batch::RowBatch;
 use common::schema::{CanonicalType, CellForm, Column};
 use common::verify::DifferenceCounts;
@@ -89,6 +90,34 @@ pub(super) async fn save(
     let name = table.target.full_name();
     tracing::info!(table = name, file = %path.display(), "saved rows that are deleted or overwritten");
     Ok(path)
+}
+
+/// Saves the rows that a final sync deletes from the original source. They may be the last copy, if a
+/// crash has emptied the active side's table. An error must not prevent the failback.
+pub(super) async fn save_at_failback(
+    range: &RangeReader<'_>,
+    rows: &mut RowFile,
+    deleted: &HashSpool,
+) {
+    let job = &range.ctx.job;
+    let is_failback = job.spec.reverse.iter().any(|it| it.feeds.is_source())
+        && job
+            .extension
+            .sync
+            .iter()
+            .any(|it| it.mode == SyncMode::NoReplay);
+    if !is_failback {
+        return;
+    }
+    let table = range.table.target.full_name();
+    match save(range, rows, &[("deleted", deleted)], SavedRowKind::Planned).await {
+        Ok(path) => {
+            tracing::warn!(table, file = %path.display(), "saved the rows that the failback deletes")
+        }
+        Err(error) => {
+            tracing::warn!(table, %error, "the failback continues without saving the rows that it deletes")
+        }
+    }
 }
 
 /// Returns a plan for reading target rows that end with the `target_only` columns.
