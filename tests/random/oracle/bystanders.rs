@@ -28,7 +28,15 @@ pub struct Bystander {
 
 impl Bystander {
     pub async fn create(&self, database: &Database) -> Checked {
-        self.run(database, &self.create).await
+        self.run(database, &self.create).await?;
+        // On PostgreSQL, an UPDATE that waits for a row that CDC reinserts matches no row.
+        for _ in 0..3 {
+            let is_update = self.setup == Setup::TargetColumn && self.needs_copy;
+            if is_update && self.check(database).await.is_err() {
+                self.run(database, &self.create).await?;
+            }
+        }
+        Ok(())
     }
 
     pub async fn write(&self, database: &Database, counter: usize) -> Checked {
