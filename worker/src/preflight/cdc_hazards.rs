@@ -280,5 +280,8 @@ fn check_target_only_columns(existing: &TargetTables, plan: &Plan) -> Option<Che
         impact.push_str(&format!(", or if it moves to another partition of {names}"));
         fix = "-- fill these columns after the cutover, unless rows never change their partition";
     }
+    impact.push_str(
+        "; while CDC exchanges unique values, your own UPDATE can match no row, so check its count",
+    );
     Some(check.means(impact).fix(fix))
 }
