@@ -159,9 +159,12 @@ impl Run<'_> {
         let mut unsynced = tables
             .filter(|(_, table)| table["in_sync"] == false)
             .peekable();
-        self.story.mode == Mode::Follow
-            && unsynced.peek().is_some()
-            && unsynced.all(|(_, table)| table["state"] == "new" || table["state"] == "suspended")
+        unsynced.peek().is_some()
+            && unsynced.all(|(_, table)| {
+                // With `--drift apply`, a table is left to the user only after its reload has failed.
+                (table["state"] == "new" || table["state"] == "suspended")
+                    && (self.story.mode == Mode::Follow || table["reason"].is_string())
+            })
     }
 
     /// Follows a remedy from the status, because `sterna clone` outlives its reverse replication.
