@@ -60,12 +60,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "read rejected|restored rows",
     },
     KnownBug {
-        summary: "a resync does not restore the keys and tables that a target failover lost",
-        trigger: "lagging-replica target-failover",
-        example: "postgres postgres follow lagging-replica @foreign-keys-midway target-failover",
-        symptoms: "definitions",
-    },
-    KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",

@@ -141,7 +141,6 @@ async fn tenants_that_arrive_later_are_left_alone() {
             .await;
         assert!(refused.stderr.contains("ST3001"), "{refused}");
     }
-    let job = || lab.follow(&source, &target, &FILTER);
     source.exec(&[RENAME_COLUMN]).await;
     let mut reloading = job().args(&["--drift", "apply"]).spawn();
     reloading
