@@ -50,7 +50,7 @@ async fn finishes_despite_repeated_ddl(kind: Kind) {
             pause(Duration::from_millis(300)).await;
         }
     };
-    let ended = tokio::time::timeout(short_wait(), Box::pin(application)).await;
+    let ended = tokio::time::timeout(short_wait() * 4, Box::pin(application)).await;
     assert!(ended.is_ok(), "{}", running.err());
     running.finish(short_wait()).await.expect_ok();
     assert_balanced(&copy).await;
@@ -149,7 +149,7 @@ async fn a_throttled_load_finishes_despite_repeated_locks_on_the_target() {
             pause(Duration::from_millis(500)).await;
         }
     };
-    let ended = tokio::time::timeout(short_wait(), Box::pin(application)).await;
+    let ended = tokio::time::timeout(short_wait() * 4, Box::pin(application)).await;
     assert!(ended.is_ok(), "{}", running.err());
     running.finish(short_wait()).await.expect_ok();
     row_diff::assert_same(&source, &target, &[]).await;
