@@ -13,6 +13,7 @@ use common::control::two_phase_commit::decide_commits_and_plans;
 use common::cutover::CutoverOperation;
 use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, Lease, WorkUnit};
+use common::protocol::recovery_task::{RecoveryResult, ResyncTask, RewrittenRows};
 use common::protocol::task::{
     CompareResult, SchemaCheckResult, TableSwapTask, TaskKind, TaskResult, WriteDetectionResult,
 };
@@ -289,6 +290,13 @@ impl ClusterModel {
             TaskKind::CountRows(_) => TaskResult::Done,
             TaskKind::Examine { .. } => TaskResult::Examined(Box::default()),
             TaskKind::Repair { .. } => TaskResult::Repaired(Box::default()),
+            TaskKind::Resync(task) if matches!(**task, ResyncTask::Repair(_)) => {
+                TaskResult::Recovered(Box::new(RecoveryResult::Repaired {
+                    rows: RewrittenRows::default(),
+                    snapshot: None,
+                    read_until: None,
+                }))
+            }
             other => copy_task_result(other),
         }
     }

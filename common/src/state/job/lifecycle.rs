@@ -344,7 +344,7 @@ impl State {
                 Phase::Verifying if job.batched(Job::add_row_verification) => {}
                 Phase::Verifying if job.batched(Job::add_row_counts) => {}
                 Phase::Verifying if job.add_drop() => {}
-                Phase::Repairing if job.add_rejected_ranges() => {}
+                Phase::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}
                 Phase::Verifying | Phase::Repairing => return self.end_job(id, Ending::Completed),
                 Phase::CutOver if job.complete => {
                     job.mark_changed_after_cutover();
@@ -407,6 +407,7 @@ impl Job {
             Phase::Indexing if self.is_resyncing() => {}
             Phase::Indexing => self.add_indexes(),
             Phase::Verifying if self.spec.purpose.is_migration() => self.add_final_verification(),
+            Phase::Repairing if self.repairs_by_sync() => {}
             Phase::Verifying | Phase::Repairing => self.add_range_tasks(),
             // These phases have no initial tasks: the leader plans, and `advance` adds the CDC
             // tasks.

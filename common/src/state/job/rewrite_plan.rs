@@ -29,10 +29,6 @@ pub(crate) struct RewritePlan {
     pub has_adopted: bool,
     /// The compared parts that await the second pass, by lane or range number.
     differing: BTreeMap<u32, (TableNo, PlannedChanges)>,
-    /// The ranges of a repair job that the target has rejected, each with the range whose task
-    /// rewrites it in the second round.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub rejected_ranges: BTreeMap<u32, u32>,
     /// Where the workers have saved rows, in this or an earlier resync.
     notes: BTreeSet<String>,
 }
@@ -163,7 +159,7 @@ impl Job {
         verdict?;
         self.rewrite.is_approved = true;
         self.revision += 1;
-        if self.phase == Phase::Repairing {
+        if self.phase == Phase::Repairing && !self.is_resyncing() {
             self.add_range_tasks();
         }
         Ok(true)
@@ -171,7 +167,6 @@ impl Job {
 
     /// Makes a failed job compare its remaining parts again, because either side may have changed.
     pub(crate) fn withdraw_rewrite_approval(&mut self) {
-        self.rewrite.rejected_ranges.clear();
         if std::mem::take(&mut self.rewrite.is_approved) {
             self.revision += 1;
         }

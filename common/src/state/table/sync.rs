@@ -118,7 +118,7 @@ impl Job {
     pub(crate) fn rewrite_overrides(&self) -> RewriteOverrides {
         let Some(sync) = self
             .running_sync()
-            .filter(|it| it.mode != SyncMode::NewPosition)
+            .filter(|it| it.mode != SyncMode::NewPosition && self.spec.purpose.is_migration())
         else {
             return self.extension.overrides;
         };

@@ -15,7 +15,7 @@ use crate::protocol::recovery_task::{ResyncPart, ResyncTask, RewrittenRows};
 use crate::protocol::table_sync::SyncMode;
 use crate::protocol::task::TaskKind;
 use crate::schema::KeyRange;
-use crate::spec::job::exact_pattern;
+use crate::spec::job::{JobPurpose, exact_pattern};
 use crate::state::{Job, Phase, ResyncStep};
 use crate::verify::TableRange;
 
@@ -55,11 +55,22 @@ impl Job {
         self.phase != Phase::Copying || !self.spec.makes_tables()
     }
 
+    /// Returns the ranges to which the sync restricts the tables whose cause is `Requested`.
+    pub(crate) fn requested_ranges(&self) -> &[TableRange] {
+        let request = self.running_sync().and_then(|sync| sync.request.as_ref());
+        match (&self.spec.purpose, request) {
+            (JobPurpose::Repair(options), _) => options.ranges.as_slice(),
+            (_, Some(request)) => request.ranges.as_slice(),
+            _ => &[],
+        }
+    }
+
     pub(super) fn plan_sync_parts(&mut self) {
         let plan = self.plan.clone().expect("a sync follows planning");
         let scope = self.sync_context().unwrap_or_default();
         let mut requested: BTreeMap<&str, Vec<&TableRange>> = BTreeMap::new();
-        for range in scope.request.iter().flat_map(|request| &request.ranges) {
+        let listed = self.requested_ranges().to_vec();
+        for range in &listed {
             requested
                 .entry(range.table.as_str())
                 .or_default()
@@ -77,7 +88,7 @@ impl Job {
             let is_large = table.source.bytes_estimate > STAGED_TABLE_BYTES_MAX;
             let ranges = requested.get(name.as_str()).filter(|all| {
                 scope.cause(no) == Some(StaleCause::Requested)
-                    && !is_keyless
+                    && (!is_keyless || scope.mode == SyncMode::NoReplay)
                     && all
                         .iter()
                         .all(|it| !it.columns.is_empty() && !it.ranges.is_empty())
@@ -174,9 +185,6 @@ impl Job {
     /// hold one of its unique values.
     pub(crate) fn defer_rejected_part(&mut self, kind: &TaskKind, failure: &Failure) -> bool {
         let is_rejection = matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch);
-        if let TaskKind::Repair { range, .. } = kind {
-            return is_rejection && self.defer_rejected_range(*range);
-        }
         let Some(lane) = kind
             .resync_part()
             .filter(|_| is_rejection)
@@ -210,6 +218,9 @@ impl Job {
         sync.snapshots
             .extend(snapshot.map(|snapshot| (part.table, snapshot)));
         add(&mut sync.rows);
+        if matches!(self.spec.purpose, JobPurpose::Repair(_)) {
+            self.count_repaired_rows(part.table, rows);
+        }
         if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
             add(self
                 .tables

@@ -149,7 +149,9 @@ impl State {
             failure.code,
             Code::TargetActive | Code::StateDirFull | Code::TargetRejected | Code::ReplayMismatch
         );
-        let is_repairing = sync.step == ResyncStep::Repairing && job.ending.is_none();
+        let is_repairing = sync.step == ResyncStep::Repairing
+            && job.spec.purpose.is_migration()
+            && job.ending.is_none();
         if !is_refusal || !is_repairing || !is_replayable || requested.is_empty() {
             return false;
         }

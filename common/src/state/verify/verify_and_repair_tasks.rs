@@ -6,6 +6,8 @@ use std::collections::BTreeSet;
 use crate::assessment::scan_result::merge_problems;
 use crate::base::id::{JobId, PartitionNo, TableNo};
 use crate::base::limits::DIFFERENCES_PER_JOB;
+use crate::cdc::StaleCause;
+use crate::protocol::recovery_task::RewrittenRows;
 use crate::protocol::task::TaskKind;
 use crate::spec::job::JobPurpose;
 use crate::state::{Job, Phase, State, TaskStage};
@@ -103,13 +105,7 @@ impl Job {
     /// Returns a range's table and key bounds, for reports and repair plans.
     pub fn range(&self, range: u32) -> Option<TableRange> {
         if let JobPurpose::Repair(options) = &self.spec.purpose {
-            let mut merged = options.ranges.get(range as usize)?.clone();
-            for other in self.ranges_merged_into(range) {
-                let other = &options.ranges[other as usize];
-                merged.ranges.extend_from_slice(&other.ranges);
-                merged.keys.extend_from_slice(&other.keys);
-            }
-            return Some(merged);
+            return options.ranges.get(range as usize).cloned();
         }
         let spec = self.range_spec(range)?;
         let table = self.plan.as_ref()?.tables.get(spec.table.0 as usize)?;
@@ -134,8 +130,36 @@ impl Job {
         Some((rate / u64::from(at_once)).max(1))
     }
 
-    /// Adds a task for each range that is not done.
+    /// Returns whether a table sync writes the rows of this repair job, whose range tasks then only
+    /// compare. The Raft logs of older versions expect those tasks to write.
+    pub(crate) fn repairs_by_sync(&self) -> bool {
+        self.syncs_tables() && !self.only_reads()
+    }
+
+    /// Starts the sync of a repair job, and after it the comparison. Returns false once both are done.
+    pub(crate) fn add_repair_step(&mut self) -> bool {
+        if self.resync.is_none() {
+            let names = BTreeSet::from_iter(self.requested_ranges().iter().map(|it| &it.table));
+            let planned = self.plan.iter().flat_map(|plan| &plan.tables);
+            let tables: Vec<TableNo> = (0u32..)
+                .zip(planned)
+                .filter(|(_, table)| names.contains(&table.source.full_name()))
+                .map(|(no, _)| TableNo(no))
+                .collect();
+            self.sync_without_replay(tables, StaleCause::Requested);
+            return true;
+        }
+        self.batched(Job::add_unfinished_ranges);
+        !self.step_is_done()
+    }
+
+    /// Adds the tasks that compare the job's ranges and views.
     pub(crate) fn add_range_tasks(&mut self) {
+        self.add_unfinished_ranges();
+        self.add_view_comparison();
+    }
+
+    fn add_unfinished_ranges(&mut self) {
         let done: BTreeSet<u32> = { self.tasks.iter() }
             .filter(|task| task.stage == TaskStage::Done)
             .flat_map(|task| task.kind.members())
@@ -143,12 +167,7 @@ impl Job {
             .collect();
         let repairs = matches!(self.spec.purpose, JobPurpose::Repair(_));
         for range in self.ranges() {
-            let is_merged = self
-                .rewrite
-                .rejected_ranges
-                .get(&range)
-                .is_some_and(|head| *head != range);
-            if is_merged || (done.contains(&range) && !self.rewrite.awaits_rewrite(range)) {
+            if done.contains(&range) && !self.rewrite.awaits_rewrite(range) {
                 continue;
             }
             self.add_task(if repairs {
@@ -160,9 +179,6 @@ impl Job {
                     pace: None,
                 }
             });
-        }
-        if self.rewrite.rejected_ranges.is_empty() {
-            self.add_view_comparison();
         }
     }
 
@@ -200,55 +216,30 @@ impl Job {
         }
     }
 
-    /// Leaves a rejected range to a second round, and returns whether it did. There, one task rewrites
-    /// the rejected ranges of a table, so that their rows can exchange unique values.
-    pub(crate) fn defer_rejected_range(&mut self, range: u32) -> bool {
-        let JobPurpose::Repair(options) = &self.spec.purpose else {
-            return false;
-        };
-        let rejected = &self.rewrite.rejected_ranges;
-        if !self.syncs_tables() || options.ranges.len() < 2 || rejected.contains_key(&range) {
-            return false;
-        }
-        let shape = |range: u32| {
-            let range = &options.ranges[range as usize];
-            (&range.table, &range.columns, range.keys.is_empty())
-        };
-        let head = rejected
-            .values()
-            .copied()
-            .find(|head| shape(*head) == shape(range));
-        self.rewrite
-            .rejected_ranges
-            .insert(range, head.unwrap_or(range));
-        true
-    }
-
-    /// Starts the second round of a repair, and returns whether it has any task.
-    pub(crate) fn add_rejected_ranges(&mut self) -> bool {
-        if !self.rewrite.rejected_ranges.is_empty() {
-            self.add_range_tasks();
-        }
-        !self.step_is_done()
-    }
-
-    fn ranges_merged_into(&self, head: u32) -> Vec<u32> {
-        let rejected = self.rewrite.rejected_ranges.iter();
-        let merged = rejected.filter(|(range, into)| **into == head && **range != head);
-        merged.map(|(range, _)| *range).collect()
+    pub(crate) fn count_repaired_rows(&mut self, table: TableNo, rows: RewrittenRows) {
+        let verdict = &mut self.verdicts[table.0 as usize];
+        verdict.inserted += rows.inserted;
+        verdict.updated += rows.updated;
+        verdict.deleted += rows.deleted;
     }
 
     pub(crate) fn record_range_repair(&mut self, range: u32, done: RepairResult) {
-        for merged in self.ranges_merged_into(range) {
-            self.rewrite.forget_part(merged);
-            self.record_range_comparison(merged, RangeResult::default());
-        }
+        let RepairResult {
+            inserted,
+            updated,
+            deleted,
+            left,
+        } = done;
         if let Some(table) = self.table_of_range(range) {
-            let verdict = &mut self.verdicts[table.0 as usize];
-            verdict.inserted += done.inserted;
-            verdict.updated += done.updated;
-            verdict.deleted += done.deleted;
+            self.count_repaired_rows(
+                table,
+                RewrittenRows {
+                    inserted,
+                    updated,
+                    deleted,
+                },
+            );
         }
-        self.record_range_comparison(range, done.left);
+        self.record_range_comparison(range, left);
     }
 }

@@ -1,6 +1,7 @@
-//! Repairs one key range of a target table to match the source, then compares it again.
+//! Rewrites the target rows that differ from the source; `resync_part` does so for a table sync.
 //!
-//! Differences are found as in a verify job. An interrupted repair can be repeated safely.
+//! This file runs the range tasks of a repair job, which count the differences in a dry run and
+//! after the job's sync.
 
 pub mod cdc_route;
 pub mod lost_partitions;
@@ -18,14 +19,12 @@ use common::base::id::TableNo;
 use common::protocol::context_extension::RewriteStage;
 use common::protocol::task::TaskResult;
 use common::spec::job::JobPurpose;
-use common::verify::deletion_limit::{self, PlannedChanges};
-use common::verify::row_diff::RowMismatch;
-use common::verify::{DifferenceCounts, DifferenceKind, RepairResult, TableRange};
+use common::verify::{DifferenceCounts, RepairResult, TableRange};
 use connector_base::{Error, Result};
 
 pub use self::rewrite::rewrite_report;
 use self::row_writer::RepairWriter;
-use super::range_comparison::{FirstPass, compare_range};
+use super::range_comparison::compare_range;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -48,48 +47,32 @@ pub async fn run(
     };
     let no = find_table_number(ctx, &spec.table)?;
     let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;
-    let mut writer = RepairWriter::new(&range, number);
-    // With unknown ownership no row is extra, and a differing row is overwritten only on request.
-    let owns_target_rows =
-        !range.scope.target.is_unknown() || options.only.contains(&DifferenceKind::Different);
-    let selection = rewrite::Selection {
-        classes: &options.only,
-        key_hashes: spec.keys.iter().map(String::as_str).collect(),
-    };
-    let select = |mismatch: RowMismatch| {
-        let is_owned = owns_target_rows || mismatch.class == DifferenceKind::Missing;
-        (is_owned && selection.contains(&mismatch)).then_some(mismatch)
-    };
-    let needs_approval =
-        !options.dry_run && ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
-    if needs_approval && options.ranges.len() > 1 {
-        let found = Box::pin(FirstPass::read_rows(&range)).await?;
-        let counts = found.mismatches.filter_map(select).await?.counts;
-        ensure_deletable(&range, &counts)?;
-        saved_rows::ensure_possible(&range, &counts)?;
-        return Ok(rewrite::comparison_report(found.at_target, counts, None));
-    }
     let (mut left, mismatches) = compare_range(&range).await?;
-    let selected = mismatches.filter_map(select).await?;
-    // The only range of a job knows the totals, which saves a pass.
-    if needs_approval {
-        let changes =
-            PlannedChanges::new(left.at_target.rows, &selected.counts).of_some_ranges(&range.table);
-        deletion_limit::check(&ctx.job.spec, [(&range.table, changes)]).map_err(Error::refused)?;
-    }
-    let mut note = None;
-    if !options.dry_run && selected.counts.differing() > 0 {
-        ensure_deletable(&range, &selected.counts)?;
-        writer.fence().await?;
-        let saves = saved_rows::is_required(ctx, &selected.counts);
-        let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
-        note = saved_rows::with_note(ctx, outcome)?;
-        (left, _) = compare_range(&range).await?;
+    let (mut counts, mut note) = (DifferenceCounts::default(), None);
+    // A job that an older version planned has no sync.
+    if options.dry_run || !ctx.plan()?.strategy.syncs_tables {
+        let keys = spec.keys.iter().map(String::as_str).collect();
+        let selection = rewrite::Selection::new(&range, &options.only, keys);
+        let selected = resync_part::stale_rows(&range, &mismatches, &selection).await?;
+        counts = selected.counts;
+        if !options.dry_run && counts.differing() > 0 {
+            ensure_deletable(&range, &counts)?;
+            if ctx.job.extension.rewrite_stage == RewriteStage::Comparing {
+                return Ok(rewrite::comparison_report(left.at_target, counts, None));
+            }
+            let (writer, saves) = (
+                RepairWriter::new(&range, number),
+                saved_rows::is_required(ctx, &counts),
+            );
+            let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
+            note = saved_rows::with_note(ctx, outcome)?;
+            (left, _) = compare_range(&range).await?;
+        }
     }
     let result = TaskResult::Repaired(Box::new(RepairResult {
-        inserted: selected.counts.missing,
-        updated: selected.counts.different,
-        deleted: selected.counts.extra,
+        inserted: counts.missing,
+        updated: counts.different,
+        deleted: counts.extra,
         left,
     }));
     Ok(rewrite_report(ctx, note, result))

@@ -3,7 +3,8 @@
 //! Nothing is rechecked: any version of a row that the source had since the sync's position will do,
 //! because the replay follows. A table whose changes cannot be replayed twice must instead equal one
 //! source snapshot, so it is compared and repaired from a single read. If a column cannot be
-//! compared, all rows are rewritten.
+//! compared, all rows are rewritten. A repair job instead writes only the differences that a
+//! verification reports, and only in the ranges of its plan.
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::StaleCause;
@@ -13,7 +14,8 @@ use common::protocol::recovery_task::{RecoveryResult, ResyncPart, RewrittenRows}
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
-use common::schema::CellForm;
+use common::schema::{CellForm, KeyRange};
+use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::DifferenceKind;
 use common::verify::checksum::RowHashes;
@@ -39,11 +41,11 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     let table = ctx.table(part.table)?;
     let (columns, ranges) = match part.range.clone() {
         Some((columns, range)) => (columns, vec![range]),
-        None => Default::default(),
+        None => planned_ranges(ctx, &table.source.full_name())?,
     };
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
     range.pinned = Box::pin(needs_snapshot(&range, &part)).await?;
-    if range.table.has_incomparable_column() {
+    if rewrites_all_rows(&range) {
         range.target_hashing = TargetHashing::Distrusted;
     }
     match repair(&mut range, &part).await {
@@ -55,6 +57,30 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
         }
         result => result,
     }
+}
+
+fn rewrites_all_rows(range: &RangeReader<'_>) -> bool {
+    range.ctx.job.spec.purpose.is_migration() && range.table.has_incomparable_column()
+}
+
+/// Returns the columns and bounds of all ranges that a repair job may write in a table; none for the
+/// whole table.
+fn planned_ranges(ctx: &TaskContext, table: &str) -> Result<(Vec<String>, Vec<KeyRange>)> {
+    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+        return Ok(Default::default());
+    };
+    let (mut columns, mut ranges) = (None, Vec::new());
+    for listed in options.ranges.iter().filter(|it| it.table == table) {
+        if listed.columns.is_empty() || listed.ranges.is_empty() {
+            return Ok(Default::default());
+        }
+        if **columns.get_or_insert(&listed.columns) != listed.columns {
+            let what = format!("the ranges of table {table} have different columns");
+            return Err(Error::permanent(Code::RepairPlan, what));
+        }
+        ranges.extend_from_slice(&listed.ranges);
+    }
+    Ok((columns.cloned().unwrap_or_default(), ranges))
 }
 
 /// Returns whether the replay must skip exactly those changes that the part's rows contain. It
@@ -85,30 +111,28 @@ async fn needs_snapshot(range: &RangeReader<'_>, part: &ResyncPart) -> Result<bo
     Ok(!is_child && !is_parent)
 }
 
-/// Returns the differences that the user has requested to repair. A table without a key is always
-/// repaired completely.
+/// Returns the differences that the user has requested to repair. Before a replay, a table without
+/// a key is repaired completely.
 fn selection<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Selection<'a> {
     let sync = range.ctx.job.extension.sync.as_ref();
     let sync = sync.filter(|sync| sync.cause(part.table) == Some(StaleCause::Requested));
     let request = sync.and_then(|sync| sync.request.as_ref());
-    let Some(request) = request.filter(|_| !range.table.change_key().is_empty()) else {
-        return Selection::default();
+    let (ranges, only) = match (&range.ctx.job.spec.purpose, request) {
+        (JobPurpose::Repair(options), _) => (&options.ranges, &options.only),
+        (_, Some(request)) if !range.table.change_key().is_empty() => {
+            (&request.ranges, &request.only)
+        }
+        _ => return Selection::default(),
     };
     let name = range.table.source.full_name();
-    let mut listed = Vec::from_iter(request.ranges.iter().filter(|it| it.table == name));
+    let mut listed = Vec::from_iter(ranges.iter().filter(|it| it.table == name));
     if let Some((_, bounds)) = &part.range
         && let Some(own) = listed.iter().copied().find(|it| it.ranges.contains(bounds))
     {
         listed = vec![own];
     }
-    Selection {
-        classes: &request.only,
-        key_hashes: listed
-            .into_iter()
-            .flat_map(|it| &it.keys)
-            .map(String::as_str)
-            .collect(),
-    }
+    let keys = listed.into_iter().flat_map(|it| &it.keys);
+    Selection::new(range, only, keys.map(String::as_str).collect())
 }
 
 async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskResult> {
@@ -130,9 +154,11 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         let pass = Box::pin(FirstPass::read_rows(range)).await?;
         (pass.at_target, pass.mismatches, None)
     };
-    let mismatches = stale_rows(range, &found, &selection(range, part)).await?;
+    let selection = selection(range, part);
+    let mismatches = stale_rows(range, &found, &selection).await?;
     let counts = mismatches.counts;
-    if range.scope.target.is_unknown() && counts.extra + counts.different > 0 {
+    if range.scope.target.is_unknown() && selection.is_all() && counts.extra + counts.different > 0
+    {
         return Err(unowned_rows_error(range));
     }
     let snapshot = source_rows.as_mut().and_then(|rows| rows.snapshot.take());
@@ -147,7 +173,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     let note = match counts.differing() {
         0 => None,
         _ if is_comparing => return Ok(rewrite::comparison_report(at_target, counts, None)),
-        _ if saves && range.table.has_incomparable_column() => {
+        _ if saves && rewrites_all_rows(range) => {
             let run = replaced_rows::rewrite_incomparable(range, writer, &mismatches, source_rows);
             saved_rows::with_note(ctx, Box::pin(run).await)?
         }
@@ -176,7 +202,8 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
 async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
     let ctx = range.ctx;
     let mut writer = RepairWriter::new(range, part.lane);
-    if !range.pinned && !range.table.change_key().is_empty() {
+    if ctx.job.spec.purpose.is_migration() && !range.pinned && !range.table.change_key().is_empty()
+    {
         // An older coordinator does not merge the parts that are rejected as a result.
         let keeps_rows = ctx.job.extension.rewrite_stage == RewriteStage::Approved
             && (!range.scope.target.is_all()
@@ -253,16 +280,17 @@ pub(super) async fn compare_in_snapshot(
     Ok((target_sums.digest(), found, Some(new_rows)))
 }
 
-/// Returns the mismatches to repair. Another representation of a value counts only if values are
-/// copied unconverted.
+/// Returns the mismatches to repair. Another representation of a value counts only if the job
+/// copies values unconverted.
 pub(super) async fn stale_rows(
     range: &RangeReader<'_>,
     found: &MismatchList,
     selection: &Selection<'_>,
 ) -> Result<MismatchList> {
+    let is_exact =
+        range.table.form == CellForm::Native && range.ctx.job.spec.purpose.is_migration();
     let select = |mut mismatch: RowMismatch| {
-        if mismatch.class == DifferenceKind::Representation && range.table.form == CellForm::Native
-        {
+        if mismatch.class == DifferenceKind::Representation && is_exact {
             mismatch.class = DifferenceKind::Different;
         }
         selection.contains(&mismatch).then_some(mismatch)

@@ -62,7 +62,23 @@ pub struct Selection<'a> {
     pub key_hashes: BTreeSet<&'a str>,
 }
 
-impl Selection<'_> {
+impl<'a> Selection<'a> {
+    /// With unknown ownership, a differing row is overwritten only if `only` names that class.
+    pub fn new(
+        range: &RangeReader<'_>,
+        only: &'a [DifferenceKind],
+        key_hashes: BTreeSet<&'a str>,
+    ) -> Self {
+        let mut classes = only;
+        if classes.is_empty() && range.scope.target.is_unknown() {
+            classes = &[DifferenceKind::Missing];
+        }
+        Selection {
+            classes,
+            key_hashes,
+        }
+    }
+
     pub fn is_all(&self) -> bool {
         self.classes.is_empty() && self.key_hashes.is_empty()
     }

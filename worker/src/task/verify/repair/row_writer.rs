@@ -210,7 +210,7 @@ impl<'a> RepairWriter<'a> {
     }
 
     /// Commits the deletions of a resync, whose other parts may need the unique values even if this
-    /// part's inserts are rejected. A rejected repair is not retried, so it must keep its rows.
+    /// part's inserts are rejected. Without a replay, a rejected part must keep its rows.
     pub async fn release_unique_values(&mut self) -> Result<()> {
         if self.strict {
             Ok(())
