@@ -1,11 +1,12 @@
 //! The repair plan file, which `sterna verify --plan` writes and `sterna repair --plan` reads.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use common::spec::job::JobSpec;
 use common::status::{API_VERSION, VerifyStatus};
-use common::verify::{RowDifference, TableRange};
+use common::verify::{DifferenceKind, RowDifference, TableRange};
 use serde::{Deserialize, Serialize};
 
 use crate::output::error::Result;
@@ -29,8 +30,7 @@ pub struct RepairPlan {
     pub ranges: Vec<PlannedRange>,
 }
 
-/// A key range to repair. Only `table`, `columns`, `ranges` and `keys` control the repair; the
-/// other fields are informational.
+/// A key range to repair. `counts` is informational.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PlannedRange {
     #[serde(flatten)]
@@ -39,6 +39,27 @@ pub struct PlannedRange {
     pub counts: serde_json::Value,
     #[serde(default)]
     pub listed: Vec<RowDifference>,
+}
+
+impl RepairPlan {
+    /// Returns the ranges for a CDC job. In `keyed_tables`, they select only the listed differences.
+    pub fn requested_ranges(&self, keyed_tables: &BTreeSet<String>) -> Vec<TableRange> {
+        let request = |planned: &PlannedRange| {
+            let mut range = planned.range.clone();
+            if !keyed_tables.contains(&range.table) || !range.keys.is_empty() {
+                return Some(range);
+            }
+            let confirmed = planned.listed.iter().filter(|it| {
+                !matches!(
+                    it.class,
+                    DifferenceKind::InFlight | DifferenceKind::Representation
+                )
+            });
+            range.keys.extend(confirmed.map(|it| it.key_hash.clone()));
+            (!range.keys.is_empty()).then_some(range)
+        };
+        self.ranges.iter().filter_map(request).collect()
+    }
 }
 
 /// Atomically writes a repair plan for the differences that a verification found.

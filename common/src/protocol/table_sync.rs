@@ -164,8 +164,9 @@ impl SyncContext {
             if self.cause(no).is_some() {
                 // The table cannot be verified against the digest of its copy any more.
                 checkpoint.touched.insert(no);
-            } else if plan.pins_copy(table) {
-                // The table is exactly at the checkpoint, so every change applies strictly.
+            }
+            if plan.pins_copy(table) && (self.cause(no).is_none() || plan.is_shared(table)) {
+                // The table has the keys of the checkpoint, so every change applies strictly.
                 resynced.snapshots.entry(no).or_default();
             }
         }

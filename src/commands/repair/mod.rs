@@ -50,7 +50,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         _ => None,
     };
     let cluster = global.or_cluster(&plan.cluster);
-    let mut spec = repair_spec(plan, &args);
+    let mut spec = repair_spec(&plan, &args);
     let secrets = resolve_passwords(&spec)?;
     let mut owner = Box::pin(owner::find(&spec, &verified.unwrap_or_default(), cluster)).await?;
     let mut synced = None;
@@ -65,11 +65,14 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
             // Afterwards, the repair job only counts the remaining differences.
             options.dry_run = true;
             let request = SyncRequest::new(
-                options.ranges.clone(),
+                plan.requested_ranges(&owner.status.keyed_repairs),
                 options.only.clone(),
                 args.rewrite.overrides(false),
             );
-            let message = format!("job {} performs the repair", owner.status.job);
+            let message = format!(
+                "job {} performs the repair; the changes of all its tables wait meanwhile",
+                owner.status.job
+            );
             output::print_note(global.quiet, &message);
             let outcome = tokio::select! {
                 outcome = Box::pin(owner.sync(&spec, &request, &args, &secrets)) => outcome?,
@@ -133,13 +136,8 @@ async fn run_repair_job(
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
             let mut report = Report::from_status(&ended.status)?;
-            let is_undecided = report.tables.iter().any(|(_, it)| it.counts.in_flight > 0);
             if let Some(outcome) = synced {
                 report = report.with_sync(outcome);
-            } else if is_undecided && extension.streaming_job.is_some() && !args.rewrite.dry_run {
-                ended.mark_reported();
-                let what = "rows that CDC had yet to change were not repaired";
-                return Err(Failure::new(Code::Inconclusive, what).fix("repeat the repair"));
             }
             let exit = report_result(&report, args, global)?;
             if exit != 0 && args.only.is_empty() && !extension.shared_tables.is_empty() {
@@ -151,7 +149,7 @@ async fn run_repair_job(
     }
 }
 
-fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
+fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
     let named = |class: &&DifferenceKind| args.only.iter().any(|name| name == class.name());
     let mut only: Vec<DifferenceKind> = DifferenceKind::ALL.iter().filter(named).copied().collect();
     // A job that was in sync has written every source key, because a collision would have stopped it.
@@ -168,14 +166,14 @@ fn repair_spec(plan: RepairPlan, args: &RepairArgs) -> JobSpec {
         rows_only: matches!(&plan.spec.purpose, JobPurpose::Verify(options) if options.rows_only),
         dry_run: args.rewrite.dry_run,
         only,
-        ranges: plan.ranges.into_iter().map(|range| range.range).collect(),
+        ranges: plan.ranges.iter().map(|it| it.range.clone()).collect(),
     };
     JobSpec {
         purpose: JobPurpose::Repair(options),
         // The target tables already exist and must be kept.
         target_mode: TargetMode::Append,
         overwrite_active_target: args.overwrite_active_target,
-        ..plan.spec
+        ..plan.spec.clone()
     }
 }
 

@@ -126,7 +126,7 @@ impl Owner {
             && !matches!(self.place, Place::Directory(_))
     }
 
-    /// Fails unless the job can sync the tables, is streaming, or has failed.
+    /// Fails unless the job can sync the tables now, or has no changes left to apply.
     pub fn ensure_ready(&self) -> Result<()> {
         let job = &self.status.job;
         set_cluster_address(match &self.place {
@@ -134,6 +134,9 @@ impl Owner {
             Place::Process(address) => Some(address.clone()),
             Place::Directory(_) => None,
         });
+        if let Some(refusal) = &self.status.refusal {
+            return Err(refusal.clone());
+        }
         let (state, fix) = match &self.place {
             _ if self.status.phase == Phase::Failed => return Ok(()),
             Place::Directory(dir) => (
@@ -144,8 +147,7 @@ impl Owner {
                 ),
             ),
             _ if self.status.is_paused => ("is paused", format!("sterna resume -j {job}")),
-            _ if self.status.can_sync || self.is_streaming() => return Ok(()),
-            _ => ("is not in sync", format!("sterna wait -j {job}")),
+            _ => return Ok(()),
         };
         let what = format!(
             "job {job} replicates tables of the plan but {state}, so it could write repaired rows a second time"

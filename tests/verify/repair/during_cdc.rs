@@ -1,6 +1,7 @@
 //! A CDC job performs the repair of its tables, so that no row is written twice.
 
 use test_support::oracle::row_diff;
+use test_support::processes::cluster::Cluster;
 use test_support::processes::sterna_command::{Sterna, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
@@ -62,17 +63,9 @@ async fn only_the_running_job_repairs_its_tables() {
     let mut job = follow().spawn();
     job.wait_output("in sync", short_wait()).await;
     damage(&lab, &source, &target).await;
-    // Each recheck waits for a checkpoint, which an idle job writes only rarely.
-    let writing = until("the repair to end", short_wait(), || async {
-        source.exec(&["UPDATE tick SET n = n + 1"]).await;
-        None
-    });
-    let partial = repair(&lab, "own").args(&["--only", "extra"]);
-    let partial = tokio::select! {
-        output = partial.run() => output,
-        output = writing => output,
-    };
-    assert_eq!(partial.json()["left"], 2, "{partial}");
+    // `hit` has no key.
+    let partial = repair(&lab, "own").args(&["--only", "extra"]).run().await;
+    assert!(partial.to_string().contains("ST1007"), "{partial}");
     let report = repair(&lab, "own").ok().await.json();
     assert_eq!(report["tables"][0]["inserted"], 1, "{report}");
     job.signal("INT");
@@ -85,6 +78,46 @@ async fn only_the_running_job_repairs_its_tables() {
     }
     follow().args(&["--complete"]).ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_job_repairs_confirmed_rows_of_unknown_ownership() {
+    let (lab, source, target) = databases(Kind::Mariadb).await;
+    target
+        .exec(&[
+            "CREATE TABLE item (id INT PRIMARY KEY, n INT)",
+            "INSERT INTO item VALUES (7, 7)",
+        ])
+        .await;
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    let options = "mode = 'append'\noverwrite_active = true\n[follow]\nmode = 'live'";
+    let file = cluster.job_file("merge", &source.url, &target.url, options);
+    cluster
+        .sterna(&["apply", "-f", &file, "--wait-for", "Following"])
+        .ok()
+        .await;
+    target
+        .exec(&[
+            "DELETE FROM item WHERE id = 1",
+            "UPDATE item SET n = 0 WHERE id = 2",
+        ])
+        .await;
+    // Each recheck waits for a checkpoint, which an idle job writes only rarely.
+    let writing = until("the verification to end", short_wait(), || async {
+        source.exec(&["UPDATE tick SET n = n + 1"]).await;
+        None
+    });
+    let plan = lab.dir.file("plan.json");
+    let verifying = cluster.sterna(&["verify", "-j", "merge", "-t", "item", "--plan", &plan]);
+    let found = tokio::select! {
+        output = verifying.run() => output,
+        output = writing => output,
+    };
+    assert_eq!(found.code, 10, "{found}");
+    let repaired = repair(&lab, "own").ok().await;
+    assert!(repaired.stderr.contains("job merge performs"), "{repaired}");
+    let is_repaired = "SELECT count(*) = 3 FROM item WHERE n = id";
+    assert_eq!(target.query_bool(is_repaired).await, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -125,6 +125,11 @@ impl State {
         }
         job.sync_queue.in_a_row = in_a_row + 1;
         job.begin_sync(SyncMode::KeptPosition, tables);
+        let failure = failure.map(|mut it| {
+            it.what
+                .push_str("; the changes of all tables wait until it is synced");
+            it
+        });
         self.log(Some(id), EventKind::ResyncStarted { failure });
         self.restart_phase(id, Phase::Following);
         true
@@ -143,8 +148,10 @@ impl State {
             .filter(|no| job.sync_cause(*no) == Some(StaleCause::Requested))
             .collect();
         // Only a complete rewrite gives a table without a key a known position in the log.
-        let is_replayable =
-            !sync.may_have_written || requested.iter().all(|no| !plan.pins_copy(plan.table(*no)));
+        let is_replayable = !sync.may_have_written
+            || requested
+                .iter()
+                .all(|no| !plan.pins_copy(plan.table(*no)) || job.can_sync_listed_keys(*no));
         let is_refusal = matches!(
             failure.code,
             Code::TargetActive | Code::StateDirFull | Code::TargetRejected | Code::ReplayMismatch
@@ -216,8 +223,12 @@ impl Job {
         let names = planned.map(|table| table.source.full_name());
         let numbers: BTreeMap<String, TableNo> = names.zip((0u32..).map(TableNo)).collect();
         let mut tables = BTreeSet::new();
-        for name in request.ranges.iter().map(|range| &range.table) {
-            let Some(no) = numbers.get(name).filter(|no| self.can_sync(**no)) else {
+        for range in &request.ranges {
+            let name = &range.table;
+            let can_sync = |no: &&TableNo| {
+                self.can_sync(**no) || (!range.keys.is_empty() && self.can_sync_listed_keys(**no))
+            };
+            let Some(no) = numbers.get(name).filter(can_sync) else {
                 return refuse(format!("the job cannot sync table {name} in place"));
             };
             if let Some(it) = self

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, TableNo};
 use crate::cdc::FollowMode;
 use crate::protocol::table_sync::SyncOutcome;
@@ -27,6 +28,10 @@ pub struct RepairOwner {
     pub writes_tables: bool,
     /// Whether a table sync of the job can perform the whole repair.
     pub can_sync: bool,
+    /// The tables in which the job repairs only the rows whose keys the request lists.
+    pub keyed_repairs: BTreeSet<String>,
+    /// Why neither the job nor a repair job may write the rows.
+    pub refusal: Option<Failure>,
     pub outcome: Option<SyncOutcome>,
 }
 
@@ -36,7 +41,6 @@ impl State {
         let JobPurpose::Repair(options) = &repair.purpose else {
             return Vec::new();
         };
-        let names = BTreeSet::from_iter(options.ranges.iter().map(|range| &range.table));
         let owner = |(id, main): (JobId, &Job)| {
             let job = self.stream_of(id).map_or(main, |(_, stream)| stream);
             let is_over = matches!(
@@ -48,17 +52,7 @@ impl State {
             if main.parent().is_some() || (!replicates && job.uid.0 != verified) {
                 return None;
             }
-            let planned = job.plan.iter().flat_map(|plan| &plan.tables);
-            let mut syncable = BTreeMap::new();
-            for (no, table) in (0u32..).map(TableNo).zip(planned) {
-                let name = table.source.full_name();
-                if names.contains(&name) {
-                    // A table without a key must equal one snapshot of the source.
-                    let suits = !table.change_key().is_empty() || selects_all_rows(options, &name);
-                    syncable.insert(name, suits && job.can_sync(no));
-                }
-            }
-            Some(RepairOwner {
+            let mut owner = RepairOwner {
                 job: main.spec.name.clone(),
                 uid: job.uid.clone(),
                 phase: job.phase,
@@ -67,12 +61,86 @@ impl State {
                     && job.intent == Intent::Run
                     && job.spec.follow == FollowMode::Live
                     && !job.complete,
-                writes_tables: !is_over && !syncable.is_empty(),
-                can_sync: syncable.values().filter(|can| **can).count() == names.len(),
+                writes_tables: false,
+                can_sync: false,
+                keyed_repairs: BTreeSet::new(),
+                refusal: None,
                 outcome: self.sync_outcome(id),
-            })
+            };
+            if !is_over {
+                owner.classify_tables(job, options, job.uid.0 == verified);
+            }
+            Some(owner)
         };
         self.jobs().filter_map(owner).collect()
+    }
+}
+
+impl RepairOwner {
+    /// `is_confirmed` tells whether the verification has ruled out the job's lag as a cause.
+    fn classify_tables(&mut self, job: &Job, options: &RepairOptions, is_confirmed: bool) {
+        let planned = (0u32..)
+            .map(TableNo)
+            .zip(job.plan.iter().flat_map(|plan| &plan.tables));
+        let planned =
+            BTreeMap::from_iter(planned.map(|(no, it)| (it.source.full_name(), (no, it))));
+        let names = BTreeSet::from_iter(options.ranges.iter().map(|range| &range.table));
+        self.writes_tables = names.iter().any(|name| planned.contains_key(*name));
+        self.can_sync = true;
+        // Writes have stopped before the final verification, and the job has applied all of them.
+        let has_drained = job.phase == Phase::Failed && job.failed_in == Some(Phase::Verifying);
+        let verify = format!(
+            "write the plan while the job is running: sterna verify -j {} --plan repair.json",
+            self.job
+        );
+        for name in names {
+            let (why, fix) = match planned.get(name) {
+                None => (
+                    "is not one of them",
+                    "repair that table with a separate plan",
+                ),
+                Some((no, table)) if job.can_sync(*no) => {
+                    // A table without a key must equal one snapshot of the source.
+                    if !table.change_key().is_empty() || selects_all_rows(options, name) {
+                        continue;
+                    }
+                    (
+                        "has no key, so the job can repair it only completely",
+                        "repeat the repair without --only, or remove the table's ranges from the plan",
+                    )
+                }
+                Some((no, _)) if job.can_sync_listed_keys(*no) => {
+                    if is_confirmed {
+                        self.keyed_repairs.insert(name.clone());
+                        continue;
+                    }
+                    ("may differ only because the job lags", verify.as_str())
+                }
+                Some(_) => (
+                    "cannot be rewritten during CDC",
+                    "remove the table's ranges from the plan, and repair it once the job has ended",
+                ),
+            };
+            self.can_sync = false;
+            let what = format!(
+                "job {} replicates tables of the plan, and {name} {why}",
+                self.job
+            );
+            self.refusal = (!has_drained).then(|| Failure::new(Code::WrongState, what).fix(fix));
+            return;
+        }
+    }
+}
+
+impl Job {
+    /// Returns whether the job can rewrite single rows of a table, even if it cannot sync the table.
+    /// Their keys must be older than the checkpoint, so that the replay does not insert them again.
+    pub(crate) fn can_sync_listed_keys(&self, table: TableNo) -> bool {
+        self.spec.follow == FollowMode::Live
+            && self
+                .plan
+                .iter()
+                .any(|plan| !plan.table(table).change_key().is_empty())
     }
 }
 
