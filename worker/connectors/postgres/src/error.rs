@@ -17,6 +17,7 @@ pub const TOO_MANY_CONNECTIONS: &str = "53300";
 /// Also reported by PREPARE TRANSACTION when `max_prepared_transactions` is reached.
 pub const OUT_OF_MEMORY: &str = "53200";
 pub const UNIQUE_VIOLATION: &str = "23505";
+const EXCLUSION_VIOLATION: &str = "23P01";
 pub const FOREIGN_KEY_VIOLATION: &str = "23503";
 pub const INSUFFICIENT_PRIVILEGE: &str = "42501";
 pub const UNDEFINED_TABLE: &str = "42P01";
@@ -148,6 +149,10 @@ pub fn classify(error: &Driver, endpoint: &str, role: Role) -> PgError {
 /// Whether the server rejected a row because its key already exists.
 pub fn is_duplicate_key(error: &Error) -> bool {
     error.has_server_code(&ServerCode::SqlState(UNIQUE_VIOLATION.to_owned()))
+}
+
+pub fn is_exclusion_violation(error: &Error) -> bool {
+    error.has_server_code(&ServerCode::SqlState(EXCLUSION_VIOLATION.to_owned()))
 }
 
 /// Whether a system function or view is revoked, missing or unsupported. Amazon Aurora rejects some

@@ -97,6 +97,10 @@ pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
 
 #[async_trait]
 impl Connector for Postgres {
+    fn is_unique_conflict(&self, rejection: &connector_base::Error) -> bool {
+        error::is_duplicate_key(rejection) || error::is_exclusion_violation(rejection)
+    }
+
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         inspection::inspect(&self.host, role, spec).await
     }

@@ -23,6 +23,13 @@ const NOTADB: u32 = 26;
 const PERM: u32 = 3;
 const AUTH: u32 = 23;
 
+/// All constraints share one primary result code.
+pub const UNIQUE_VIOLATION: &str = "UNIQUE constraint failed: ";
+
+pub fn is_duplicate_key(error: &Error) -> bool {
+    error.server_message().starts_with(UNIQUE_VIOLATION)
+}
+
 fn primary_code(error: &Driver) -> Option<u32> {
     let code = error.sqlite_error()?.extended_code;
     u32::try_from(code & 0xff).ok()

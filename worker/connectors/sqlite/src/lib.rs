@@ -300,6 +300,10 @@ pub const KIND: ConnectorDescriptor = ConnectorDescriptor {
 
 #[async_trait]
 impl Connector for SqliteConnector {
+    fn is_unique_conflict(&self, rejection: &Error) -> bool {
+        error::is_duplicate_key(rejection)
+    }
+
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         match role {
             Role::Source => self.inspect_source(spec).await,

@@ -54,6 +54,11 @@ pub trait Connector: Send + Sync {
     /// nothing: if a test write would leave a trace, a target's writability is queried instead.
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
 
+    /// Returns whether this database rejected a row because it conflicts with another row.
+    fn is_unique_conflict(&self, _error: &Error) -> bool {
+        false
+    }
+
     /// Returns the table definitions of a source that [`Connector::inspect`] has already accepted.
     /// A connector may skip the rest of the inspection.
     async fn source_tables(&self, spec: &JobSpec) -> Result<Vec<TableSchema>> {

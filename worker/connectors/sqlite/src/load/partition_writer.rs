@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use super::batch_insert::BatchInserter;
 use super::metadata_tables;
 use crate::connection::session::{OpenMode, SqliteSession};
+use crate::error::UNIQUE_VIOLATION;
 
 /// The state of a partition's transaction in the two-phase commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +51,6 @@ pub struct SqlitePartitionWriter {
     rows: u64,
     snapshot: Option<String>,
 }
-
-const UNIQUE_VIOLATION: &str = "UNIQUE constraint failed: ";
 
 fn key_violation_message(table: &TableSchema) -> String {
     let columns = table.primary_key.iter();

@@ -41,7 +41,7 @@ impl CdcTask<'_> {
             return Err(error);
         };
         let failure = &error.failure;
-        let has_unique = table.source.indexes.iter().any(|index| index.unique);
+        let is_conflict = ctx.target()?.is_unique_conflict(&error);
         let sync = ctx.job.extension.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
         let cause = match failure.code {
@@ -50,7 +50,7 @@ impl CdcTask<'_> {
                 StaleCause::FailedReread
             }
             // The rows of a table that was just copied or synced are from different times.
-            Code::TargetRejected if is_rewritten && has_unique => StaleCause::UniqueConflict,
+            Code::TargetRejected if is_rewritten && is_conflict => StaleCause::UniqueConflict,
             Code::ReplayMismatch => {
                 let suspended = buffer.pending().apart.aside.keys().copied();
                 let cascades = &buffer.cascades.foreign_keys;
