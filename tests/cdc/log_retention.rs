@@ -57,6 +57,19 @@ async fn spooled_rows(target: &Database) -> usize {
     query_strings(target, &sql).await.len()
 }
 
+/// Returns the decompressed frames of the spool on a PostgreSQL target.
+async fn spooled_text(target: &Database) -> String {
+    let sql = format!(
+        "SELECT encode(decode(rtrim(mark, '&'), 'base64'), 'hex') FROM {} \
+         WHERE lane BETWEEN 65536 AND 4294967294 ORDER BY lane",
+        spool_table(target).await
+    );
+    let hex = query_strings(target, &sql).await.concat();
+    let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
+    let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+    String::from_utf8_lossy(&zstd::decode_all(bytes.as_slice()).expect("frames")).into_owned()
+}
+
 /// Starts a new WAL segment or binlog file, and makes the source discard the older ones as soon as
 /// the job no longer needs them.
 async fn rotate_log(fixture: &CdcFixture) {
@@ -174,21 +187,46 @@ async fn a_gap_in_the_spool_stops_the_job() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn masked_values_are_not_spooled() {
+    const RULE: &str = "table = [{ name = 'person', filter = 'id < 10', column = [\
+        { name = 'note', drop = true }, { name = 'phone', mask = { redact = 'masked' } }] }]";
     let (copy, engine) = (FaultHold::new(), Engine::PostgresPrepared);
-    let mask = "table = [{ name = 'wl_uniq', column = [{ name = 'v', drop = true }] }]";
-    let setup = CdcSetup::new(engine, engine).options(mask);
-    let held = held_job(setup, &copy.at("worker-mid-load")).await;
-    let fixture = held.expect("PostgreSQL is always available");
-    let update = "UPDATE wl_uniq SET v = v WHERE id = (SELECT min(id) FROM wl_uniq) \
-                  RETURNING pg_current_wal_insert_lsn()::text";
-    let changed_at = query_strings(&fixture.source, update).await.remove(0);
-    fixture.until_logged("wl_uniq, whose rule hides data").await;
-    let table = spool_table(&fixture.target).await;
-    let ends_before = format!(
-        "SELECT (substring(mark from '[0-9A-F]+/[0-9A-F]+')::pg_lsn <= '{changed_at}')::text \
-         FROM {table} WHERE lane = 65535"
+    let setup = CdcSetup::new(engine, engine)
+        .options(RULE)
+        .workers(1)
+        .worker_fault("w1", &copy.at("worker-mid-load"))
+        .setup_sql(|_| {
+            vec![
+                "CREATE TABLE person (note text, id int PRIMARY KEY, phone text, name text, cv text)",
+                "ALTER TABLE person ALTER cv SET STORAGE EXTERNAL",
+                "INSERT INTO person SELECT 'secret', n, 'secret', 'old', repeat('x', 9000) \
+                 FROM generate_series(1, 3) n",
+            ]
+        });
+    let mut fixture = setup.start().await.expect("PostgreSQL is always available");
+    fixture.until_logged("worker-mid-load").await;
+    let changes = [
+        "INSERT INTO person VALUES ('secret', 4, 'secret', 'new', ''), ('', 10, '', 'secret', '')",
+        "UPDATE person SET name = 'visible', id = 5 WHERE id = 1",
+        "UPDATE person SET name = 'secret', id = 11 WHERE id = 2",
+    ];
+    fixture.source.exec(&changes).await;
+    rotate_log(&fixture).await;
+    let spooled = spooled_text(&fixture.target).await;
+    assert!(spooled.contains("visible") && !spooled.contains("secret"));
+
+    copy.release();
+    fixture.until_following().await;
+    fixture.drain().await;
+    let rows = "SELECT concat_ws(' ', id, phone, name, length(cv)) FROM person ORDER BY id";
+    assert_eq!(
+        query_strings(&fixture.target, rows).await,
+        [
+            "3 masked old 9000",
+            "4 masked new 0",
+            "5 masked visible 9000"
+        ]
     );
-    assert_eq!(query_strings(&fixture.target, &ends_before).await, ["true"]);
+    fixture.cancel().await;
 }
 
 /// Final verification must find the changes in flight although the source has discarded them.
@@ -200,11 +238,12 @@ async fn a_one_time_copy_is_verified_with_the_spool() {
         copy.at("worker-mid-load"),
         keys.at("foreign-keys-midway")
     );
-    // A rule that hides nothing leaves the spool enabled.
-    let rename = "table = [{ name = 'wl_uniq', column = [{ name = 'v', rename = 'w' }] }]";
+    // The spool has transformed rows of the first table, and source rows of the others.
+    let rule = "table = [{ name = 'wl_uniq', column = [{ name = 'u', drop = true }] }, \
+        { name = 'node', column = [{ name = 'up', rename = 'parent' }] }]";
     let setup = CdcSetup::new(engine, engine)
         .mode("point-in-time")
-        .options(rename);
+        .options(rule);
     let fixture = held_job(setup, &faults)
         .await
         .expect("MariaDB is always available");

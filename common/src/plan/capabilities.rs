@@ -3,6 +3,7 @@
 //! Each capability follows from a table's planned definition. A connector, which receives only
 //! that definition, therefore agrees with the plan, also after the table was reloaded.
 
+use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::schema::log_gap::LogGap;
@@ -11,11 +12,20 @@ use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
 
 impl TablePlan {
-    /// Returns whether a rule keeps rows or values from the target. The spool, which is on the target
-    /// and holds source rows, must not receive the changes of such a table.
+    /// Returns whether a rule keeps rows or values from the target. The spool is on the target, so it
+    /// stores the changes of such a table after the rule was applied.
     pub fn hides_data(&self) -> bool {
         let hides = |it: &ColumnRule| it.drop || it.mask.is_some() || !it.null_if.is_empty();
         self.has_filter() || self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
+    }
+
+    /// Returns whether the table's changes can be replayed without the data that its rule hides. A
+    /// row outside the filter can have children inside it, and a hash class depends on source values.
+    pub fn is_spoolable(&self, has_unlogged_cascades: bool) -> bool {
+        let needs_classes =
+            matches!(self.split, TableSplit::Hashed(_)) && self.change_key().is_empty();
+        let needs_source_rows = needs_classes || (has_unlogged_cascades && self.has_filter());
+        !(needs_source_rows && self.hides_data())
     }
 
     /// Returns whether the table has the same rows and column types on both sides, under any names.
@@ -63,6 +73,15 @@ impl TablePlan {
 }
 
 impl Plan {
+    /// Returns whether the job may have a spool. A file target has only one writer, and older workers
+    /// ignore the spool of a job with rules.
+    pub fn supports_spool(&self, spec: &JobSpec) -> bool {
+        self.strategy.retains_log
+            && !self.target.engine.facts().is_file
+            && self.target.archive.is_none()
+            && (self.strategy.syncs_tables || spec.rules.is_empty())
+    }
+
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub(crate) fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
         // Rewriting a column that cannot be compared would overwrite all of its original values.

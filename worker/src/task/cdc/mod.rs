@@ -316,6 +316,7 @@ impl<'a> CdcTask<'a> {
         buffer.prepare(self.open_lookup_snapshot().await?, self.in_order.clone());
         let opening = Box::pin(self.open_changes(buffer));
         let (mut stream, spool_end) = self.ctx.meter.timed(WaitOn::Source, opening).await?;
+        buffer.set_spooled(spool_end.is_some());
         self.spool_end = spool_end;
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
@@ -349,7 +350,8 @@ impl<'a> CdcTask<'a> {
         buffer
             .keyless
             .omit_copied_changes(self.source.followable()?, &mut request);
-        match spool::replay(self.ctx, buffer.spool_head.as_ref(), &request).await? {
+        let (head, tables) = (buffer.spool_head.as_ref(), buffer.plans());
+        match spool::replay(self.ctx, head, tables, &request).await? {
             Some((stream, end)) => Ok((stream, Some(end))),
             None => Ok((self.source.followable()?.changes(request).await?, None)),
         }

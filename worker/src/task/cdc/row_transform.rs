@@ -71,6 +71,8 @@ pub struct ReplicatedTable {
     /// Whether a change has not shown if its old row passed the filter.
     lacks_old_rows: bool,
     pub is_archived: bool,
+    /// Whether the batches that arrive are results of [`ReplicatedTable::pretransform`].
+    pub is_pretransformed: bool,
 }
 
 /// One transformed row change, with its before and after images.
@@ -114,6 +116,7 @@ impl ReplicatedTable {
             relies_on_filter: scope.target_bound.is_some()
                 && !job_plan.strategy.scopes_write_blocks,
             lacks_old_rows: false,
+            is_pretransformed: false,
             is_archived: ctx.job.spec.target.is_archive(),
             is_unordered: dialect.logs_net_changes()
                 && !plan.source.change_key().is_empty()
@@ -175,7 +178,7 @@ impl ReplicatedTable {
                 unchanged,
                 unknown: own,
             };
-            match self.transform.take() {
+            match self.transform.take_if(|_| !self.is_pretransformed) {
                 None => images.push(image),
                 Some(mut transform) => {
                     let shaped = self.transform_change(&mut transform, image, batch.old_is_key);
@@ -185,6 +188,41 @@ impl ReplicatedTable {
             }
         }
         Ok(images)
+    }
+
+    /// Returns the changes of a batch as the target receives them, without any hidden data.
+    pub fn pretransform(&mut self, batch: &ChangeBatch) -> Result<ChangeBatch> {
+        let mut shaped = ChangeBatch {
+            table: batch.table,
+            ops: Vec::new(),
+            rows: RowBatch::new(self.columns),
+            old_is_key: batch.old_is_key,
+            unchanged: Vec::new(),
+            unknown: Vec::new(),
+            unchecked: batch.unchecked,
+        };
+        let mut rows = 0;
+        for change in self.row_changes(batch, &mut ChangeCounts::default())? {
+            shaped.ops.push(change.op);
+            rows += change.op.rows() as u32;
+            for cell in change.old.iter().chain(&change.new).flatten() {
+                match cell {
+                    Some(cell) => shaped.rows.push(cell),
+                    None => shaped.rows.push_null(),
+                }
+            }
+            if change.new.is_some() {
+                let locate = |column: &u32| (rows - 1, *column);
+                shaped.unchanged.extend(change.unchanged.iter().map(locate));
+                shaped.unknown.extend(change.unknown.iter().map(locate));
+            }
+        }
+        Ok(shaped)
+    }
+
+    /// Records whether the next batches come from the spool.
+    pub fn set_spooled(&mut self, is_spooled: bool) {
+        self.is_pretransformed = is_spooled && self.plan.hides_data();
     }
 
     fn incomplete_row_error(&self) -> Error {

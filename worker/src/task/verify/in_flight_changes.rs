@@ -21,7 +21,7 @@ use common::verify::row_diff::RowMismatch;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
-use connector_base::{Error, Result, StreamRequest};
+use connector_base::{ChangeStream, Error, Result, StreamRequest};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
@@ -229,9 +229,13 @@ impl InFlightScan {
                 let event = timeout(wait_limit, stream.next()).await;
                 match event.map_err(|_| stalled_error(question.remaining.len()))?? {
                     ChangeEvent::Begin(_) => {}
-                    ChangeEvent::Rows(batch) => {
-                        self.record_batch(ctx, applied_state, &batch, question)?
-                    }
+                    ChangeEvent::Rows(batch) => self.record_batch(
+                        ctx,
+                        applied_state,
+                        &batch,
+                        stream.is_spooled(),
+                        question,
+                    )?,
                     ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position } => {
                         self.advance_to(&position);
                         if position.order >= end || question.remaining.is_empty() {
@@ -312,12 +316,14 @@ impl InFlightScan {
         ctx: &TaskContext,
         applied_state: &AppliedState<'_>,
         batch: &ChangeBatch,
+        is_spooled: bool,
         question: &mut KeyLookup,
     ) -> Result<()> {
         let (no, keeps) = (batch.table, self.has_capacity());
         let found = { self.modified.entry(no) }
             .or_insert_with(|| ModifiedRows::new(ctx, &applied_state.tables, no));
         if let Ok(touched) = found {
+            touched.table.set_spooled(is_spooled);
             let taken = touched.visit_keys(batch, &self.cascades, |key, keys| {
                 if keeps {
                     keys.insert(key);

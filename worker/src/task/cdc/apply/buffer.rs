@@ -173,6 +173,13 @@ impl<'a> ApplyBuffer<'a> {
         self.ordered_tables = ordered_tables;
     }
 
+    /// Records whether the next stream is the spool.
+    pub fn set_spooled(&mut self, is_spooled: bool) {
+        for table in self.session.tables.values_mut() {
+            table.set_spooled(is_spooled);
+        }
+    }
+
     /// Rewinds the buffer to its checkpoint and returns it, if its session is usable and may hold the
     /// target-only values of displaced rows. No commit may be in progress or in doubt.
     pub async fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {

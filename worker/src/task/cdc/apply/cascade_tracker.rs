@@ -146,7 +146,7 @@ impl CascadeTracker {
         let Some(transform) = table
             .transform
             .as_ref()
-            .filter(|it| it.filters() && !columns.is_empty())
+            .filter(|it| it.filters() && !columns.is_empty() && !table.is_pretransformed)
         else {
             return Ok(Vec::new());
         };

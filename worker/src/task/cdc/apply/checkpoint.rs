@@ -2,9 +2,11 @@
 //!
 //! Invariant: a checkpoint is committed in the same target transaction as the changes that it covers.
 
+use std::sync::Arc;
+
 use common::base::id::{Millis, TableNo};
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use connector_base::api::change_stream_and_applier::{
     SKIP_ALL_CHANGES, WRITE_BASELINE_LANE, format_checkpoint,
 };
@@ -188,11 +190,12 @@ pub async fn open_for_spooling(
     ctx: &TaskContext,
     from: &StartPosition,
     suspended: &UnreplicatedTables,
-) -> Result<(Box<dyn TargetApplier>, StreamRequest)> {
+) -> Result<(Box<dyn TargetApplier>, StreamRequest, Arc<Plan>)> {
     let (applier, _, committed, plan) = connect_at_checkpoint(ctx, from).await?;
     let checkpoints = Checkpointer::resume(ctx, committed, from, suspended, None).await?;
     Ok((
         applier,
         checkpoints.stream_request(ctx, &from.identity, &plan.tables),
+        plan,
     ))
 }

@@ -5,7 +5,7 @@
 //!
 //! - The spool continues the target's checkpoint without a gap, and ends between two transactions.
 //! - A position is confirmed to the source only after the spool or the checkpoint covers it.
-//! - The spool holds no change of a table whose rule hides data; it ends before the first one.
+//! - The spool holds transformed rows of the tables whose rules hide data, and source rows of all others.
 //! - Only the holder of the spool's fence appends. A spool is opened under the CDC fence, so a CDC
 //!   task that finds it closed knows that nothing reads the source on the job's behalf.
 
@@ -18,6 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use common::cdc::{LogOrder, Position};
+use common::plan::TablePlan;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, SPOOL_HEAD_LANE, StoredCheckpoints,
 };
@@ -31,15 +32,9 @@ use crate::runtime::work_unit_context::TaskContext;
 /// The spool's last position, which is known once its replay has nearly reached it.
 pub type SpoolEnd = Arc<OnceLock<LogOrder>>;
 
-/// Returns whether a job may have a spool. A file target has only one writer, and older workers
-/// ignore the spool of a job with rules.
 fn is_supported(ctx: &TaskContext) -> bool {
-    ctx.plan().is_ok_and(|plan| {
-        plan.strategy.retains_log
-            && !plan.target.engine.facts().is_file
-            && plan.target.archive.is_none()
-            && (plan.strategy.syncs_tables || ctx.job.spec.rules.is_empty())
-    })
+    ctx.plan()
+        .is_ok_and(|plan| plan.supports_spool(&ctx.job.spec))
 }
 
 /// Takes over the spool, if `head` shows that it is open. Returns its changes after `request.after`,
@@ -50,6 +45,7 @@ fn is_supported(ctx: &TaskContext) -> bool {
 pub async fn replay(
     ctx: &TaskContext,
     head: Option<&String>,
+    tables: &[TablePlan],
     request: &StreamRequest,
 ) -> Result<Option<(Box<dyn ChangeStream>, SpoolEnd)>> {
     if !SpoolHead::parse(head)?.is_some_and(|head| head.is_open) {
@@ -60,7 +56,9 @@ pub async fn replay(
         let end = writer.end().clone();
         return writer.close_at(&end).await.map(|()| None);
     }
-    let changes = writer.open_source(&*ctx.source()?, request).await?;
+    let changes = writer
+        .open_source(ctx, &*ctx.source()?, tables, request)
+        .await?;
     let (mut appending, lease) = (JoinSet::new(), ctx.lease);
     appending.spawn(async move {
         // The CDC task meets the same schema change or error when it reaches the spool's end.
@@ -133,29 +131,38 @@ impl ChangeStream for Replay {
 
 /// Returns the changes after `request.after` from the spool and then from the source, for a reader
 /// that applies none.
-pub async fn read_ahead(
-    ctx: &TaskContext,
-    request: StreamRequest,
-) -> Result<Box<dyn ChangeStream>> {
+pub async fn read_ahead(ctx: &TaskContext, request: StreamRequest) -> Result<Box<ReadAhead>> {
     let source = ctx.source()?;
-    if !is_supported(ctx) {
-        return source.followable()?.changes(request).await;
-    }
+    let (spool, changes) = if is_supported(ctx) {
+        (Some(SpoolReader::open(ctx, &request).await?), None)
+    } else {
+        (
+            None,
+            Some(source.followable()?.changes(request.clone()).await?),
+        )
+    };
     Ok(Box::new(ReadAhead {
-        spool: Some(SpoolReader::open(ctx, &request).await?),
+        spool,
         source,
         request,
-        changes: None,
+        changes,
         stop: None,
     }))
 }
 
-struct ReadAhead {
+pub struct ReadAhead {
     spool: Option<SpoolReader>,
     source: Box<dyn Connector>,
     request: StreamRequest,
     changes: Option<Box<dyn ChangeStream>>,
     stop: Option<LogOrder>,
+}
+
+impl ReadAhead {
+    /// Returns whether the last event came from the spool.
+    pub fn is_spooled(&self) -> bool {
+        self.spool.is_some()
+    }
 }
 
 #[async_trait]
@@ -187,6 +194,9 @@ impl ChangeStream for ReadAhead {
 
     fn tell_at(&mut self, position: LogOrder) {
         self.stop = Some(position);
+        if let Some(changes) = &mut self.changes {
+            changes.tell_at(position);
+        }
     }
 
     async fn confirm(&mut self, _: &Position) -> Result<()> {

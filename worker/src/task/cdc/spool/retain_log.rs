@@ -7,7 +7,6 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::{limits, retry};
 use common::cdc::{LogState, Position, StartPosition};
-use common::plan::TablePlan;
 use common::protocol::task::{RetainLogTask, TaskResult};
 use connector_base::shared::connection::connection_limit::is_scarce;
 use connector_base::{Connector, Error, Result};
@@ -46,10 +45,7 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
         position: task.from.position.clone(),
         is_read: false,
     });
-    let hides_all = ctx
-        .plan()
-        .is_ok_and(|plan| plan.tables.iter().all(TablePlan::hides_data));
-    let may_spool = super::is_supported(ctx) && ctx.job.spec.spool && !hides_all;
+    let may_spool = super::is_supported(ctx) && ctx.job.spec.spool;
     if super::is_supported(ctx) {
         // An earlier attempt may have spooled the log that the source no longer has.
         while let Err(error) = find_spool_end(ctx, &needed).await {
@@ -184,11 +180,13 @@ async fn spool(
     task: &RetainLogTask,
     needed: &watch::Sender<Needed>,
 ) -> Result<String> {
-    let (mut cdc_session, request) = open_for_spooling(ctx, &task.from, &task.apart).await?;
+    let (mut cdc_session, request, plan) = open_for_spooling(ctx, &task.from, &task.apart).await?;
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
     writer.announce(&mut *cdc_session).await?;
     drop(cdc_session);
-    let changes = writer.open_source(source, &request).await?;
+    let changes = writer
+        .open_source(ctx, source, &plan.tables, &request)
+        .await?;
     let record = |position: &Position| {
         needed.send_replace(Needed {
             position: position.clone(),

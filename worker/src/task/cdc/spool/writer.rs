@@ -6,6 +6,8 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::Position;
+use common::cdc::foreign_key_cascade::Cascades;
+use common::plan::TablePlan;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS};
 use connector_base::{ChangeStream, Connector, Error, Result, StreamRequest, TargetApplier};
 use serde::{Deserialize, Serialize};
@@ -14,7 +16,9 @@ use tokio::time::Instant;
 use super::frame::{Frame, SpooledEvent};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
+use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
 use crate::task::cdc::stream_reader::BackgroundReader;
+use crate::task::cdc::unlogged_cascades;
 
 const FRAME_BYTES: usize = 1 << 20;
 /// The approximate size of an event apart from its cells.
@@ -67,8 +71,10 @@ pub struct SpoolWriter {
     head: SpoolHead,
     frame: Frame,
     frame_bytes: usize,
-    /// The names of the source stream's tables whose rules hide data.
-    hidden: BTreeMap<TableNo, String>,
+    /// The tables whose rules hide data.
+    hidden: ReplicatedTables,
+    /// The names of the tables whose first change ends the spool.
+    unspoolable: BTreeMap<TableNo, String>,
 }
 
 impl SpoolWriter {
@@ -91,6 +97,7 @@ impl SpoolWriter {
             },
             frame_bytes: 0,
             hidden: BTreeMap::new(),
+            unspoolable: BTreeMap::new(),
             head: SpoolHead {
                 is_open: true,
                 next_row,
@@ -119,12 +126,22 @@ impl SpoolWriter {
     /// Opens the source's change log at the spool's end.
     pub async fn open_source(
         &mut self,
+        ctx: &TaskContext,
         source: &dyn Connector,
+        tables: &[TablePlan],
         request: &StreamRequest,
     ) -> Result<Box<dyn ChangeStream>> {
-        for (no, table) in (0..).map(TableNo).zip(&request.tables) {
-            if table.hides_data() {
-                self.hidden.insert(no, table.source.full_name());
+        let cascades = if tables.iter().any(TablePlan::has_filter) {
+            Box::pin(unlogged_cascades(ctx, tables)).await?
+        } else {
+            Cascades::default()
+        };
+        for (no, table) in (0..).map(TableNo).zip(tables) {
+            if !table.is_spoolable(cascades.to(no).next().is_some()) {
+                self.unspoolable.insert(no, table.source.full_name());
+            } else if table.hides_data() {
+                let table = ReplicatedTable::new(ctx, table.without_bounds(), no)?;
+                self.hidden.insert(no, table);
             }
         }
         let request = StreamRequest {
@@ -146,9 +163,14 @@ impl SpoolWriter {
         loop {
             let event = match reading.next().await? {
                 ChangeEvent::Begin(origin) => SpooledEvent::Begin(origin.xid, origin.order),
-                ChangeEvent::Rows(batch) => {
-                    if let Some(name) = self.hidden.get(&batch.table) {
-                        return Ok(format!("a change of {name}, whose rule hides data"));
+                ChangeEvent::Rows(mut batch) => {
+                    if let Some(name) = self.unspoolable.get(&batch.table) {
+                        return Ok(format!(
+                            "a change of {name}, whose replay needs hidden data"
+                        ));
+                    }
+                    if let Some(table) = self.hidden.get_mut(&batch.table) {
+                        batch = table.pretransform(&batch)?;
                     }
                     self.frame_bytes += batch.rows.bytes();
                     SpooledEvent::Rows(Box::new(batch.into()))
