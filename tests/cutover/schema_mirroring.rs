@@ -172,9 +172,14 @@ async fn view_mirrored_by_one_reload_does_not_block_the_next() {
     for deployment in [
         &[
             "CREATE VIEW spelling AS SELECT word FROM word",
+            "CREATE VIEW counts AS SELECT n FROM word",
+            "CREATE VIEW names AS SELECT name FROM customer",
             "CREATE TABLE tag (id int PRIMARY KEY)",
         ][..],
-        &["ALTER TABLE word ALTER n TYPE bigint"],
+        &[
+            "DROP VIEW counts, names",
+            "ALTER TABLE word ALTER n TYPE bigint",
+        ],
     ] {
         target.exec(deployment).await;
         until_same_columns(target, source).await;
@@ -227,6 +232,10 @@ async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
             .await
             .expect("available");
         let (source, target) = (&pair.source, &pair.target);
+        // Only the source has this view, because it reads the renamed table.
+        let view =
+            "CREATE VIEW owed AS SELECT name, price FROM bill JOIN customer c ON c.id = customer";
+        source.exec(&[view]).await;
         let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULE, &[]).await;
         fixture.switch("cutover").await;
         target
@@ -246,7 +255,8 @@ async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
             fixture.until_ready(verb).await;
             fixture.switch(verb).await;
         }
-        let rows = "SELECT DISTINCT note FROM bill, tag, customer WHERE customer.name = 'new'";
+        let rows =
+            "SELECT DISTINCT note FROM bill, tag, owed, customer WHERE customer.name = 'new'";
         assert_eq!(query_strings(source, rows).await, ["none"]);
         fixture.complete().await;
     }

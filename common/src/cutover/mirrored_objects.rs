@@ -33,12 +33,8 @@ pub fn object_changes(
         objects: existing,
     };
     let (present, wanted_by_name) = (by_name(&existing.objects), by_name(wanted));
-    let former = refresh_planned_objects::former_objects(plan).iter().rev();
-    let dropped = former.filter(|object| {
-        let key = (object.kind.as_str(), object.name.as_str());
-        !wanted_by_name.contains_key(&key) && present.contains_key(&key) && is_replaceable(object)
-    });
-    let mut changes = Vec::from_iter(dropped.map(|object| always_run(object, object.undo.clone())));
+    let former = refresh_planned_objects::former_objects(plan);
+    let mut changes = removals(former, wanted, &existing.objects);
     let differences = schema_diff::diff_schemas(&plan.target, true, &[], wanted, &existing);
     for difference in differences {
         let key = (difference.kind.as_str(), difference.name.as_str());
@@ -58,6 +54,37 @@ pub fn object_changes(
         changes.extend(statements.map(|statements| always_run(object, statements)));
     }
     changes
+}
+
+/// Returns the statements that drop the `former` objects which exist but are not `wanted`.
+pub fn removals(
+    former: &[SchemaObject],
+    wanted: &[SchemaObject],
+    existing: &[SchemaObject],
+) -> Vec<SchemaObject> {
+    let (present, wanted) = (by_name(existing), by_name(wanted));
+    let dropped = former.iter().rev().filter(|object| {
+        let key = (object.kind.as_str(), object.name.as_str());
+        !wanted.contains_key(&key) && present.contains_key(&key) && is_replaceable(object)
+    });
+    Vec::from_iter(dropped.map(|object| always_run(object, object.undo.clone())))
+}
+
+/// Updates the list of objects that mirroring has `created`, before it creates the missing `wanted`
+/// ones. The plan dates from the last switch, and does not show them.
+pub fn track_created(
+    created: &mut Vec<SchemaObject>,
+    wanted: &[SchemaObject],
+    existing: &[SchemaObject],
+) {
+    let present = by_name(existing);
+    let exists = |it: &SchemaObject| present.contains_key(&(it.kind.as_str(), it.name.as_str()));
+    created.retain(exists);
+    let missing = wanted.iter().filter(|it| !exists(it) && is_replaceable(it));
+    created.extend(missing.map(|object| SchemaObject {
+        statements: Vec::new(),
+        ..object.clone()
+    }));
 }
 
 /// Makes the `existing` objects count as current if the active side has not changed them since the

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::cdc::refresh_planned_objects::is_alteration;
 use common::cutover::mirrored_objects::{
-    ObjectUpdate, accept_unchanged, object_changes, restricts_rows,
+    ObjectUpdate, accept_unchanged, object_changes, removals, restricts_rows,
 };
 use common::cutover::schema_changes;
 use common::plan::TablePlan;
@@ -49,7 +49,13 @@ pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> 
     }
     // The plan dates from the last switch. An earlier reload may have mirrored newer views.
     let source = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
-    let objects = ctx.plan()?.objects.iter().chain(&source.objects);
+    let created = Box::pin(saved_access::created_objects(ctx)).await?;
+    let objects = ctx
+        .plan()?
+        .objects
+        .iter()
+        .chain(&source.objects)
+        .chain(&created);
     let views = objects.filter(|object| object.kind.ends_with("view"));
     Ok(Some(views.map(|view| view.name.clone()).collect()))
 }
@@ -76,7 +82,9 @@ async fn sync(ctx: &TaskContext, wanted: &[SchemaObject], has_reloaded: bool) ->
     for update in [ObjectUpdate::InPlace, ObjectUpdate::Recreate] {
         let mut target = ctx.target()?.inspect(Role::Source, &ctx.job.spec).await?;
         accept_unchanged(ctx.plan()?, wanted, &mut target.objects, has_reloaded);
-        let changes = object_changes(ctx.plan()?, wanted, target.objects, update);
+        let created = Box::pin(saved_access::record_created(ctx, wanted, &target.objects)).await?;
+        let mut changes = removals(&created, wanted, &target.objects);
+        changes.extend(object_changes(ctx.plan()?, wanted, target.objects, update));
         if !is_atomic && changes.iter().any(is_routine) {
             Box::pin(saved_access::save_grants(ctx)).await?;
         }

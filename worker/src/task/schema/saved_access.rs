@@ -1,13 +1,14 @@
 //! Keeps privileges in a row of the target's checkpoint table, where they survive a crash.
 //!
 //! A job that created its tables records the access that both sides share, in order to replicate
-//! revocations. A job that mirrors the schema saves the grants of objects before it drops them.
+//! revocations. A job that mirrors the schema saves the grants of objects before it drops them, and
+//! records the objects that it creates.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cdc::{Checkpoint, FollowMode};
-use common::cutover::mirrored_objects::restricts_rows;
+use common::cutover::mirrored_objects::{restricts_rows, track_created};
 use common::plan::Plan;
 use common::protocol::task::TaskKind;
 use common::schema::access_changes::{SharedAccess, bare_name};
@@ -30,6 +31,8 @@ type ObjectRules = BTreeMap<String, Vec<AccessRule>>;
 struct SavedAccess {
     shared: SharedAccess,
     replaced: ObjectRules,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    created: Vec<SchemaObject>,
 }
 
 /// The job's row, and the fenced session that writes it.
@@ -183,6 +186,30 @@ pub async fn save_grants(ctx: &TaskContext) -> Result<()> {
         row.access.replaced.entry(object).or_insert(rules);
     }
     row.save().await
+}
+
+/// Returns the objects that mirroring has created since the last switch.
+pub async fn created_objects(ctx: &TaskContext) -> Result<Vec<SchemaObject>> {
+    if !keeps_grants(ctx)? {
+        return Ok(Vec::new());
+    }
+    Ok(AccessRow::open(ctx).await?.access.created)
+}
+
+/// Adds the `wanted` objects that are not `existing` to [`created_objects`], and returns that list.
+pub async fn record_created(
+    ctx: &TaskContext,
+    wanted: &[SchemaObject],
+    existing: &[SchemaObject],
+) -> Result<Vec<SchemaObject>> {
+    if !keeps_grants(ctx)? {
+        return Ok(Vec::new());
+    }
+    let mut row = AccessRow::open(ctx).await?;
+    track_created(&mut row.access.created, wanted, existing);
+    let created = row.access.created.clone();
+    row.save().await?;
+    Ok(created)
 }
 
 /// Restores what [`save_grants`] has saved. The rules of `wanted` objects that are still missing

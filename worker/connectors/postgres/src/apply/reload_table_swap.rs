@@ -8,6 +8,8 @@
 //! reach the position of the new copy, its rows may reference rows that have not been replicated
 //! yet. A foreign key whose referenced table or key is still missing is created when the job ends.
 
+use std::sync::Arc;
+
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::remedy::Remedy;
@@ -41,6 +43,9 @@ struct PostSwapStatements {
     /// Like `dependents`, for objects that the caller recreates if they no longer fit their table.
     optional_dependents: Vec<String>,
     routines: Vec<String>,
+    /// The OID and name of each old table that is dropped with its dependents, and the views that
+    /// may be among those.
+    cascading: Vec<(String, String, Arc<[String]>)>,
     drops: Vec<String>,
     /// Statements that attach table partitions and child tables, which requires the old tables to
     /// be gone.
@@ -127,33 +132,22 @@ async fn run_post_swap_statements(
         dependents,
         optional_dependents,
         routines,
+        cascading,
         drops,
         attachments,
         referencing_keys,
         optional_keys,
         new_table_keys,
     } = statements;
-    for (statements, is_optional) in [
-        (dependents, false),
-        (optional_dependents, true),
-        (routines, false),
-        (drops, false),
-        (attachments, false),
-        (referencing_keys, false),
-    ] {
-        for statement in statements {
-            match at
-                .execute(&format!(
-                    "SAVEPOINT restored; {statement};\nRELEASE restored"
-                ))
-                .await
-            {
-                Err(failed) if is_optional && failed.error.class == ErrorClass::Permanent => {
-                    at.execute("ROLLBACK TO restored; RELEASE restored").await?;
-                }
-                outcome => outcome.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?,
-            }
-        }
+    run_statements(at, dependents, false).await?;
+    run_statements(at, optional_dependents, true).await?;
+    run_statements(at, routines, false).await?;
+    // A view that fits the new table has left the old one by now.
+    for (old, name, recreated) in cascading {
+        ensure_swappable(&mut at.session, old, name, Some(&recreated[..])).await?;
+    }
+    for statements in [drops, attachments, referencing_keys] {
+        run_statements(at, statements, false).await?;
     }
     for key in optional_keys {
         if !try_add_foreign_key(at, key).await? {
@@ -162,6 +156,24 @@ async fn run_post_swap_statements(
     }
     for key in new_table_keys {
         try_add_foreign_key(at, key).await?;
+    }
+    Ok(())
+}
+
+/// Runs `statements`, and skips optional ones that the server rejects.
+async fn run_statements(
+    at: &mut DdlSession,
+    statements: &[String],
+    is_optional: bool,
+) -> Result<()> {
+    for statement in statements {
+        let sql = format!("SAVEPOINT restored; {statement};\nRELEASE restored");
+        match at.execute(&sql).await {
+            Err(failed) if is_optional && failed.error.class == ErrorClass::Permanent => {
+                at.execute("ROLLBACK TO restored; RELEASE restored").await?;
+            }
+            outcome => outcome.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?,
+        }
     }
     Ok(())
 }
@@ -321,7 +333,10 @@ async fn detach_dependents(
         return Ok(());
     };
     remove_inheritance(ddl, &old, &swap.left).await?;
-    ensure_swappable(&mut ddl.session, &old, &name, swap.recreated.as_deref()).await?;
+    match swap.recreated.clone() {
+        Some(views) => post_swap.cascading.push((old.clone(), name.clone(), views)),
+        None => ensure_swappable(&mut ddl.session, &old, &name, None).await?,
+    }
     let loose = { swap.left.iter() }.chain(plans.iter().map(|plan| &plan.target));
     let loose = sql_builder::oid_array(loose, &ddl.schema);
     let (names, is_recreated) = ((&*old, &*name, &*staging), swap.recreated.is_some());
