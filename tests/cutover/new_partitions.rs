@@ -33,9 +33,13 @@ async fn reverse_with_new_children() {
     let hooks = format!(
         "hold = {{ exec = {psql:?}, timeout = '120s' }}\nrelease = {{ exec = ['true'] }}\n"
     );
-    // With a cast, schema changes are not replicated back.
-    let (urls, cast) = ((&*source.url, &*target.url), ["--cast", "money=text"]);
-    let fixture = CutoverFixture::start_with(dir, urls, &hooks, &[], &cast).await;
+    // With a row filter, schema changes are not replicated back.
+    let filter = [
+        "--set",
+        "table=[{ name = 'mixedcase', filter = 'id == 1' }]",
+    ];
+    let urls = (&*source.url, &*target.url);
+    let fixture = CutoverFixture::start_with(dir, urls, &hooks, &[], &filter).await;
     fixture.switch("cutover").await;
     let refused_for = async |table: &str| {
         let refused = fixture.run(&["reverse", "--yes", "--wait"]).await;

@@ -224,8 +224,9 @@ async fn new_sqlite_table_leaves_the_other_tables_blocked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
-    const RULE: &str = "[[table]]\nname = 'customer'\nrename = 'client'";
+async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
+    const RULE: &str = "[[table]]\nname = 'customer'\nrename = 'client'\n\
+        [[casts]]\nfrom = 'smallint*'\nto = 'bigint'";
     for engine in [Engine::PostgresPrepared, Engine::Mariadb] {
         let dir = TestDir::new();
         let pair = DatabasePair::new([engine; 2], &dir)
@@ -235,14 +236,17 @@ async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
         // Only the source has this view, because it reads the renamed table.
         let view =
             "CREATE VIEW owed AS SELECT name, price FROM bill JOIN customer c ON c.id = customer";
-        source.exec(&[view]).await;
+        source
+            .exec(&[view, "CREATE TABLE stock (id int PRIMARY KEY, n smallint)"])
+            .await;
         let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULE, &[]).await;
         fixture.switch("cutover").await;
         target
             .exec(&[
                 "ALTER TABLE bill ADD note varchar(9) DEFAULT 'none'",
-                "CREATE TABLE tag (id int PRIMARY KEY)",
+                "CREATE TABLE tag (id smallint PRIMARY KEY)",
                 "INSERT INTO tag VALUES (1)",
+                "INSERT INTO stock VALUES (1, 1)",
                 "UPDATE client SET name = 'new' WHERE id = 1",
             ])
             .await;
@@ -255,9 +259,15 @@ async fn a_renamed_table_does_not_stop_mirroring_of_the_others() {
             fixture.until_ready(verb).await;
             fixture.switch(verb).await;
         }
-        let rows =
-            "SELECT DISTINCT note FROM bill, tag, owed, customer WHERE customer.name = 'new'";
+        let rows = "SELECT DISTINCT note FROM bill, tag, owed, stock, customer WHERE customer.name = 'new'";
         assert_eq!(query_strings(source, rows).await, ["none"]);
+        for (side, column) in [
+            (source, "stock n smallint"),
+            (target, "stock n bigint"),
+            (target, "tag id smallint"),
+        ] {
+            assert!(table_columns(side).await.join(",").contains(column));
+        }
         fixture.complete().await;
     }
 }

@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 
 use crate::cdc::refresh_planned_objects;
+use crate::engine::type_name_parser::contains_word;
 use crate::plan::Plan;
 use crate::schema::{ExistingObjects, ObjectStage, SchemaObject};
 use crate::verify::schema_diff;
@@ -110,9 +111,17 @@ pub fn accept_unchanged(
         *is_unchanged.entry(key).or_insert(true) &= is_same;
     }
     let body = |object: &SchemaObject| dialect.without_definer(text(object));
+    let converted = Vec::from_iter(plan.tables.iter().filter(|table| table.rule.is_some()));
+    // A server prints an expression for its own column types, so the other side's text differs.
+    let reads_converted = |sql: &str| {
+        converted
+            .iter()
+            .any(|it| contains_word(sql, &it.target.name))
+    };
     for object in existing {
         let key = (object.kind.as_str(), object.name.as_str());
-        let may_be_mirrored = has_reloaded && object.kind != "event";
+        let may_be_mirrored =
+            has_reloaded && object.kind != "event" && !reads_converted(&text(object));
         if is_unchanged.get(&key) == Some(&true)
             && (!may_be_mirrored || dialect.is_respelled(&body(object), &body(wanted[&key])))
         {

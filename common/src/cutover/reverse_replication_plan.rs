@@ -9,7 +9,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::engine::type_name_parser;
 use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
-use crate::plan::mapping::flavors_differ;
+use crate::plan::mapping::{find_source_cast, flavors_differ};
 use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use crate::plan::{self, Plan, TablePlan, naming};
 use crate::schema::{
@@ -45,30 +45,36 @@ pub fn converts_rows(plan: &Plan) -> bool {
 }
 
 /// Returns whether reverse replication can also replicate schema changes: both sides must have the
-/// same dialect, schemas and values, and the job must own the target's rows. Tables with renames are
-/// [exempt](TablePlan::is_exempt_from_mirroring).
+/// same dialect, schemas and values, and the job must own the target's rows. Tables with renames or
+/// casts are [exempt](TablePlan::is_exempt_from_mirroring).
 pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
     // With another default schema, the target's unrelated tables would appear to be the source's.
     let moves_schema =
         plan.source.engine.facts().has_schemas && naming::default_schema_rename(spec).is_some();
-    let has_same_values = if spec.rules.is_empty() {
+    let has_same_values = if is_plain(spec) {
         !converts_rows(plan)
     } else {
         let is_replicable = |table: &TablePlan| {
-            table.differs_only_in_names()
+            table.allows_mirroring()
                 && (table.rule.is_none() || !spec.excludes(&table.target.full_name()))
         };
-        plan.strategy.syncs_tables && is_same_engine(plan) && plan.tables.iter().all(is_replicable)
+        plan.strategy.syncs_tables
+            && spec.source_encoding.is_none()
+            && is_same_engine(plan)
+            && plan.tables.iter().all(is_replicable)
     };
     let has_same_names = spec.schema_map.is_empty()
         && !moves_schema
         && plan.source.folds_names == plan.target.folds_names;
     has_same_names
         && plan.strategy.overlaps_phases
-        && spec.casts.is_empty()
         && !spec.shares_tables()
         && has_same_values
         && !flavors_differ(&plan.source, &plan.target)
+}
+
+fn is_plain(spec: &JobSpec) -> bool {
+    spec.rules.is_empty() && spec.casts.is_empty()
 }
 
 fn is_same_engine(plan: &Plan) -> bool {
@@ -211,7 +217,7 @@ pub fn replication_job_spec(
         reverse: Some(reverse),
         ..spec.clone()
     };
-    match (to_source, stream.mirrors_schema() && spec.rules.is_empty()) {
+    match (to_source, stream.mirrors_schema() && is_plain(spec)) {
         (true, true) => stream.exchange_ends(),
         (true, false) => invert_spec(&mut stream, plan, &tables),
         (false, true) => {}
@@ -242,6 +248,9 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     let names = BTreeSet::from_iter(names);
     // A rule for a table that is no longer included would fail validation.
     stream.rules.retain(|rule| names.contains(&rule.table));
+    if stream.mirrors_schema() {
+        confine_casts(stream, tables);
+    }
     if let Some(reverse) = &mut stream.reverse {
         reverse.unlike = tables
             .iter()
@@ -252,6 +261,29 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
         // The target's columns were created for these values, so their types are safe.
         stream.accept.push(LossAcceptance::implied(Loss::TypeCast));
     }
+}
+
+/// Replaces job-wide casts by rules for the converted `tables`, which exempts these from mirroring.
+/// The other tables, and columns that are added to them, have the same types on both sides.
+fn confine_casts(stream: &mut JobSpec, tables: &[&TablePlan]) {
+    for table in tables.iter().filter(|it| it.form == CellForm::Canonical) {
+        let casts = Vec::from_iter(table.source.copied_columns().filter_map(|column| {
+            let cast = find_source_cast(stream, table.rule.as_ref(), &column.name, column)?;
+            Some((column.name.clone(), Some(cast.to_owned())))
+        }));
+        let rules = &mut stream.rule_mut(&table.source.full_name()).columns;
+        for (column, cast) in casts {
+            match rules.iter_mut().find(|rule| rule.column == column) {
+                Some(rule) => rule.cast = cast,
+                None => rules.push(ColumnRule {
+                    column,
+                    cast,
+                    ..ColumnRule::default()
+                }),
+            }
+        }
+    }
+    stream.casts.clear();
 }
 
 fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {

@@ -28,21 +28,16 @@ impl TablePlan {
         !(needs_source_rows && self.hides_data())
     }
 
-    /// Returns whether the table has the same rows and column types on both sides, under any names.
-    pub(crate) fn differs_only_in_names(&self) -> bool {
+    /// Returns whether the schema of the other tables can be mirrored beside this table. With a
+    /// filter, the source keeps serving the other rows, and their application needs its schema.
+    pub(crate) fn allows_mirroring(&self) -> bool {
         let Some(rule) = &self.rule else {
             // A foreign key to a renamed table can cost a table its native definition.
             let is_rebuilt = self.shaped.iter().any(|it| it.native_ddl.is_none());
-            return self.form == CellForm::Native && !is_rebuilt;
+            return self.form == CellForm::Canonical || !is_rebuilt;
         };
-        let only_renames = |it: &ColumnRule| {
-            *it == ColumnRule {
-                column: it.column.clone(),
-                rename: it.rename.clone(),
-                ..ColumnRule::default()
-            }
-        };
-        rule.filter.is_none() && rule.computed.is_empty() && rule.columns.iter().all(only_renames)
+        let keeps_values = |it: &ColumnRule| !it.drop && !it.changes_values();
+        rule.filter.is_none() && rule.computed.is_empty() && rule.columns.iter().all(keeps_values)
     }
 
     /// Returns whether reverse replication mirrors the schema, but neither alters nor reloads this

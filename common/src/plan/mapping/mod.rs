@@ -19,6 +19,7 @@ pub mod types_doc_page;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::casts::find_source_cast;
 pub use self::casts::{TableOrigin, find_cast, find_origin};
 pub use self::column_fidelity::refresh_accepted_losses;
 pub use self::conversions::has_unknown_encoding;
