@@ -1,7 +1,7 @@
 //! Schema changes on the active side after a cutover reach the other side, in both directions.
 
 use test_support::oracle::schema_dumps;
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
 use test_support::wait::until;
 
@@ -239,6 +239,18 @@ async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
         source
             .exec(&[view, "CREATE TABLE stock (id int PRIMARY KEY, n smallint)"])
             .await;
+        let plan = Sterna::new(dir.path(), &["plan", &source.url, &target.url, "--follow"])
+            .args(&["--cast", "smallint*=bigint", "-o", "json"])
+            .ok()
+            .await
+            .json();
+        for table in plan["tables"].as_array().expect("a list") {
+            assert_eq!(table["capabilities"]["spool"], true);
+            assert_eq!(
+                table["capabilities"]["reverse_ddl"],
+                table["name"] != "stock"
+            );
+        }
         let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULE, &[]).await;
         fixture.switch("cutover").await;
         target

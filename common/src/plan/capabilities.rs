@@ -3,13 +3,42 @@
 //! Each capability follows from a table's planned definition. A connector, which receives only
 //! that definition, therefore agrees with the plan, also after the table was reloaded.
 
+use serde::Serialize;
+
 use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
+use crate::cdc::foreign_key_cascade::Cascades;
+use crate::cutover::reverse_replication_plan::{can_mirror_schema, check_reversibility};
 use crate::schema::log_gap::LogGap;
-use crate::schema::{CellForm, Engine};
+use crate::schema::{CellForm, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
+
+/// What a CDC job can do with one table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct TableCapabilities {
+    /// Whether CDC replicates all changes. Otherwise the table is synced when writes stop.
+    pub stream: bool,
+    /// Whether the table's changes are spooled during the copy.
+    pub spool: bool,
+    /// Whether the job syncs the table by itself once it is stale.
+    pub sync: bool,
+    /// Whether a reloaded copy can replace the target table.
+    pub reload: bool,
+    /// Whether the table's schema changes are replicated after a cutover.
+    pub reverse_ddl: bool,
+}
+
+/// Returns why the change log of a `source` engine does not cover the rows of `table`.
+pub fn log_gap(source: Engine, table: &TableSchema, form: CellForm) -> Option<LogGap> {
+    let dialect = source.dialect();
+    let gap = dialect.log_gap(table)?;
+    // In native form, the table partitions have all rows and are planned separately.
+    let has_rows = form != CellForm::Native || !dialect.is_partitioned(table);
+    has_rows.then_some(gap)
+}
 
 impl TablePlan {
     /// Returns whether a rule keeps rows or values from the target. The spool is on the target, so it
@@ -43,9 +72,13 @@ impl TablePlan {
     /// Returns whether reverse replication mirrors the schema, but neither alters nor reloads this
     /// table. A definition that is rebuilt through a rule would lack parts of the original one.
     pub fn is_exempt_from_mirroring(&self, spec: &JobSpec) -> bool {
+        spec.mirrors_schema() && self.resists_mirroring(spec)
+    }
+
+    fn resists_mirroring(&self, spec: &JobSpec) -> bool {
         // A reload would also destroy the history of a system-versioned table.
         let gap = || spec.source.engine().and_then(|engine| self.log_gap(engine));
-        spec.mirrors_schema() && (self.rule.is_some() || gap() == Some(LogGap::SystemVersioned))
+        self.rule.is_some() || gap() == Some(LogGap::SystemVersioned)
     }
 
     /// Returns whether a reloaded copy can replace the target table without discarding the rows that
@@ -59,15 +92,41 @@ impl TablePlan {
 
     /// Returns why the change log of a `source` engine does not cover the table's rows.
     pub fn log_gap(&self, source: Engine) -> Option<LogGap> {
-        let dialect = source.dialect();
-        let gap = dialect.log_gap(&self.source)?;
-        // In native form, the table partitions have all rows and are planned separately.
-        let has_rows = self.form != CellForm::Native || !dialect.is_partitioned(&self.source);
-        has_rows.then_some(gap)
+        log_gap(source, &self.source, self.form)
     }
 }
 
 impl Plan {
+    /// Returns the capabilities of each table, or none unless the job replicates continuously.
+    pub fn capabilities(&self, spec: &JobSpec) -> Vec<TableCapabilities> {
+        if self.follow != FollowMode::Live {
+            return Vec::new();
+        }
+        let synced = self.final_sync_tables();
+        let misses_cascades = self.strategy.external_cascades.is_some();
+        let cascades = Cascades::of(&self.tables);
+        let spools = spec.spool && self.supports_spool(spec);
+        let mirrors = spec.cutover.reverse
+            && can_mirror_schema(spec, self)
+            && check_reversibility(spec, self).is_none();
+        let decide = |(no, table): (TableNo, &TablePlan)| TableCapabilities {
+            stream: !synced.contains(&no),
+            spool: spools
+                && table.is_spoolable(misses_cascades && cascades.to(no).next().is_some()),
+            sync: self.syncs_when_stale(spec, table),
+            reload: table.is_replaceable(spec),
+            // Reverse replication has a rule for each table in canonical form.
+            reverse_ddl: mirrors
+                && table.form == CellForm::Native
+                && !table.resists_mirroring(spec),
+        };
+        (0u32..)
+            .map(TableNo)
+            .zip(&self.tables)
+            .map(decide)
+            .collect()
+    }
+
     /// Returns whether the job may have a spool. A file target has only one writer, and older workers
     /// ignore the spool of a job with rules.
     pub fn supports_spool(&self, spec: &JobSpec) -> bool {

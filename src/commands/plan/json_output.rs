@@ -17,9 +17,13 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let facts = |side: fn(&Plan) -> &EndpointFacts| plan.map(side);
     let tables = plan.iter().flat_map(|plan| &plan.tables);
     let tables = (0u32..).zip(tables);
-    let tables: Vec<Value> = tables
+    let mut tables: Vec<Value> = tables
         .filter_map(|(no, table)| Some(table_json(plan?, no, table, spec)))
         .collect();
+    let capabilities = plan.iter().flat_map(|plan| plan.capabilities(spec));
+    for (table, capabilities) in tables.iter_mut().zip(capabilities) {
+        table["capabilities"] = json!(capabilities);
+    }
     let ported = plan.iter().flat_map(|plan| &plan.ported);
     let mut value = json!({
         "api_version": API_VERSION,

@@ -1,6 +1,7 @@
 //! `sterna plan`: inspects source and target, and prints what a job would do. Changes nothing,
 //! stores no state and needs no cluster.
 
+mod capability_output;
 mod estimate;
 mod json_output;
 mod plan_and_blockers;

@@ -39,11 +39,13 @@ pub struct PlanReport {
 impl PlanReport {
     pub fn from_preview(seen: Preview, spec: &JobSpec, slots: u32) -> PlanReport {
         let Preview {
-            catalog,
+            mut catalog,
             target_notes,
             mut problems,
             warnings,
         } = seen;
+        // A job always identifies its servers, and is planned with a spool only then.
+        catalog.servers.get_or_insert_default();
         let mut left = catalog.notes.clone();
         left.retain(|note| !target_notes.contains(note));
         let names: Vec<String> = { catalog.tables.iter() }

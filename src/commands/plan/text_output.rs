@@ -10,6 +10,7 @@ use common::schema::EndpointFacts;
 use common::schema::ported_object::PortState;
 use common::spec::job::{Endpoint, JobSpec};
 
+use super::capability_output::describe_restrictions;
 use super::estimate::JobEstimate;
 use super::plan_and_blockers::{PlanReport, source_column_names};
 use super::scope_output::describe_scope;
@@ -32,6 +33,7 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
             }
             page.block(&render_tables(plan, spec));
             append_scope(plan, spec, &mut page);
+            append_restrictions(plan, spec, &mut page);
             append_columns(plan, all_columns, &mut page);
         }
         None => {
@@ -92,6 +94,14 @@ fn append_scope(plan: &Plan, spec: &JobSpec, page: &mut WrappedText) {
         page.heading("SCOPE: the rows that the job owns");
         let merged = note_merging::merge_similar(lines.iter().map(String::as_str));
         page.list(merged.iter().map(String::as_str));
+    }
+}
+
+fn append_restrictions(plan: &Plan, spec: &JobSpec, page: &mut WrappedText) {
+    let lines = describe_restrictions(plan, spec);
+    if !lines.is_empty() {
+        page.heading("CDC RESTRICTIONS: docs/guides/cdc.md gives the reasons");
+        page.list(lines.iter().map(String::as_str));
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use common::archive::{Manifest, SchemaChange, excerpt, sha256};
 use common::base::error_code::Code;
 use common::base::limits::MESSAGE_BYTES_MAX;
+use common::plan::capabilities::log_gap;
 use common::plan::{TablePlan, naming};
 use common::schema::access_control::AccessRule;
 use common::schema::{
@@ -67,11 +68,9 @@ impl ArchivedTable {
 impl BackupSchema {
     /// Returns the tables that the source's change log does not cover. Each backup copies them.
     pub fn deferred_tables(&self) -> impl Iterator<Item = &ArchivedTable> {
-        self.tables.iter().filter(|table| {
-            let (dialect, source) = (self.engine.dialect(), table.source());
-            let has_rows = table.form != CellForm::Native || !dialect.is_partitioned(source);
-            has_rows && dialect.log_gap(source).is_some()
-        })
+        self.tables
+            .iter()
+            .filter(|table| log_gap(self.engine, table.source(), table.form).is_some())
     }
 
     /// Reads the schema file of the complete backup in `folder`.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use common::schema::{Engine, TableSchema};
+use common::schema::TableSchema;
 use connector_base::Result;
 use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -28,7 +28,8 @@ pub struct ExternalPublication<'a> {
 
 /// The tables whose changes a publication must deliver.
 pub struct RequiredTables<'a> {
-    pub tables: &'a [TableSchema],
+    /// The tables that the WAL covers.
+    pub tables: Vec<&'a TableSchema>,
     /// The quoted names of the ordinary tables and leaf partitions that store their rows.
     pub leaves: BTreeSet<&'a str>,
     /// Whether a table with a generated column has or needs REPLICA IDENTITY FULL.
@@ -207,9 +208,7 @@ impl<'a> ExternalPublication<'a> {
             ))
         };
         let names: Vec<String> = if self.server_version.has(Feature::PublishedPartitionedTables) {
-            let is_logged =
-                |table: &&TableSchema| Engine::Postgres.dialect().log_gap(table).is_none();
-            required.tables.iter().filter(is_logged).map(name).collect()
+            required.tables.iter().copied().map(name).collect()
         } else {
             required
                 .leaves

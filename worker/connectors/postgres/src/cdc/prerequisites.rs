@@ -206,7 +206,7 @@ pub async fn check_publication(
         })
     };
     let required = RequiredTables {
-        tables,
+        tables: tables.iter().filter(|table| is_logged(table)).collect(),
         leaves: relations.iter().map(|it| it.name.as_str()).collect(),
         logs_generated_columns: relations.iter().any(logs_generated),
     };
