@@ -271,7 +271,9 @@ fn full_verification_summary(status: &JobStatus, verify: VerifyMode) -> &'static
 
 fn describe_source_consistency(consistency: CopyConsistency) -> &'static str {
     match consistency {
-        CopyConsistency::Unmoved => "was not written to during the copy: the copy is consistent",
+        CopyConsistency::Unmoved => {
+            "has not changed since its rows were last read: the copy is consistent"
+        }
         CopyConsistency::Reread => "was read again and had not changed: the copy is consistent",
         CopyConsistency::Waived => {
             "may have been written to during the copy, as the job allows: the copy may be \

@@ -8,6 +8,7 @@ use test_support::workload::audit::{Auditor, assert_consistent};
 use test_support::workload::{Workload, WorkloadOptions, wait_replicated};
 
 use super::fixture::{CdcFixture, CdcSetup};
+use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
 
 /// Exit status after SIGINT.
@@ -55,6 +56,15 @@ async fn check_interrupt_and_resume(engine: Engine) {
     let ended = live("third").args(&["--complete", "-o", "json"]).ok().await;
     let report: Value = ended.json();
     assert_eq!(report["verified"], true, "{report:#}");
+    let tables = report["tables"].as_array().expect("a list").iter();
+    let names = tables.filter_map(|table| table["target"].as_str());
+    let counts = Vec::from_iter(names.map(|name| format!("(SELECT count(*) FROM {name})")));
+    let rows = &report["report"]["rows_verified"];
+    let total = format!("SELECT concat({})", counts.join(" + "));
+    assert_eq!(
+        query_strings(&fixture.target, &total).await,
+        [rows.to_string()]
+    );
     wait_replicated(&fixture.target, &acknowledged, short_wait()).await;
     auditor.assert_clean(5).await;
     row_diff::assert_same(&fixture.source, &fixture.target, &[]).await;

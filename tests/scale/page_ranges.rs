@@ -203,13 +203,18 @@ async fn a_rewritten_table_is_copied_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lost_snapshot_restarts_the_unfinished_table() {
+async fn a_lost_snapshot_keeps_the_unchanged_rows() {
     for mode in [&[][..], &["--snapshot"], &["--no-replay"]] {
         let shop = Shop::create(TABLES);
-        let (mut running, _hold) = hold_before_partition(shop.clone_command(mode), 3).await;
+        let (mut running, _hold) = hold_before_partition(shop.clone_command(mode), 4).await;
         running.kill().await;
         shop.server.sql("shop", MOVE_ROWS);
+        // One of these tables is partly copied.
+        let oldest = "SELECT min(xmin::text::int) FROM (SELECT xmin, n FROM keyed UNION ALL \
+            SELECT xmin, n FROM keyless) t WHERE n >= 1500";
+        let before = shop.server.sql("copy", oldest);
         shop.clone_command(mode).ok().await;
+        assert_eq!(shop.server.sql("copy", oldest), before, "{mode:?}");
         shop.assert_copied("keyed");
         shop.assert_copied("keyless");
     }

@@ -14,7 +14,7 @@ use common::protocol::messages::{WorkOrder, worker_directives};
 use common::protocol::snapshot_task::{
     OpenedSnapshot, SnapshotResult, SnapshotRowCounts, SnapshotTask, SourceActivity, TableCount,
 };
-use common::protocol::task::{TaskKind, TaskResult};
+use common::protocol::task::{ResolveUnit, TaskKind, TaskResult};
 use common::row::digest::Digest;
 use common::schema::WriteCounters;
 use common::state::{Command, CopyConsistency, Intent, Job, PartitionStage, Phase};
@@ -238,11 +238,25 @@ impl SnapshotWorld {
         })
     }
 
+    /// Ends the transactions of `units`. Those that were only held open are lost.
+    fn resolve_all(&mut self, units: &[ResolveUnit]) -> TaskResult {
+        for unit in units {
+            let decided = unit.decided.filter(|_| self.model.durable);
+            self.resolve(unit.partition, decided);
+        }
+        let outcomes = units.iter().map(|unit| {
+            let committed = u32::from(self.target.contains_key(&unit.partition));
+            TaskResult::Resolved {
+                committed,
+                rolled_back: 1 - committed,
+            }
+        });
+        TaskResult::Batch(outcomes.collect())
+    }
+
     fn run_task(&mut self, worker: WorkerId, task: &TaskKind) -> TaskResult {
         if let TaskKind::Resolve { units, .. } = task {
-            units
-                .iter()
-                .for_each(|unit| self.resolve(unit.partition, unit.decided));
+            return self.resolve_all(units);
         }
         if let TaskKind::Repair {
             range,
@@ -250,10 +264,11 @@ impl SnapshotWorld {
         } = task
         {
             let table = self.job().table_of(PartitionNo(*range));
-            for (no, (epoch, _)) in self.target.clone() {
+            for no in (0..self.job().partitions().len() as u32).map(PartitionNo) {
                 let own = self.job().partition_spec(no).expect("planned");
                 if Some(own.table) == table && own.ranges.iter().all(|it| rows.ranges.contains(it))
                 {
+                    let (epoch, _) = *self.target.get(&no).expect("a copied partition");
                     self.target.insert(no, (epoch, self.read(worker, no)));
                 }
             }
@@ -312,14 +327,12 @@ impl SnapshotWorld {
     }
 
     /// Runs the job until a matching task is assigned, and fails that task permanently.
-    fn fail_at(&mut self, is_wanted: impl Fn(&SnapshotTask) -> bool) {
+    fn fail_at(&mut self, is_wanted: impl Fn(&TaskKind) -> bool) {
         for step in 0..500 {
             self.act(Action::Resume);
             self.model.tick();
             let mut tasks = self.model.running_tasks().into_iter();
-            if let Some((lease, _)) =
-                tasks.find(|(_, kind)| kind.snapshot().is_some_and(&is_wanted))
-            {
+            if let Some((lease, _)) = tasks.find(|(_, kind)| is_wanted(kind)) {
                 let report = Command::RecordFailed {
                     lease,
                     class: ErrorClass::Permanent,
@@ -427,7 +440,7 @@ fn row_count_mismatch_fails_the_job() {
 }
 
 #[test]
-fn a_finished_page_range_table_is_kept_when_a_failed_discard_is_resumed() {
+fn a_finished_page_range_table_is_kept_when_a_failed_rewrite_is_resumed() {
     let mut world = SnapshotWorld::new(true, true);
     world.model.tick();
     let (lease, _) = world.model.running_tasks().pop().expect("the inspection");
@@ -452,8 +465,8 @@ fn a_finished_page_range_table_is_kept_when_a_failed_discard_is_resumed() {
 
     world.act(Action::Write(2));
     world.act(Action::Write(3));
-    world.fail_at(|task| matches!(task, SnapshotTask::Hold(_)));
-    world.fail_at(|task| matches!(task, SnapshotTask::Discard { .. }));
+    world.fail_at(|task| matches!(task.snapshot(), Some(SnapshotTask::Hold(_))));
+    world.fail_at(|task| matches!(task, TaskKind::Repair { .. }));
     world.act(Action::Write(0));
     world.run_until(|job| job.phase == Phase::Completed);
     assert_eq!(world.job().partitions()[..2].to_vec(), finished);

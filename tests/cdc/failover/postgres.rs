@@ -254,6 +254,25 @@ async fn a_job_survives_switchovers_during_the_copy_and_cdc_and_before_cutover()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_partly_copied_table_without_a_key_continues_after_a_switchover() {
+    let Some(mut servers) = Servers::start(SYNCHRONIZING).await else {
+        return;
+    };
+    let rows = "INSERT INTO wl_dup SELECT -g, g FROM generate_series(1, 30000) g; ANALYZE";
+    servers.primary.sql("shop", rows);
+    let hold = FaultHold::new();
+    let cluster = servers.start_job("", Some(&hold)).await;
+    until_partitions_committed(&cluster, 4).await;
+    let change = "UPDATE wl_dup SET a = a - 1 WHERE a % 500 = 0";
+    servers.primary.sql("shop", change);
+    servers.switch_over().await;
+    hold.release();
+    until_replicating(&servers, &cluster).await;
+    assert_nothing_was_copied_twice(&cluster).await;
+    servers.complete(cluster, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failover_that_lost_replicated_commits_needs_a_resync() {
     let Some(mut servers) = Servers::start(SYNCHRONIZING).await else {
         return;

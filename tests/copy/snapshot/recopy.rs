@@ -65,6 +65,62 @@ async fn a_late_write_is_copied_again_into_a_partitioned_table() {
     assert_eq!(copy.query_bool(is_current).await, Ok(true));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn keyless_cast_and_myisam_tables_are_rewritten_in_place() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let bank = Bank::open(&lab, Kind::Mariadb).await.expect("available");
+    // Without its key, `account` is one of three partitions.
+    bank.db.exec(&["CREATE TABLE third (id int)"]).await;
+    let cast = ["--cast=varchar(33)=date", "--accept=type-cast:*"];
+    let steps = [
+        (
+            Kind::Postgres,
+            "ADD day varchar(33) DEFAULT '2020-01-01'",
+            &cast[..],
+        ),
+        (Kind::Sqlite, "ENGINE = MyISAM", &[]),
+        (
+            Kind::Sqlite,
+            "ENGINE = InnoDB, DROP PRIMARY KEY, DROP KEY owner",
+            &[],
+        ),
+    ];
+    for (step, (kind, change, args)) in steps.into_iter().enumerate() {
+        let alter = format!("ALTER TABLE account {change}; ANALYZE TABLE account");
+        bank.db.exec(&[alter]).await;
+        let copy = lab.database(kind, &format!("kept{step}")).await;
+        let clone = || bank.command(&lab, &["clone"], &copy.url).args(args);
+        // SQLite also loses a decided transaction. A prepared one would block the ALTER TABLE.
+        let point = if kind == Kind::Sqlite {
+            "worker-before-commit"
+        } else {
+            "worker-before-begin"
+        };
+        let (mut first, _hold) = held_midway(clone(), point).await;
+        let is_settled =
+            "SELECT count(*) = 0 FROM pg_prepared_xacts WHERE database = current_database()";
+        until("the earlier commits", short_wait(), || async {
+            (kind == Kind::Sqlite || copy.query_bool(is_settled).await == Ok(true)).then_some(())
+        })
+        .await;
+        first.kill().await;
+        copy.exec(&[
+            "ALTER TABLE account ADD mark int",
+            "UPDATE account SET mark = 1",
+        ])
+        .await;
+        let day = format!("day = '203{step}-01-01'");
+        bank.db
+            .exec(&[format!("UPDATE account SET {day} WHERE id % 10 = 0")])
+            .await;
+        clone().ok().await;
+        let is_kept = format!(
+            "SELECT count(*) = 4000 AND count(mark) > 0 AND count(*) FILTER (WHERE {day}) = 400 FROM account"
+        );
+        assert_eq!(copy.query_bool(&is_kept).await, Ok(true), "{change}");
+    }
+}
+
 /// Each owner moves to another partition, so old and new rows cannot be in the target together.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_to_a_file_without_a_wal_is_not_blocked_and_may_move_unique_values() {

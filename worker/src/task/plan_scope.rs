@@ -19,6 +19,15 @@ pub fn for_order(order: &WorkOrder) -> PlanScope {
         }
         // This order starts a work unit only during recovery, and names no table.
         WorkOrder::Commit => PlanScope::Whole,
+        // The plan decides whether this task reports lost commits.
+        WorkOrder::Run {
+            task:
+                TaskKind::Resolve {
+                    units,
+                    drop_bookkeeping: false,
+                    ..
+                },
+        } if units.iter().any(|unit| unit.decided.is_some()) => PlanScope::Tables(BTreeSet::new()),
         WorkOrder::Run {
             task:
                 TaskKind::Inspect { .. }

@@ -372,7 +372,10 @@ impl State {
             WorkUnit::Task(no) => match job.tasks[no.0 as usize].kind {
                 _ if failure.code != Code::SchemaDrift => None,
                 TaskKind::Key { table } => Some(table),
-                ref kind => kind.resync_part().map(|part| part.table),
+                ref kind => kind
+                    .resync_part()
+                    .map(|part| part.table)
+                    .or_else(|| job.rechecked_table(kind)),
             },
         };
         let Some(table) = table else {

@@ -1,7 +1,7 @@
 //! Applies the result of a finished task to its job.
 
 use crate::base::error_code::{Code, Failure};
-use crate::base::id::TableNo;
+use crate::base::id::{PartitionNo, TableNo};
 use crate::protocol::recovery_task::RecoveryResult;
 use crate::protocol::task::{TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult};
 use crate::row::digest::Digest;
@@ -24,7 +24,15 @@ impl Job {
             {
                 return Ok(self.apply_batch_results(members, results));
             }
-            (TaskKind::Repair { .. }, TaskResult::Done) if self.uses_snapshot() => {}
+            (TaskKind::Repair { .. }, TaskResult::Done) if self.spec.purpose.is_migration() => {}
+            (TaskKind::Repair { range, .. }, TaskResult::Batch(digests))
+                if self.uses_snapshot() =>
+            {
+                self.record_rewritten_rows(PartitionNo(*range), &digests);
+            }
+            (TaskKind::Resolve { units, .. }, TaskResult::Batch(outcomes)) => {
+                self.record_lost_commits(units, &outcomes);
+            }
             (TaskKind::Key { table }, TaskResult::Done) if self.has_rewrites(*table) => {}
             (TaskKind::Key { table }, TaskResult::Done) => self.add_early_indexes(*table),
             (TaskKind::EarlyIndexes { table, .. }, TaskResult::Done) => {

@@ -1,6 +1,8 @@
 //! Commits or rolls back every transaction that the job left on the target, and fences out late
 //! writes.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::protocol::lease::WorkUnit;
 use common::protocol::task::{ResolveUnit, TaskResult};
@@ -27,7 +29,7 @@ pub async fn run(
         job: ctx.job.uid.clone(),
         task,
         epoch: ctx.lease.epoch,
-        units,
+        units: units.clone(),
         drop_bookkeeping,
         completes,
         partitions,
@@ -50,8 +52,30 @@ pub async fn run(
     if completes {
         incremental_backup::release_superseded_logs(ctx).await;
     }
+    let may_rewrite = !drop_bookkeeping
+        && !ctx.job.spec.target.is_archive()
+        && units.iter().any(|unit| unit.decided.is_some());
+    if may_rewrite && ctx.plan()?.strategy.syncs_tables {
+        return Box::pin(outcome_of_each(ctx, &units)).await;
+    }
     Ok(TaskResult::Resolved {
         committed,
         rolled_back,
     })
+}
+
+/// Reports which of the fenced partitions are committed. A transaction that was only held open may
+/// have been lost after the decision to commit it.
+async fn outcome_of_each(ctx: &TaskContext, units: &[ResolveUnit]) -> Result<TaskResult> {
+    let target = ctx.target()?;
+    let records = target.writable()?.job_records(&ctx.job.uid).await?;
+    let ledger: BTreeSet<_> = records.ledger.iter().map(|row| row.partition).collect();
+    let outcomes = units.iter().map(|unit| {
+        let committed = u32::from(ledger.contains(&unit.partition));
+        TaskResult::Resolved {
+            committed,
+            rolled_back: 1 - committed,
+        }
+    });
+    Ok(TaskResult::Batch(outcomes.collect()))
 }

@@ -69,7 +69,7 @@ impl DigestBuilder {
         })
     }
 
-    fn add_blocking(&mut self, batch: &RowBatch) {
+    pub fn add_blocking(&mut self, batch: &RowBatch) {
         batch.digest_into(&self.columns, &mut self.hasher, &mut self.digest);
         self.bytes += batch.bytes() as u64;
     }

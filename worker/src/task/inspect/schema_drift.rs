@@ -109,6 +109,15 @@ pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
     }
 }
 
+/// Explains an error in reading a table in a new snapshot. A job with CDC can reload that table.
+pub async fn explain_reread_error(ctx: &TaskContext, table: TableNo, error: Error) -> Error {
+    let follows = ctx.plan().is_ok_and(|plan| plan.follow != FollowMode::Off);
+    match ctx.table(table) {
+        Ok(table) if follows => Box::pin(explain_table_error(ctx, &table, error, false)).await,
+        _ => Box::pin(explain_snapshot_error(ctx, error)).await,
+    }
+}
+
 /// Returns the planned tables other than `name` that were dropped or whose columns changed. Empty
 /// unless the job would stop for each of them in turn.
 fn other_altered_tables(

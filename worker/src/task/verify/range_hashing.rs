@@ -1,8 +1,8 @@
 //! Reads and hashes one key range of a table on the source or the target. A read succeeds only if
 //! it returns as many rows as the server counts in the same transaction.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::TablePlan;
@@ -21,6 +21,7 @@ use tokio::time::Instant;
 use super::mismatch_list::MismatchList;
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::row_digest::DigestBuilder;
 use crate::task::copy::{read_ahead, transforming_reader};
 use crate::task::row_scope;
 
@@ -59,6 +60,8 @@ pub(crate) struct RangeReader<'a> {
     pub pinned: bool,
     /// If not empty, the source's rows are these columns' ranges in the job's snapshot.
     pub snapshot_parts: Vec<(Vec<String>, Vec<KeyRange>)>,
+    /// Receives the digest of each source read, as the copy computes it.
+    pub source_digests: Option<Arc<Mutex<Vec<Digest>>>>,
     pub target_hashing: TargetHashing,
     /// Further columns to read from the target, which follow the compared ones in each row.
     pub target_only_columns: Vec<Column>,
@@ -83,6 +86,7 @@ impl<'a> RangeReader<'a> {
             rows_per_second,
             pinned: false,
             snapshot_parts: Vec::new(),
+            source_digests: None,
             target_hashing: TargetHashing::Normalized,
             target_only_columns: Vec::new(),
         })
@@ -264,6 +268,11 @@ impl<'a> RangeReader<'a> {
             MonitoredSide::Source => None,
             MonitoredSide::Target => self.scope.target.filter(&self.table),
         };
+        let digests = self
+            .source_digests
+            .as_ref()
+            .filter(|_| end == MonitoredSide::Source);
+        let mut digest = digests.map(|_| Box::new(DigestBuilder::new(&self.table)));
         while let Some(batch) = scan.next_batch().await? {
             self.check_width(end, &batch)?;
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);
@@ -274,12 +283,19 @@ impl<'a> RangeReader<'a> {
             if end == MonitoredSide::Source {
                 self.ctx.meter.add_rows(rows, bytes);
             }
+            if let Some(digest) = &mut digest {
+                digest.add_blocking(&batch);
+            }
             scan.record(rows, bytes).await?;
             scan.throttle(rows, bytes).await;
         }
         let rows_read = scan.rows_read() + filtered.load(Ordering::Relaxed);
         if let Some(counted) = scan.server_count().filter(|counted| *counted != rows_read) {
             Box::pin(self.reject_miscount(end, &reservation, rows_read, counted)).await?;
+        }
+        if let Some((digests, digest)) = digests.zip(digest) {
+            let mut digests = digests.lock().unwrap_or_else(PoisonError::into_inner);
+            digests.push(digest.finish().digest);
         }
         Ok(scan.snapshot())
     }

@@ -74,6 +74,7 @@ impl Job {
                 SnapshotStep::Rechecking => self.begin_discarding()?,
                 SnapshotStep::Discarding => {
                     self.snapshot.outdated.clear();
+                    self.finish_rewrites();
                     SnapshotStep::Copying
                 }
                 SnapshotStep::Taking | SnapshotStep::Confirming | SnapshotStep::Probing => break,
@@ -86,23 +87,30 @@ impl Job {
     fn delays_page_reads(&self, no: TaskNo) -> bool {
         match &self.tasks[no.0 as usize].kind {
             TaskKind::Snapshot(task) => !matches!(**task, SnapshotTask::Hold(_)),
-            kind => matches!(kind, TaskKind::Resolve { .. }),
+            TaskKind::Key { table } => self.has_rewrites(*table),
+            kind => matches!(kind, TaskKind::Resolve { .. } | TaskKind::Repair { .. }),
         }
     }
 
     /// Removes the tables that are fully copied or left to a reload, unless outdated rows are being
-    /// found or discarded.
+    /// found or replaced.
     fn release_finished_tables(&mut self) {
-        let snapshot = &mut self.snapshot;
-        if snapshot.step == SnapshotStep::Rechecking || !snapshot.outdated.is_empty() {
+        let snapshot = &self.snapshot;
+        if snapshot.step == SnapshotStep::Rechecking
+            || !snapshot.outdated.is_empty()
+            || !snapshot.rewrites.is_empty()
+        {
             return;
         }
-        let is_unfinished = |table: &TableNo| {
+        let mut finished = &snapshot.page_tables | &snapshot.protected;
+        finished.retain(|table| {
             let totals = &self.totals[table.0 as usize];
-            totals.committed < totals.partitions && !self.apart.aside.contains_key(table)
-        };
-        snapshot.page_tables.retain(is_unfinished);
-        snapshot.protected.retain(is_unfinished);
+            totals.committed >= totals.partitions || self.skips_table(*table)
+        });
+        for table in finished {
+            self.snapshot.page_tables.remove(&table);
+            self.snapshot.protected.remove(&table);
+        }
     }
 
     /// Moves the due retries of these tables to the front of the queue. Retries normally come last,

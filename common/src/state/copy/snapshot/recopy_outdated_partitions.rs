@@ -9,8 +9,7 @@ use crate::plan::partitioner::TableSplit;
 use crate::plan::{Plan, TablePlan};
 use crate::protocol::lease::Epoch;
 use crate::protocol::snapshot_task::{OutdatedPartitions, SnapshotTask};
-use crate::protocol::task::TaskKind;
-use crate::row::batch::StoredAs;
+use crate::protocol::task::{ResolveUnit, TaskKind, TaskResult};
 use crate::row::digest::Digest;
 use crate::state::copy::snapshot_state::SnapshotStep;
 use crate::state::{Job, PartitionStage};
@@ -29,15 +28,38 @@ impl Job {
                     partitions: self.partitions.len() as u32,
                 });
             }
-            if self.is_followed() {
-                // The replay skips the changes of one snapshot per table, so equal rows do not suffice.
-                let copied = self.copied_by_table().into_values().flatten();
-                self.snapshot.changed = copied.map(|(no, _)| no).collect();
-            } else {
-                self.add_rechecks(|_| true);
-            }
+            // Archives and older workers replay from one snapshot, so equal rows do not suffice.
+            let mut unchecked = self.copied_by_table();
+            unchecked.retain(|table, _| self.is_followed() && !self.rewrites_in_place(*table));
+            self.add_rechecks(|table| !unchecked.contains_key(&table));
+            let unchecked = unchecked.into_values().flatten();
+            self.snapshot.changed = unchecked.map(|(no, _)| no).collect();
         }
         SnapshotStep::Rechecking
+    }
+
+    /// Withdraws the commit decisions whose transactions the target has lost. These partitions are
+    /// copied again, so a rewrite must not insert their rows. `outcomes` has one entry per unit.
+    pub(crate) fn record_lost_commits(&mut self, units: &[ResolveUnit], outcomes: &[TaskResult]) {
+        for (unit, outcome) in units.iter().zip(outcomes) {
+            let partition = &self.partitions[unit.partition.0 as usize];
+            if self.snapshot.step == SnapshotStep::Rechecking
+                && partition.epoch == unit.fence
+                && matches!(partition.stage, PartitionStage::Committing { .. })
+                && matches!(outcome, TaskResult::Resolved { committed: 0, .. })
+            {
+                self.set_partition_stage(unit.partition, PartitionStage::Waiting, Millis(0));
+            }
+        }
+    }
+
+    /// Returns the table that a recheck or rewrite task reads.
+    pub(crate) fn rechecked_table(&self, kind: &TaskKind) -> Option<TableNo> {
+        match (kind, kind.snapshot()) {
+            (TaskKind::Repair { range, .. }, _) => self.table_of(PartitionNo(*range)),
+            (_, Some(SnapshotTask::Recheck { partition, .. })) => self.table_of(*partition),
+            _ => None,
+        }
     }
 
     pub(super) fn add_rechecks(&mut self, is_selected: impl Fn(TableNo) -> bool) {
@@ -76,6 +98,7 @@ impl Job {
             let changed = std::mem::take(&mut self.snapshot.changed);
             let tables = self.copied_by_table().into_iter();
             let outdated: Vec<OutdatedPartitions> = tables
+                .filter(|(table, _)| !self.rewrites_in_place(*table))
                 .flat_map(|(table, copied)| outdated_groups(&plan, table, copied, &changed))
                 .collect();
             let is_shared = |group: &&OutdatedPartitions| {
@@ -139,11 +162,7 @@ fn outdated_groups(
     changed: &BTreeSet<PartitionNo>,
 ) -> Vec<OutdatedPartitions> {
     // A digest that leaves a column out does not show that a partition is unchanged.
-    let is_blind = plan
-        .table(table)
-        .held()
-        .iter()
-        .any(|(_, held)| matches!(held, StoredAs::Otherwise));
+    let is_blind = plan.table(table).has_incomparable_column();
     let mut stale = copied.clone();
     stale.retain(|(no, _)| is_blind || changed.contains(no));
     if stale.is_empty() {

@@ -8,24 +8,31 @@ use std::collections::BTreeSet;
 
 use super::recopy_outdated_partitions::target_key;
 use crate::base::id::{Millis, PartitionNo, TableNo};
-use crate::protocol::task::TaskKind;
+use crate::plan::PartitionSpec;
+use crate::protocol::task::{TaskKind, TaskResult};
 use crate::row::digest::Digest;
 use crate::state::{Job, PartitionStage};
 use crate::verify::TableRange;
 
 impl Job {
-    /// Returns whether the table's rows can be compared in the snapshot, and addressed by their key.
+    /// Returns whether the table's changed partitions are rewritten rather than copied again.
     pub(super) fn rewrites_in_place(&self, no: TableNo) -> bool {
         self.plan.iter().any(|plan| {
             let table = plan.table(no);
-            plan.snapshot
-                && plan.strategy.syncs_tables
+            let owned = plan.scope(&self.spec, table).target;
+            // The rewrite would delete every row as well, but with one scan per batch.
+            let replaces_all_rows = table.target.primary_key.is_empty()
+                && table.has_incomparable_column()
+                && self.spec.makes_tables()
+                && owned.is_all();
+            // Live pages may have yielded a row several times.
+            let is_unusable =
+                table.split.reads_live_pages() || (self.is_followed() && self.skips_table(no));
+            plan.strategy.syncs_tables
                 && plan.target.archive.is_none()
-                && plan.source.engine.dialect().marks(&table.source)
-                && !table.source.primary_key.is_empty()
-                && !table.target.primary_key.is_empty()
-                && !table.has_incomparable_column()
-                && !plan.scope(&self.spec, table).target.is_unknown()
+                && !owned.is_unknown()
+                && !replaces_all_rows
+                && !is_unusable
         })
     }
 
@@ -48,7 +55,12 @@ impl Job {
         differs: bool,
     ) {
         let known = self.snapshot.rewrites.get(&table);
-        if !differs && known.is_none_or(|partitions| !partitions.contains_key(&no)) {
+        // A digest that leaves a column out does not show that a partition is unchanged.
+        let is_blind = self
+            .plan
+            .iter()
+            .any(|plan| plan.table(table).has_incomparable_column());
+        if !differs && !is_blind && known.is_none_or(|partitions| !partitions.contains_key(&no)) {
             return;
         }
         let totals = self.totals[table.0 as usize];
@@ -81,7 +93,27 @@ impl Job {
         })
     }
 
+    fn copied_partitions(&self, table: TableNo) -> impl Iterator<Item = PartitionNo> + '_ {
+        let ((first, end), total) = (self.planned_of(table), self.partitions.len() as u32);
+        (first..end)
+            .chain(total - self.cuts.len() as u32..total)
+            .map(PartitionNo)
+            .filter(move |no| {
+                self.table_of(*no) == Some(table) && self.committed_transaction(*no).is_some()
+            })
+    }
+
     pub(super) fn add_rewrite_tasks(&mut self) {
+        let mut rewrites = std::mem::take(&mut self.snapshot.rewrites);
+        rewrites.retain(|table, partitions| {
+            partitions.retain(|no, _| self.committed_transaction(*no).is_some());
+            // The replay learns of the new snapshot only from a partition that is copied in it.
+            let total = self.totals[table.0 as usize].partitions as usize;
+            let is_final = self.is_followed() && self.copied_partitions(*table).count() == total;
+            // A table that was suspended meanwhile keeps its task, which then only fences.
+            (!partitions.is_empty() && !is_final) || !self.rewrites_in_place(*table)
+        });
+        self.snapshot.rewrites = rewrites;
         let mut heads = BTreeSet::new();
         for (table, partitions) in &self.snapshot.rewrites {
             if self.is_rewritten_at_once(*table) {
@@ -95,28 +127,48 @@ impl Job {
         }
     }
 
-    /// Returns the source rows of a rewrite task. Its `keys` are the columns by which the ranges
-    /// select the target's rows; if there are none, it concerns all of them.
-    pub(crate) fn rewritten_range(&self, head: PartitionNo) -> Option<TableRange> {
-        let (plan, mut spec) = (self.plan.as_ref()?, self.partition_spec(head)?);
-        let (table, key) = (spec.table, target_key(plan, spec.table));
-        if self.is_rewritten_at_once(table) {
-            let changed = self.snapshot.rewrites.get(&table)?;
-            let partitions = (0..self.partitions.len() as u32)
-                .map(PartitionNo)
-                .filter(|no| {
-                    self.table_of(*no) == Some(table)
-                        && self.committed_transaction(*no).is_some()
-                        && (key.is_none() || changed.contains_key(no))
-                });
-            let specs = partitions.filter_map(|no| self.partition_spec(no));
-            spec.ranges = specs.flat_map(|it| it.ranges).collect();
+    /// Returns the partitions that a rewrite task reads.
+    fn rewritten_partitions(&self, head: PartitionNo) -> Option<Vec<PartitionSpec>> {
+        let (plan, table) = (self.plan.as_ref()?, self.table_of(head)?);
+        if !self.is_rewritten_at_once(table) {
+            return Some(vec![self.partition_spec(head)?]);
         }
+        let (changed, key) = (self.snapshot.rewrites.get(&table)?, target_key(plan, table));
+        self.copied_partitions(table)
+            .filter(|no| key.is_none() || changed.contains_key(no))
+            .map(|no| self.partition_spec(no))
+            .collect()
+    }
+
+    /// Records the digest of each range that a rewrite task has read. A table that snapshots do not
+    /// cover may have changed since its recheck.
+    pub(crate) fn record_rewritten_rows(&mut self, head: PartitionNo, ranges: &[TaskResult]) {
+        let mut ranges = ranges.iter();
+        for spec in self.rewritten_partitions(head).unwrap_or_default() {
+            let mut digest = Digest::default();
+            for range in ranges.by_ref().take(spec.ranges.len().max(1)) {
+                if let TaskResult::Digested(found) = range {
+                    digest += *found;
+                }
+            }
+            let partitions = self.snapshot.rewrites.entry(spec.table).or_default();
+            partitions.insert(spec.partition, digest);
+        }
+    }
+
+    /// Returns the source rows of a rewrite task. Its `keys` are the columns by which the ranges
+    /// select the target's rows; if there are none, it concerns all of them. Returns `None` if the table
+    /// was suspended.
+    pub(crate) fn rewritten_range(&self, head: PartitionNo) -> Option<TableRange> {
+        let (plan, spec) = (self.plan.as_ref()?, self.partition_spec(head)?);
+        let partitions = self
+            .rewritten_partitions(head)
+            .filter(|_| self.rewrites_in_place(spec.table))?;
         Some(TableRange {
-            table: plan.table(table).source.full_name(),
+            table: plan.table(spec.table).source.full_name(),
             columns: spec.columns,
-            ranges: spec.ranges,
-            keys: key.unwrap_or_default(),
+            ranges: partitions.into_iter().flat_map(|it| it.ranges).collect(),
+            keys: target_key(plan, spec.table).unwrap_or_default(),
         })
     }
 

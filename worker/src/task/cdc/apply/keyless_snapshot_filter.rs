@@ -2,8 +2,8 @@
 //!
 //! Changes to such a table are not idempotent, so each partition is copied in one snapshot, and a
 //! row image is applied only if its transaction is not visible in the snapshot of its partition.
-//! Only hash classes have different snapshots. An update that moves a row between two classes can
-//! thus become a delete or an insert.
+//! Hash classes have different snapshots. An update that moves a row between two classes can thus
+//! become a delete or an insert. Page ranges are rewritten to match the newest of their snapshots.
 //!
 //! Tables of unknown ownership are copied in the same way; see `Plan::pins_copy`.
 
@@ -29,7 +29,7 @@ pub struct KeylessSnapshots {
 }
 
 struct CopiedTable {
-    /// `None` if the whole table was read in one snapshot.
+    /// `None` if the whole table matches one snapshot.
     hash: Option<RowHash>,
     /// The snapshot of each class. Empty once a replayed `TRUNCATE` has removed the copied rows.
     snapshots: Vec<String>,
@@ -68,8 +68,8 @@ impl KeylessSnapshots {
                 },
                 snapshots: Vec::new(),
             });
-            // All page ranges of a table share one snapshot.
-            let is_repeated = plan.table(no).split.needs_snapshot() && !table.snapshots.is_empty();
+            let is_repeated =
+                plan.table(no).split.needs_snapshot() && table.snapshots.contains(&snapshot);
             if !is_repeated && !checkpoint.truncated.contains(&no) {
                 table.snapshots.push(snapshot);
             }
@@ -102,11 +102,16 @@ impl KeylessSnapshots {
             return Ok(Vec::new());
         };
         let log = source.followable()?;
-        table
+        let visible = table
             .snapshots
             .iter()
-            .map(|snapshot| log.is_in(origin, snapshot))
-            .collect()
+            .map(|snapshot| log.is_in(origin, snapshot));
+        let mut visible = visible.collect::<Result<Vec<bool>>>()?;
+        // The newest snapshot contains every transaction of the earlier ones.
+        if table.hash.is_none() && visible.contains(&true) {
+            visible.fill(true);
+        }
+        Ok(visible)
     }
 
     pub fn contains(&self, no: TableNo) -> bool {

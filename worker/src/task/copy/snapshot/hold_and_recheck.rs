@@ -23,7 +23,6 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
 use crate::task::row_scope;
 use crate::task::verify::range_hashing::target_read_request;
-use crate::task::verify::repair::lost_partitions;
 use crate::task::verify::{schema_check, table_digest};
 use crate::throttle::rate_limiter::UnitThrottle;
 
@@ -124,16 +123,16 @@ async fn has_planned_schema(ctx: &TaskContext) -> Result<bool> {
 
 async fn recheck(ctx: &TaskContext, spec: Option<PartitionSpec>) -> Result<TaskResult> {
     let spec = spec.ok_or_else(missing_ranges)?;
-    Box::pin(lost_partitions::record_if_lost(ctx, &spec)).await?;
+    let table = spec.table;
     match Box::pin(table_digest::run(
         ctx,
-        spec.table,
+        table,
         true,
         table_digest::DigestScope::Ranges(Some(spec)),
     ))
     .await
     {
-        Err(error) => Err(schema_drift::explain_snapshot_error(ctx, error).await),
+        Err(error) => Err(Box::pin(schema_drift::explain_reread_error(ctx, table, error)).await),
         digested => digested,
     }
 }

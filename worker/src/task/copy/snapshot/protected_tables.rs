@@ -17,7 +17,8 @@ use crate::task::copy::read_ahead::{ReadAheadFile, StoredRead};
 
 struct SnapshotWithTables {
     snapshot: Box<dyn Snapshot>,
-    partitions: Vec<(TableRef, Vec<KeyRange>, StoredRead)>,
+    /// Each read with its table, its ranges and whether its cells are binary.
+    partitions: Vec<(TableRef, Vec<KeyRange>, bool, StoredRead)>,
     counts: BTreeMap<TableRef, TableCount>,
 }
 
@@ -33,19 +34,37 @@ pub async fn read_and_unlock(
     let (_, current) = Box::pin(contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let mut file = ReadAheadFile::create()?;
     let (mut partitions, mut tables) = (Vec::new(), BTreeMap::<TableRef, ReadRequest>::new());
-    for spec in current.protected_partitions {
+    // A rewrite needs text, so binary partitions are read again if the file has room.
+    let may_rewrite = ctx.plan()?.strategy.syncs_tables && !ctx.job.spec.target.is_archive();
+    let mut reads = Vec::new();
+    for is_for_rewrite in [false, true] {
+        reads.extend(
+            current
+                .protected_partitions
+                .iter()
+                .map(|spec| (spec.clone(), is_for_rewrite)),
+        );
+    }
+    for (spec, is_for_rewrite) in reads {
         let (table, ranges) = (ctx.table(spec.table)?, spec.ranges.clone());
+        if is_for_rewrite && !(may_rewrite && table.binary) {
+            continue;
+        }
         let mut request = partition::read_request(ctx, &table, spec)?;
+        let is_binary = table.binary && !is_for_rewrite;
+        request.binary = is_binary;
         request.portion = BatchSize::default();
         let mut reader = snapshot.read(request).await?;
         let stored = file.store(&mut *reader).await?;
         if !stored.is_complete {
             // An unfinished read would close the session that holds the snapshot.
             while reader.next().await?.is_some() {}
-            tables.remove(&table.source.place());
+            if !is_for_rewrite {
+                tables.remove(&table.source.place());
+            }
             break;
         }
-        partitions.push((table.source.place(), ranges, stored));
+        partitions.push((table.source.place(), ranges, is_binary, stored));
         let all_rows = ReadRequest::source(&table, Vec::new(), Vec::new());
         tables.insert(table.source.place(), all_rows);
     }
@@ -73,7 +92,9 @@ impl Snapshot for SnapshotWithTables {
         let (name, mut partitions) = (request.table.place(), self.partitions.iter());
         // A table that snapshots do not cover is read twice in order to detect writes.
         let is_stable = self.counts.get(&name).is_some_and(|it| it.in_snapshot);
-        match partitions.find(|(table, ranges, _)| *table == name && *ranges == request.ranges) {
+        match partitions.find(|(table, ranges, is_binary, _)| {
+            *table == name && *ranges == request.ranges && *is_binary == request.binary
+        }) {
             Some((.., stored)) if is_stable => {
                 let reader = stored.clone().reader(request.portion, request.room);
                 Ok(Box::new(reader))

@@ -4,7 +4,6 @@
 //! after the job's sync.
 
 pub mod cdc_route;
-pub mod lost_partitions;
 pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;
@@ -27,7 +26,6 @@ use self::row_writer::RepairWriter;
 use super::range_comparison::compare_range;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::inspect::schema_drift;
 use crate::task::row_scope;
 
 pub async fn run(
@@ -35,15 +33,12 @@ pub async fn run(
     number: u32,
     spec: Option<Box<TableRange>>,
 ) -> Result<TaskResult> {
+    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+        return Box::pin(snapshot_part::run(ctx, number, spec)).await;
+    };
     let Some(spec) = spec else {
         let what = "the repair task has no key range";
         return Err(Error::permanent(Code::Internal, what));
-    };
-    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
-        return match Box::pin(snapshot_part::run(ctx, number, *spec)).await {
-            Err(error) => Err(Box::pin(schema_drift::explain_snapshot_error(ctx, error)).await),
-            done => done,
-        };
     };
     let no = find_table_number(ctx, &spec.table)?;
     let mut range = RangeReader::new(ctx, ctx.table(no)?, spec.columns, spec.ranges, None)?;

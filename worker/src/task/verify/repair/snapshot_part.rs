@@ -1,6 +1,9 @@
 //! Rewrites copied partitions so that they match the job's new snapshot. Their rows are the job's own
 //! copy, so they are neither saved nor subject to the deletion limit.
 
+use std::sync::{Arc, PoisonError};
+
+use common::base::id::TableNo;
 use common::plan::PartitionSpec;
 use common::protocol::task::TaskResult;
 use common::verify::TableRange;
@@ -9,19 +12,39 @@ use connector_base::Result;
 use super::resync_part::{compare_in_snapshot, stale_rows};
 use super::rewrite::{self, Selection};
 use super::row_writer::RepairWriter;
-use super::{ensure_deletable, find_table_number, lost_partitions};
+use super::{ensure_deletable, find_table_number};
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::verify::range_hashing::RangeReader;
+use crate::task::cdc::lane_session;
+use crate::task::inspect::schema_drift;
+use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
+
+/// CDC and its spool have the lanes before this one.
+const FIRST_LANE: u32 = 2;
 
 /// `spec` is described at `Job::rewritten_range`.
-pub async fn run(ctx: &TaskContext, lane: u32, mut spec: TableRange) -> Result<TaskResult> {
+pub async fn run(
+    ctx: &TaskContext,
+    head: u32,
+    spec: Option<Box<TableRange>>,
+) -> Result<TaskResult> {
+    let lane = FIRST_LANE + head;
+    let Some(spec) = spec else {
+        lane_session(ctx, lane).await?.begin().await?;
+        return Ok(TaskResult::Done);
+    };
     let no = find_table_number(ctx, &spec.table)?;
-    for lost in Box::pin(lost_partitions::find(ctx, no, lane)).await? {
-        spec.ranges.retain(|range| !lost.ranges.contains(range));
-        if spec.ranges.is_empty() {
-            return Ok(TaskResult::Done);
-        }
+    match Box::pin(rewrite_ranges(ctx, no, lane, *spec)).await {
+        Err(error) => Err(Box::pin(schema_drift::explain_reread_error(ctx, no, error)).await),
+        done => done,
     }
+}
+
+async fn rewrite_ranges(
+    ctx: &TaskContext,
+    no: TableNo,
+    lane: u32,
+    spec: TableRange,
+) -> Result<TaskResult> {
     let at_target = if spec.keys.is_empty() {
         Vec::new()
     } else {
@@ -41,6 +64,24 @@ pub async fn run(ctx: &TaskContext, lane: u32, mut spec: TableRange) -> Result<T
     range.snapshot_parts = stored
         .map(|it| (it.columns.clone(), it.ranges.clone()))
         .collect();
+    if range.table.has_incomparable_column() {
+        range.target_hashing = TargetHashing::Distrusted;
+    }
+    if !ctx
+        .plan()?
+        .source
+        .engine
+        .dialect()
+        .marks(&range.table.source)
+    {
+        // No snapshot covers the table, so the digests of its recheck may be outdated.
+        range.source_digests = Some(Arc::default());
+        range.snapshot_parts = spec
+            .ranges
+            .iter()
+            .map(|one| (spec.columns.clone(), vec![one.clone()]))
+            .collect();
+    }
     if range.snapshot_parts.is_empty() {
         range.snapshot_parts.push((spec.columns, spec.ranges));
     }
@@ -57,5 +98,11 @@ pub async fn run(ctx: &TaskContext, lane: u32, mut spec: TableRange) -> Result<T
         false,
     ))
     .await?;
-    Ok(TaskResult::Done)
+    Ok(range
+        .source_digests
+        .as_ref()
+        .map_or(TaskResult::Done, |digests| {
+            let digests = digests.lock().unwrap_or_else(PoisonError::into_inner);
+            TaskResult::Batch(digests.iter().copied().map(TaskResult::Digested).collect())
+        }))
 }
