@@ -144,7 +144,7 @@ fn report_result(
     }
     match global.output {
         OutputFormat::Json => {
-            let mut report = migration_report::render_json(status, spec.verify);
+            let mut report = migration_report::render_json(status, &ended.states, spec.verify);
             if let Some(backup) = backup_name {
                 report["report"]["backup"] = backup.into();
             }
@@ -160,7 +160,7 @@ fn report_result(
             let backup = backup_name.map(|backup| format!("\nbackup    {backup}"));
             let report = match since {
                 Some(since) => since.text,
-                None => migration_report::render_text(status, spec.verify),
+                None => migration_report::render_text(status, &ended.states, spec.verify),
             };
             output::print_line(&format!("{report}{}", backup.unwrap_or_default()))?;
             if let Some(path) = file {

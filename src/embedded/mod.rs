@@ -15,7 +15,7 @@ use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::Phase;
-use common::status::{JobStatus, NO_WORKER};
+use common::status::{JobStatus, JobStatusExtension, NO_WORKER};
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -86,6 +86,7 @@ pub enum RunOutcome {
 /// A job that has ended but whose result has not been reported to the user yet.
 pub struct FinishedJob {
     pub status: JobStatus,
+    pub states: JobStatusExtension,
     /// Whether an earlier run had already read the source, so the result lacks the writes since then.
     pub is_stale: bool,
     /// The file of the definitions that the job left behind, if one was written.
@@ -162,11 +163,13 @@ pub async fn run_job(
         WatchOutcome::Stopped(stop, hint) => RunOutcome::Stopped(stop, hint),
         WatchOutcome::Done {
             status,
+            states,
             is_stale,
             omission_file,
             shared_tables,
         } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
+            states,
             is_stale,
             omission_file,
             shared_tables,
@@ -192,6 +195,7 @@ enum WatchOutcome {
     Stopped(StopSignal, Option<String>),
     Done {
         status: Box<JobStatus>,
+        states: JobStatusExtension,
         is_stale: bool,
         omission_file: Option<PathBuf>,
         shared_tables: Vec<String>,
@@ -255,7 +259,8 @@ async fn start_and_watch(
             let status = Box::new(status?);
             let omission_file = write_omissions(&client, options, dir, &status).await;
             let shared_tables = client.shared_tables(&status).await?;
-            return Ok(WatchOutcome::Done { status, is_stale, omission_file, shared_tables });
+            let (_, states) = Box::pin(client.extended_status(&spec.name)).await?;
+            return Ok(WatchOutcome::Done { status, states, is_stale, omission_file, shared_tables });
         }
         stop = signals.wait_for_stop() => stop,
     };

@@ -1,4 +1,4 @@
-//! The final report of a migration, in text and JSON: the rows copied per table, and how the copy
+//! The final report of a migration, in text and JSON: the rows per table, and how the copy
 //! was verified.
 
 use std::io::IsTerminal;
@@ -9,20 +9,25 @@ use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
 use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
 use common::state::CopyConsistency;
-use common::status::{JobStatus, TableStatus, VerificationBasis};
+use common::status::{JobStatus, JobStatusExtension, TableStatus, VerificationBasis};
 use serde_json::json;
 
 use super::{cdc_status, note_merging};
 use crate::output;
 
 /// Renders the final report as text.
-pub fn render_text(status: &JobStatus, verify: VerifyMode) -> String {
-    let mut lines = vec![render_tables(status), String::new()];
+pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: VerifyMode) -> String {
+    let mut lines = vec![render_tables(status, states), String::new()];
     let time = job_duration(status);
     let mut sum = format!(
         "{}, {}, {} in {}",
         output::plural(status.tables.len() as u64, "table"),
-        output::plural(status.rows_copied, "row"),
+        describe_rows(
+            status,
+            verified_total(status, states),
+            status.rows_copied,
+            |rows| output::plural(rows, "row")
+        ),
         output::format_bytes(status.bytes_copied),
         output::format_duration(time),
     );
@@ -83,11 +88,34 @@ pub fn objects_summary(status: &JobStatus) -> Option<String> {
     (!status.objects.is_empty()).then(|| Vec::from_iter(counts).join(", "))
 }
 
-fn render_tables(status: &JobStatus) -> String {
+/// Returns the final row count of the tables that the source still has, if all are verified.
+fn verified_total(status: &JobStatus, states: &JobStatusExtension) -> Option<u64> {
+    let present = status.tables.iter().filter(|table| !table.gone);
+    present
+        .map(|table| states.state_of(status, table)?.rows_verified)
+        .sum()
+}
+
+/// Formats the final row count, or else that of the copy, which CDC may have outdated.
+fn describe_rows(
+    status: &JobStatus,
+    verified: Option<u64>,
+    copied: u64,
+    format: fn(u64) -> String,
+) -> String {
+    match verified {
+        None if status.follow.is_some() => format!("{} copied", format(copied)),
+        _ => format(verified.unwrap_or(copied)),
+    }
+}
+
+fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     let rows = status.tables.iter().map(|table| {
+        let state = states.state_of(status, table).filter(|_| !table.gone);
+        let verified = state.and_then(|it| it.rows_verified);
         vec![
             table.name.clone(),
-            output::format_count(table.rows_copied),
+            describe_rows(status, verified, table.rows_copied, output::format_count),
             output::format_bytes(table.bytes_copied),
             table.partitions.to_string(),
             verification_label(table).to_owned(),
@@ -131,12 +159,17 @@ pub fn accepted_loss_lines(status: &JobStatus) -> Vec<String> {
 }
 
 /// Renders the final report as JSON: the job's status with an added summary object.
-pub fn render_json(status: &JobStatus, verify: VerifyMode) -> serde_json::Value {
+pub fn render_json(
+    status: &JobStatus,
+    states: &JobStatusExtension,
+    verify: VerifyMode,
+) -> serde_json::Value {
     let mut value = json!(status);
     value["report"] = json!({
         "seconds": job_duration(status).as_secs_f64(),
         "tables": status.tables.len(),
         "rows": status.rows_copied,
+        "rows_verified": verified_total(status, states),
         "bytes": status.bytes_copied,
         "partitions_redone": status.partitions.redone,
         "verified": status.verified,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
 use crate::base::id::JobId;
 use crate::state::{Phase, State};
@@ -25,6 +26,9 @@ pub struct TableStateStatus {
     pub in_sync: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// In a completed job, the table's row count at its final verification or last verified cutover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rows_verified: Option<u64>,
 }
 
 impl JobStatusExtension {
@@ -36,11 +40,16 @@ impl JobStatusExtension {
         let stream = state.stream_of(id).filter(|_| job.phase == Phase::CutOver);
         // A table that was created again follows the dropped one, and replaces it here.
         let tables = state.table_states(stream.map_or(id, |(stream, _)| stream));
+        let is_counted = job.phase == Phase::Completed;
         let entries = tables.into_iter().map(|table| {
             let status = TableStateStatus {
                 state: table.state.name().to_owned(),
                 in_sync: table.state.is_in_sync(),
                 reason: table.reason,
+                rows_verified: table
+                    .no
+                    .filter(|_| is_counted)
+                    .and_then(|no| verified_rows(job, no)),
             };
             (table.name, status)
         });

@@ -48,6 +48,17 @@ pub(super) fn verification_basis(
     }
 }
 
+/// Returns the row count that the final verification or a cutover has last confirmed.
+pub(super) fn verified_rows(job: &Job, table: TableNo) -> Option<u64> {
+    let totals = job.totals.get(table.0 as usize).filter(|it| it.verified)?;
+    let is_compared = job.is_followed() && !job.holds_copied_rows(table);
+    Some(if is_compared {
+        totals.rows_compared
+    } else {
+        totals.digest.rows
+    })
+}
+
 /// Returns the columns for which verification checks only whether values are NULL.
 pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
     let stored = table.held().into_iter();

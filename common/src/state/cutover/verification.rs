@@ -220,6 +220,7 @@ impl Job {
         for table in tables {
             let totals = &mut self.totals[table.0 as usize];
             (totals.unread, totals.verified, totals.written_since) = (1, false, false);
+            totals.rows_compared = 0;
             self.add_task(TaskKind::Compare {
                 table,
                 at: at.clone(),

@@ -58,11 +58,7 @@ impl Job {
                 // The table no longer exists on the source.
                 continue;
             }
-            // A backup does not sync a deferred table, so it holds exactly the rows that were read.
-            let is_as_read = self.spec.target.is_archive()
-                && self.spec.copies()
-                && self.plan.iter().any(|plan| plan.is_deferred(table));
-            if is_as_read || self.is_as_copied(table) || !(has_log || self.shares_table(table)) {
+            if self.holds_copied_rows(table) || !(has_log || self.shares_table(table)) {
                 self.add_table_verification(table, false);
                 continue;
             }
@@ -86,6 +82,15 @@ impl Job {
                 });
             }
         }
+    }
+
+    /// Returns whether the table should have the digest of its copy, even after CDC.
+    pub(crate) fn holds_copied_rows(&self, table: TableNo) -> bool {
+        // A backup does not sync a deferred table, so it holds exactly the rows that were read.
+        let is_as_read = self.spec.target.is_archive()
+            && self.spec.copies()
+            && self.plan.iter().any(|plan| plan.is_deferred(table));
+        is_as_read || self.is_as_copied(table)
     }
 
     /// Returns whether the source table is unchanged since it was copied, according to the server's
