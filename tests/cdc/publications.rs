@@ -4,6 +4,7 @@
 use serde_json::Value;
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{CommandOutput, Sterna, TestDir, short_wait};
 use test_support::servers::postgres::PgServer;
 use test_support::skip::report_skip;
@@ -275,16 +276,50 @@ async fn wait_for_replay(primary: &PgServer, standby: &PgServer) {
     .await;
 }
 
-/// The replay after a copy from a standby could overwrite rows that another writer adds meanwhile.
-async fn assert_append_is_refused(shop: &Shop, check: Sterna) {
-    shop.server.sql("copy", TWO_TABLES);
-    shop.server.sql("copy", "TRUNCATE item, note");
-    let refused = check.args(&["--target-mode", "append"]).run().await;
-    assert!(
-        refused.code == 8 && refused.stdout.contains("read from the primary"),
-        "{refused}"
-    );
-    shop.server.sql("copy", "DROP TABLE item, note");
+/// A transaction that is open during the copy must be replayed, and no other one: a table without a
+/// key, or with other writers, has no idempotent replay.
+async fn assert_exact_append(shop: &Shop, standby: &PgServer) {
+    let tables = "CREATE TABLE keyed (id int PRIMARY KEY); CREATE TABLE bag (id int); \
+        ALTER TABLE bag REPLICA IDENTITY FULL";
+    let insert =
+        |id: u32| format!("INSERT INTO keyed VALUES ({id}); INSERT INTO bag VALUES ({id})");
+    shop.sql(tables);
+    shop.server.sql("copy", tables);
+    shop.server.sql("copy", "INSERT INTO keyed VALUES (9)");
+    wait_for_replay(&shop.server, standby).await;
+    let (source, hold) = (follower_url(standby), FaultHold::new());
+    let clone = || {
+        Sterna::new(shop.dir.path(), &["clone", &source, &shop.target.url])
+            .args(&["--follow", "--state-dir", &shop.dir.file("state")])
+            .args(&["--publication", "feed", "--target-mode", "append"])
+            .args(&["-t", "keyed", "-t", "bag", "--progress", "plain"])
+    };
+    let fault = hold.at("worker-before-prepare");
+    let mut first = clone()
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &fault)
+        .spawn();
+    until("the slot", short_wait(), || async {
+        shop.sql("SELECT pg_log_standby_snapshot()");
+        let ready = "SELECT count(confirmed_flush_lsn) FROM pg_replication_slots";
+        (standby.sql("shop", ready) == "1").then_some(())
+    })
+    .await;
+    first.wait_output("fault point stalls", short_wait()).await;
+    first.kill().await;
+    shop.sql(&format!("BEGIN; {}; PREPARE TRANSACTION 'open'", insert(1)));
+    shop.sql(&insert(2));
+    shop.sql("INSERT INTO keyed VALUES (3); DELETE FROM keyed WHERE id = 3");
+    wait_for_replay(&shop.server, standby).await;
+    let mut second = clone().spawn();
+    second.wait_output("in sync", short_wait()).await;
+    shop.sql("COMMIT PREPARED 'open'");
+    until("the commit", short_wait(), || async {
+        let sums = "SELECT sum(id) || '/' || (SELECT sum(id) FROM bag) FROM keyed";
+        (shop.server.sql("copy", sums) == "12/3").then_some(())
+    })
+    .await;
+    second.kill().await;
 }
 
 /// Waits until the job has caught up, and meanwhile lets the standby finish creating its slot.
@@ -306,18 +341,14 @@ async fn a_standby_is_followed_but_not_cut_over() {
     shop.sql("CREATE PUBLICATION feed FOR ALL TABLES");
     let workload = shop.start_workload().await;
     let standby = shop.server.standby();
-    let keyless = shop.check(&standby, &["--publication", "feed"]).run().await;
-    assert!(remedies(&keyless).concat().contains("-x"), "{keyless}");
-    let check = || shop.check(&standby, &["--publication", "feed", "-x", "wl_dup"]);
+    let check = || shop.check(&standby, &["--publication", "feed"]);
     let refused = check().run().await;
     assert_eq!(refused.code, 8, "{refused}");
     standby.sql("shop", &remedies(&refused).join("\n"));
     check().ok().await;
-    assert_append_is_refused(&shop, check()).await;
 
     let cluster = Cluster::start(1, 1).await;
-    let options =
-        "[tables]\nexclude = [\"wl_dup\"]\n[follow]\nmode = \"live\"\npublication = \"feed\"";
+    let options = "[follow]\nmode = \"live\"\npublication = \"feed\"";
     let source = follower_url(&standby);
     let applying = cluster.apply(JOB, &source, &shop.target.url, options);
     applying.await.expect_ok();
@@ -355,9 +386,10 @@ async fn a_standby_is_followed_but_not_cut_over() {
     shop.sql("UPDATE item SET v = 3");
     wait_for_replay(&shop.server, &standby).await;
     complete(&cluster).await;
-    row_diff::assert_same(&shop.source, &shop.target, &["wl_dup"]).await;
+    row_diff::assert_same(&shop.source, &shop.target, &[]).await;
     let slots = "SELECT count(*) FROM pg_replication_slots";
     assert_eq!([shop.sql(slots), standby.sql("shop", slots)], ["0", "0"]);
+    Box::pin(assert_exact_append(&shop, &standby)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -10,14 +10,10 @@ use common::plan::{Plan, TablePlan, build_plan, unlogged_cascades};
 use common::schema::{CanonicalType, Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::Expression;
-use connector_base::shared::preflight::check_result_builders::{
-    check_not_run, format_name_list, with_fixes,
-};
-use connector_base::{Connector, Result};
+use connector_base::Connector;
+use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
-
-const SHARED_KEYS: &str = "shared-keys";
 
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
@@ -46,10 +42,7 @@ pub async fn check(
         Ok(plan) if plan.follow != FollowMode::Off => plan,
         _ => return Vec::new(),
     };
-    let shared = check_shared_keys(source, spec, &plan).await;
-    let shared =
-        shared.unwrap_or_else(|error| Some(check_not_run(SHARED_KEYS, CheckScope::Target, error)));
-    let mut checks = Vec::from_iter(shared);
+    let mut checks = Vec::new();
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
@@ -143,39 +136,6 @@ pub fn check_text_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
             .means("a child whose key differs from its parent's in case or accents misses them")
             .fix("-- give such rows the exact key of their parent")
     })
-}
-
-/// A standby's reads have no exact log position, so the replay after the copy overwrites rows by key.
-/// Empty tables are no exception, because another writer may start during the copy.
-async fn check_shared_keys(
-    source: &dyn Connector,
-    spec: &JobSpec,
-    plan: &Plan,
-) -> Result<Option<Check>> {
-    let names = list_tables(plan, |table| plan.is_shared(table));
-    // CDC from a standby requires a publication.
-    let Some(names) = names.filter(|_| spec.publication.is_some()) else {
-        return Ok(None);
-    };
-    let is_primary = source.signs().await?.upstream.is_empty();
-    if is_primary {
-        return Ok(None);
-    }
-    let found = format!(
-        "the source is a standby, and only their keys tell the job's rows from others in {names}"
-    );
-    let check = if spec.overwrite_active_target {
-        Check::warning(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
-            .fix("-- make sure that the source never uses the keys of other writers")
-    } else {
-        Check::failed(SHARED_KEYS, CheckScope::Target, Code::TargetNotEmpty, found)
-            .fix("-- read from the primary")
-            .fix("-- or, if the tables are empty and have no other writer, use --target-mode truncate")
-            .fix("-- or, if the source never uses other writers' keys, add --overwrite-active-target")
-    };
-    let impact = "a row that the source inserts or deletes during the copy replaces or deletes \
-         another writer's row with the same key";
-    Ok(Some(check.means(impact)))
 }
 
 fn filter_reads_long_values(table: &TablePlan) -> bool {

@@ -6,7 +6,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
-const HAZARDS: [&str; 15] = [
+const HAZARDS: &[&str] = &[
     "default-privileges",
     "deferred-tables",
     "extension-privileges",
@@ -16,7 +16,6 @@ const HAZARDS: [&str; 15] = [
     "owner-privileges",
     "row-security-lost",
     "scope",
-    "shared-keys",
     "target-only-children",
     "target-only-columns",
     "text-cascades",

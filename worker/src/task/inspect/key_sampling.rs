@@ -42,10 +42,23 @@ async fn with_heap_layout(
         && spec.copies()
         && table.schema.bytes_estimate >= spec.split_bytes_min
         && let Some(heap) = source.heap_layout(&table).await?
+        && !needs_own_snapshot(source, &table.schema, spec).await?
     {
         heap.attach_to(&mut table.key);
     }
     Ok(table)
+}
+
+/// Returns whether a table may have no key and is followed on a standby, which can tell the log
+/// position of a snapshot only to the session that takes it.
+async fn needs_own_snapshot(
+    source: &dyn Connector,
+    table: &TableSchema,
+    spec: &JobSpec,
+) -> Result<bool> {
+    let may_lack_key = table.change_key().is_empty() || spec.rule_of(table).is_some();
+    // CDC from a standby requires a publication.
+    Ok(may_lack_key && spec.publication.is_some() && !source.signs().await?.upstream.is_empty())
 }
 
 pub async fn sample_tables(

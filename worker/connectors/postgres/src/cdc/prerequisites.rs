@@ -126,7 +126,7 @@ pub async fn unmet_prerequisites(
             found.add(what, Some(replication::POOLER_REMEDY.to_owned()));
         }
         if session.server.in_recovery {
-            check_standby(session, tables, &mut found).await?;
+            standby::check_settings(session, &mut found).await?;
         }
         let relations = match options.defers_tables {
             true => leaf_relations(session, host, tables).await?,
@@ -173,22 +173,6 @@ pub fn standby_refusal(session: &PgSession, options: CaptureOptions<'_>) -> Opti
         (false, Some(_)) => Some("CDC requires a primary before PostgreSQL 16"),
         (_, None) => Some("CDC requires a primary"),
     }
-}
-
-/// Adds the prerequisites that only a standby has, if they are unmet, to `found`.
-pub async fn check_standby(
-    session: &mut PgSession,
-    tables: &[TableSchema],
-    found: &mut CdcBlockers,
-) -> Result<()> {
-    standby::check_settings(session, found).await?;
-    for table in tables {
-        if default_change_key(table).is_empty() {
-            let name = table.full_name();
-            found.add_for_table(&name, standby::keyless_table_problem(&name), None);
-        }
-    }
-    Ok(())
 }
 
 /// Adds the reasons why a DBA's publication would omit changes of the tables to `found`.

@@ -72,12 +72,6 @@ pub async fn set_up_replication(
     for (plan, source) in captured(&mut work.tables, &work.skipped).zip(schemas) {
         plan.source = source;
     }
-    // A transformation rule can remove the key that the source table has.
-    let is_keyless = |plan: &&TablePlan| session.server.in_recovery && plan.change_key().is_empty();
-    if let Some(plan) = captured(&work.tables, &work.skipped).find(is_keyless) {
-        let what = standby::keyless_table_problem(&plan.source.full_name());
-        return Err(Error::permanent(Code::LogUnusable, what));
-    }
     let result = create_publication_and_slot(host, &mut session, &name, &work).await;
     match result {
         Ok(start) => Ok(start),

@@ -59,10 +59,14 @@ pub async fn check_settings(session: &mut PgSession, found: &mut CdcBlockers) ->
     Ok(())
 }
 
-/// Describes why a table without a key cannot be replicated from a standby. Its changes are not
-/// idempotent, and its reads cannot tell which transactions they include.
-pub fn keyless_table_problem(table: &str) -> String {
-    format!("table {table} has no primary key, which CDC from a standby requires")
+/// Returns the error for a pinned read in an earlier snapshot, whose open transactions a standby
+/// cannot list afterwards.
+pub fn shared_snapshot_error(table: &str) -> Error {
+    let what = format!("the copy of table {table} was planned for a primary, not for a standby");
+    let mut error = Error::permanent(Code::LogUnusable, what);
+    let fix = "use the primary server in the source URL";
+    error.failure.fixes.push(fix.to_owned());
+    error
 }
 
 /// Returns the error for a replication slot that could not be created in time.

@@ -48,10 +48,10 @@ async fn check_standby(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     if let Some(why) = prerequisites::standby_refusal(&checker.session, options) {
         return Ok(checker.cdc_unavailable(name, found, why).fix(fix));
     }
-    let (tables, mut blockers) = (&checker.request.tables, CdcBlockers::default());
-    prerequisites::check_standby(&mut checker.session, tables, &mut blockers).await?;
+    let mut blockers = CdcBlockers::default();
+    standby::check_settings(&mut checker.session, &mut blockers).await?;
     if let Some(failure) = blockers.into_failure() {
-        let why = "CDC from a standby needs hot_standby_feedback and a key in every table";
+        let why = "CDC from a standby needs hot_standby_feedback";
         let check = checker.cdc_unavailable(name, failure.what, why);
         return Ok(with_fixes(check, failure.fixes));
     }

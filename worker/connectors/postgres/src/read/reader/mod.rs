@@ -23,6 +23,7 @@ use tokio::sync::mpsc;
 use super::bulk_read_client::{FillStatus, PgBulkConnection};
 use super::heap_layout::RewriteCheck;
 use super::range_condition::range_condition;
+use crate::cdc::standby;
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
 use crate::connection::copy_format::{binary_copy, column_codec};
 use crate::connection::quote::qualified;
@@ -106,7 +107,11 @@ struct CopyOutDecoder {
 impl PostgresReader {
     pub async fn open(host: &PgEndpoint, request: &ReadRequest) -> Result<PostgresReader> {
         if let Some(rows) = PgBulkConnection::open(host, Role::Source).await {
-            return PostgresReader::on_bulk(rows, host, request, false).await;
+            let reader = PostgresReader::on_bulk(rows, host, request, false).await?;
+            // A standby's snapshot takes several statements, for which the SQL driver is needed.
+            if !request.pinned || reader.snapshot.is_some() {
+                return Ok(reader);
+            }
         }
         let session = host.open(Role::Source, PgPurpose::Read).await?;
         PostgresReader::on_session(Box::new(session), host, request, false).await
@@ -137,6 +142,9 @@ impl PostgresReader {
         let mut snapshot = None;
         if request.pinned {
             snapshot = Some(copies.pin_snapshot(in_transaction).await?).filter(|it| !it.is_empty());
+            if in_transaction && snapshot.is_none() {
+                return Err(standby::shared_snapshot_error(&request.table.name));
+            }
         } else if request.counted && !in_transaction {
             copies.conn.defer(BEGIN_SNAPSHOT);
         }
@@ -169,11 +177,16 @@ impl PostgresReader {
         if request.form == CellForm::Canonical {
             session.run(RESET_MONEY_LOCALE).await?;
         }
-        if (request.pinned || request.counted) && !in_transaction {
+        let (mut snapshot, mut server_count) = (None, None);
+        if request.pinned && session.server.in_recovery {
+            if in_transaction {
+                return Err(standby::shared_snapshot_error(&request.table.name));
+            }
+            snapshot = Some(standby::begin_with_snapshot(&mut session, BEGIN_SNAPSHOT).await?);
+        } else if (request.pinned || request.counted) && !in_transaction {
             session.run(BEGIN_SNAPSHOT).await?;
         }
-        let (mut snapshot, mut server_count) = (None, None);
-        if request.pinned {
+        if request.pinned && snapshot.is_none() {
             snapshot = session.scalar(SNAPSHOT_QUERY).await?;
         }
         if request.counted {
