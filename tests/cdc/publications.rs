@@ -462,3 +462,29 @@ async fn a_rerun_of_clone_adds_tables_and_the_keys_that_reference_them() {
         assert_eq!(target.query_bool(keys).await, Ok(true), "{name}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_that_cannot_be_published_are_synced_at_each_switch() {
+    let Some(bin) = std::env::var_os("STERNA_TEST_POSTGRES_18") else {
+        return report_skip("STERNA_TEST_POSTGRES_18 is not set");
+    };
+    let shop = Shop::new(PgServer::start_with_binaries(bin.as_ref()));
+    let columns = "n int, twice int GENERATED ALWAYS AS (n * 2) VIRTUAL";
+    shop.sql(TWO_TABLES);
+    shop.sql(&format!(
+        "CREATE TABLE a ({columns}, PRIMARY KEY (n)); ALTER TABLE a REPLICA IDENTITY FULL; \
+         CREATE TABLE b ({columns}) PARTITION BY RANGE (n); CREATE TABLE c PARTITION OF b DEFAULT; \
+         INSERT INTO a VALUES (1); INSERT INTO b VALUES (1)"
+    ));
+    let cluster = Cluster::start(1, 1).await;
+    let options = "[follow]\nmode = \"live\"\n[cutover]\n";
+    let applying = cluster.apply(JOB, &shop.source.url, &shop.target.url, options);
+    applying.await.expect_ok();
+    until_status(&cluster, "catch-up", is_caught_up).await;
+    for (verb, active) in [("cutover", "shop"), ("reverse", "copy")] {
+        let updates = "UPDATE a SET n = n + 1; UPDATE b SET n = n + 1";
+        shop.server.sql(active, updates);
+        cluster.sterna(&[verb]).args(&CUTOVER[1..]).ok().await;
+    }
+    assert_eq!(shop.sql("SELECT a.twice + b.twice FROM a, b"), "12");
+}

@@ -4,6 +4,8 @@ use serde::{Deserialize, Serialize};
 
 /// The `native_options` of a partitioned table that has an unlogged table partition.
 pub const UNLOGGED_PARTITIONS: &str = "UNLOGGED PARTITIONS";
+/// The `native_options` of a table with [`LogGap::NoReplicaIdentity`], and of its partitioned tables.
+pub const NO_REPLICA_IDENTITY: &str = "NO REPLICA IDENTITY";
 
 /// Why the change log does not cover a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +14,9 @@ pub const UNLOGGED_PARTITIONS: &str = "UNLOGGED PARTITIONS";
 pub enum LogGap {
     /// The table, or one of the table partitions that are read through it, writes no WAL.
     Unlogged,
+    /// The table has or needs REPLICA IDENTITY FULL, which cannot cover its virtual generated column.
+    /// Publishing it would make the server reject updates.
+    NoReplicaIdentity,
     /// The storage engine keeps the changes of failed statements, or loses rows in a restart.
     NonTransactional,
     /// The log mixes history rows with current ones, or has only the table's statements.
@@ -25,6 +30,7 @@ impl LogGap {
     pub fn label(self) -> &'static str {
         match self {
             LogGap::Unlogged => "unlogged",
+            LogGap::NoReplicaIdentity => "unpublishable",
             LogGap::NonTransactional => "non-transactional",
             LogGap::SystemVersioned => "system-versioned",
             LogGap::Virtual => "virtual",

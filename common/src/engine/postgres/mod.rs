@@ -32,7 +32,7 @@ use super::{
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
-use crate::schema::log_gap::{LogGap, UNLOGGED_PARTITIONS};
+use crate::schema::log_gap::{LogGap, NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
@@ -448,7 +448,10 @@ impl Dialect for PostgresDialect {
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
         let is_unlogged = is_created_unlogged(table) && !self.is_partitioned(table);
-        (is_unlogged || table.native_options == UNLOGGED_PARTITIONS).then_some(LogGap::Unlogged)
+        if is_unlogged || table.native_options == UNLOGGED_PARTITIONS {
+            return Some(LogGap::Unlogged);
+        }
+        (table.native_options == NO_REPLICA_IDENTITY).then_some(LogGap::NoReplicaIdentity)
     }
 
     fn snapshot_cost(&self) -> &'static str {

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use self::normalize::{normalize_sql, same_name, same_names};
 use super::SchemaDifference;
 use crate::plan::TablePlan;
+use crate::schema::log_gap::NO_REPLICA_IDENTITY;
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
     EndpointFacts, Engine, ExistingObjects, SchemaObject, TableSchema, table_hierarchy,
@@ -150,7 +151,11 @@ fn compare_ddl(
             found.push(context.differs("definition", "", column_list(&left), column_list(&right)));
         }
     }
-    if normalize_sql(&planned.native_options) != normalize_sql(&other.native_options) {
+    // This mark follows from columns and keys, which are compared themselves.
+    let is_marked = planned.native_options == NO_REPLICA_IDENTITY
+        || other.native_options == NO_REPLICA_IDENTITY;
+    if !is_marked && normalize_sql(&planned.native_options) != normalize_sql(&other.native_options)
+    {
         let (left, right) = (planned.native_options.clone(), other.native_options.clone());
         found.push(context.differs("options", "", Some(left), Some(right)));
     }

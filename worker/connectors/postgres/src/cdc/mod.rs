@@ -566,6 +566,10 @@ impl PgChangeStream {
         let Some((at, plan)) = at.and_then(|at| Some((at, self.tables.get(at)?))) else {
             return self.resolve_unplanned(relation).await;
         };
+        // A DBA's publication may include a deferred table.
+        if !prerequisites::is_logged(&plan.source) {
+            return Ok(RelationMapping::Skipped);
+        }
         let (no, name) = (TableNo(at as u32), plan.source.full_name());
         if let Some(open) = self.transaction.as_ref().filter(|_| !self.keeps_history) {
             let omitted = self.poller.omitted_change(

@@ -6,7 +6,7 @@ mod native_ddl;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::schema::log_gap::UNLOGGED_PARTITIONS;
+use common::schema::log_gap::{NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
     PartialIndex, PartitionRole, TableSchema,
@@ -139,10 +139,29 @@ pub async fn read_tables(
         }
         columns.retain(|oid, _| parents.contains(oid));
     }
+    mark_unpublishable_tables(&relations, &mut found);
     if flatten {
         mark_unlogged_partitions(&relations, &mut found);
     }
     Ok(found)
+}
+
+/// Marks each table with a virtual generated column whose replica identity is not a key, and the
+/// partitioned tables through which it would be published. Both lists have parents first.
+fn mark_unpublishable_tables(relations: &[RelationRow], tables: &mut [CatalogTable]) {
+    let mut marked: BTreeSet<u32> = BTreeSet::new();
+    for (relation, CatalogTable { table, .. }) in relations.iter().zip(tables).rev() {
+        let mut generated = table.columns.iter().filter_map(|it| it.generated.as_ref());
+        let has_virtual = generated.any(|it| !it.stored);
+        let has_identity =
+            relation.identity == "i" || (relation.identity == "d" && !table.primary_key.is_empty());
+        if marked.contains(&relation.oid) || (has_virtual && !has_identity && !relation.root) {
+            NO_REPLICA_IDENTITY.clone_into(&mut table.native_options);
+            if relation.partition {
+                marked.extend(&relation.parents);
+            }
+        }
+    }
 }
 
 /// Marks the partitioned tables above each unlogged table partition. Both lists have parents first.

@@ -18,7 +18,8 @@ use std::time::Duration;
 use common::base::id::TableNo;
 use common::cdc::{LogOrder, Position};
 use common::plan::TablePlan;
-use common::schema::{CanonicalType, CellForm, PartitionRole};
+use common::schema::log_gap::LogGap;
+use common::schema::{CanonicalType, CellForm, Engine, PartitionRole};
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use serde::Deserialize;
@@ -399,11 +400,11 @@ fn detect_table_change(
     if seen.is_made || (seen.is_renamed && (tables_changed || !seen.is_published)) {
         return rows("the table was replaced by another table with the same name");
     }
-    if !seen.is_unlogged && !is_logged(&plan.source) {
-        return rows("the table is now logged");
-    }
-    if seen.is_unlogged && is_logged(&plan.source) {
-        return rows("the table or one of its table partitions is now unlogged");
+    let was_unlogged = Engine::Postgres.dialect().log_gap(&plan.source) == Some(LogGap::Unlogged);
+    match (was_unlogged, seen.is_unlogged) {
+        (true, false) => return rows("the table is now logged"),
+        (false, true) => return rows("the table or one of its table partitions is now unlogged"),
+        _ => {}
     }
     if !seen.is_published && seen.came.is_some() {
         return rows("a table partition was added, which this server version does not publish");
