@@ -488,3 +488,25 @@ async fn tables_that_cannot_be_published_are_synced_at_each_switch() {
     }
     assert_eq!(shop.sql("SELECT a.twice + b.twice FROM a, b"), "12");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_briefly_unlogged_table_is_synced() {
+    let shop = Shop::new(PgServer::start(&[]));
+    shop.sql(TWO_TABLES);
+    shop.sql("CREATE PUBLICATION \"Feed\" FOR ALL TABLES");
+    shop.follow_until_synced(&[]).await;
+    shop.sql("VACUUM FULL note");
+    shop.sql(
+        "TRUNCATE item; ALTER TABLE item SET UNLOGGED; INSERT INTO item VALUES (2, 2); \
+         ALTER TABLE item SET LOGGED",
+    );
+    // A needless sync would delete this row.
+    shop.server.sql("copy", "INSERT INTO note VALUES (9)");
+    let mut running = shop.follow(&[]).spawn();
+    until("the sync", short_wait(), || async {
+        (shop.server.sql("copy", "SELECT v FROM item") == "2").then_some(())
+    })
+    .await;
+    running.kill().await;
+    assert_eq!(shop.server.sql("copy", "SELECT max(id) FROM note"), "9");
+}

@@ -323,9 +323,13 @@ async fn check_external_publication(
         found.push(failure.what);
     }
     if found.is_empty() {
-        let found = format!(
+        let mut found = format!(
             "the user can create a replication slot, and publication {publication} includes all changes"
         );
+        if tables.iter().any(|table| table.member.is_some()) {
+            found
+                .push_str("; a brief row filter on an unlisted table partition cannot be detected");
+        }
         return Ok(checker.passed(name, found));
     }
     let why = "CDC needs REPLICATION and a publication with every change of the job's tables (if \

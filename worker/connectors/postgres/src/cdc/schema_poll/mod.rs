@@ -15,7 +15,7 @@ mod query;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use common::base::id::TableNo;
+use common::base::id::{Millis, TableNo};
 use common::cdc::{LogOrder, Position};
 use common::plan::TablePlan;
 use common::schema::log_gap::LogGap;
@@ -42,6 +42,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const POLL_DURATION_FACTOR: u32 = 30;
 /// Replaces [`POLL_INTERVAL`] where a cutover waits for the next poll.
 const ROW_CHANGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of rows among which one that predates a table rewrite is sought.
+const SAMPLED_ROWS: u32 = 1_000;
 
 /// The publication whose coverage of the job's tables is polled.
 pub enum PolledPublication {
@@ -83,6 +85,8 @@ struct DetectedTableChange {
     effect: DdlEffect,
     statement: String,
     reason: &'static str,
+    /// True if the definition is known to be unchanged, so that a table sync suffices.
+    only_lost_rows: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -107,6 +111,8 @@ struct PolledTable {
     is_unlogged: bool,
     /// True if the table may have been truncated on a server that does not publish TRUNCATE.
     may_have_new_file: bool,
+    /// See [`query::rewritten_relations`].
+    rewrites: Option<Vec<Option<String>>>,
     /// False if different rows may have shared a value of the planned change key.
     has_key: bool,
     /// True if a column was added after another was dropped. Like the next field, which reports a
@@ -213,14 +219,22 @@ impl SchemaPoller {
         let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
         let session = catalog.session().await?;
         let version = session.server.version_num;
+        let mut rewrites = "NULL::json".to_owned();
         let published = match &self.publication {
             PolledPublication::Unpolled => "true".to_owned(),
             PolledPublication::Own(name) => query::in_own_publication(name, version),
             PolledPublication::External(name) => {
+                rewrites = query::rewritten_relations();
                 query::in_external_publication(ExternalPublication::new(name, session), version)
             }
         };
-        let sql = query::poll_query(&self.host, followed, &self.state, &published, version);
+        let sql = query::poll_query(
+            &self.host,
+            followed,
+            &self.state,
+            (&published, &rewrites),
+            version,
+        );
         if !session.server.in_recovery {
             return query_as(session, &sql).await;
         }
@@ -265,19 +279,20 @@ impl SchemaPoller {
                 };
                 if !is_logged(&plan.source) {
                     // Only the definition matters, because the rows are synced when writes stop.
-                    seen.is_published = true;
+                    (seen.is_published, seen.rewrites) = (true, None);
                     (seen.may_have_new_file, seen.came, seen.now) = (false, None, None);
                 }
                 let before = self.state.partitions.get(&seen.no);
-                let mut found = self.detect_publication_gap(&seen);
-                if found.is_none() {
-                    found = detect_table_change(plan, &seen, tables_changed, before);
-                }
-                if found.is_none() {
-                    found = detect_type_change(plans, &seen);
-                }
+                let mut found = self
+                    .detect_publication_gap(&seen)
+                    .or_else(|| detect_table_change(plan, &seen, tables_changed, before))
+                    .or_else(|| detect_type_change(plans, &seen));
                 if found.is_none() {
                     found = detect_attached_rows(catalog, &seen).await?;
+                }
+                let only_lost_rows = found.is_none();
+                if only_lost_rows {
+                    found = detect_unlogged_period(catalog, &seen, &self.state.snapshot).await?;
                 }
                 detected.extend(found.map(|(effect, statement, why)| DetectedTableChange {
                     no: TableNo(seen.no),
@@ -285,6 +300,7 @@ impl SchemaPoller {
                     effect,
                     statement,
                     reason: why,
+                    only_lost_rows,
                 }));
                 known.partitions.extend(seen.now.map(|now| (seen.no, now)));
             }
@@ -366,8 +382,17 @@ impl SchemaPoller {
             parts.retain(|part| seen.insert(*part));
             parts.join(", ")
         };
+        // Only incremental backups use the time, and they have their own publication.
+        let evidence = if found.changes.iter().all(|change| change.only_lost_rows) {
+            DdlEvidence::Statement {
+                at: Millis::default(),
+                removes_tables: false,
+            }
+        } else {
+            DdlEvidence::Catalog
+        };
         Some(SchemaChangeEvent {
-            evidence: DdlEvidence::Catalog,
+            evidence,
             position: position::with_catalog_state(position.max(found.lsn), &found.state),
             tables: found.changes.iter().map(|change| change.no).collect(),
             new: Vec::new(),
@@ -506,6 +531,32 @@ async fn detect_attached_rows(
                 format!("table {name} was attached as a partition while it already contained rows");
             return Ok(Some((DdlEffect::Rows, statement, NOT_LOGGED)));
         }
+    }
+    Ok(None)
+}
+
+/// Returns a change if the table may have been unlogged since the poll that took `snapshot`. SET
+/// LOGGED writes every row anew, so one older row shows that the rewrite was VACUUM FULL or CLUSTER.
+async fn detect_unlogged_period(
+    catalog: &mut StreamCatalog,
+    seen: &PolledTable,
+    snapshot: &str,
+) -> Result<ChangeVerdict> {
+    let oldest = snapshot.split(':').next().unwrap_or_default();
+    let oldest = oldest.parse::<u64>().unwrap_or_default() & 0xffff_ffff;
+    for name in seen.rewrites.iter().flatten() {
+        if let Some(name) = name {
+            let sql = format!(
+                "SELECT 1::text FROM (SELECT age(xmin) FROM ONLY {name} LIMIT {SAMPLED_ROWS}) \
+                 r(age) WHERE r.age NOT BETWEEN 0 AND age('{oldest}'::xid) LIMIT 1"
+            );
+            if catalog.session().await?.scalar(&sql).await?.is_some() {
+                continue;
+            }
+        }
+        let statement = "the table was rewritten, as by SET UNLOGGED and SET LOGGED".to_owned();
+        let reason = "changes of an unlogged table are missing from the replication stream";
+        return Ok(Some((DdlEffect::Rows, statement, reason)));
     }
     Ok(None)
 }

@@ -61,14 +61,36 @@ pub fn in_external_publication(
     )
 }
 
+/// Returns an SQL expression for the relations of table `t` that may have been unlogged since the
+/// previous poll: a JSON array of their names, with null for those that the role cannot read.
+///
+/// The server refuses SET UNLOGGED only for a relation that a publication lists. SET LOGGED leaves no
+/// trace but new files for the relation and its indexes. TRUNCATE, which is published, does the same,
+/// but numbers them consecutively, whereas a rewrite uses the next number for a transient row type.
+pub fn rewritten_relations() -> String {
+    format!(
+        "(SELECT json_object_agg(r.no, r.names) FROM (SELECT h.no, json_agg(CASE WHEN \
+         has_table_privilege(h.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') THEN \
+         h.oid::regclass::text END) AS names FROM w, h JOIN pg_class c ON c.oid = h.oid WHERE \
+         h.relkind = 'r' AND h.relfilenode <> h.oid AND {} AND NOT EXISTS (SELECT FROM \
+         pg_publication_rel p WHERE p.prrelid = h.oid AND NOT {}) AND NOT EXISTS (SELECT FROM \
+         pg_class x WHERE x.oid = ANY (c.reltoastrelid || ARRAY(SELECT i.indexrelid FROM pg_index i \
+         WHERE i.indrelid = h.oid AND i.indisvalid)) AND (x.relfilenode::int8 = \
+         h.relfilenode::int8 + 1 OR NOT {})) GROUP BY h.no) r) -> t.no::text",
+        new("h.changed_by"),
+        new("p.xmin"),
+        new("x.xmin")
+    )
+}
+
 /// Returns the poll query. Even without tables it takes a snapshot, so that a table created now and
 /// added to the job later does not appear new to the next poll. `published` is the condition that
-/// table `t` is published.
+/// table `t` is published, and `rewrites` is [`rewritten_relations`] or NULL.
 pub fn poll_query<'a>(
     host: &PgEndpoint,
     plans: impl Iterator<Item = (u32, &'a TablePlan)>,
     known: &PolledCatalogState,
-    published: &str,
+    (published, rewrites): (&str, &str),
     version: ServerVersion,
 ) -> String {
     let list: Vec<String> = plans
@@ -102,7 +124,7 @@ pub fn poll_query<'a>(
          objects, (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
          coalesce(t.touched, false) AS is_touched, coalesce(t.renamed, false) AS is_renamed, coalesce(t.made, false) AS is_made, \
          coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, a.made_again, \
-         {may_have_new_file} AS may_have_new_file, \
+         {may_have_new_file} AS may_have_new_file, {rewrites} AS rewrites, \
          t.no IN (SELECT h.no FROM h WHERE h.relkind = 'r' AND h.relpersistence <> 'p') AS is_unlogged, \
          {has_key} AS has_key, a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
          coalesce(json_agg(json_build_array(b.attname, format_type(b.atttypid, b.atttypmod), b.attgenerated <> \
@@ -110,7 +132,7 @@ pub fn poll_query<'a>(
          b.attisdropped) END AS columns, y.types, l.before, l.now, l.came FROM t \
          LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no) o WHERE {all} \
          OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
-         NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged) AS tables",
+         NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged OR o.rewrites IS NOT NULL) AS tables",
         list.join(", ")
     )
 }
