@@ -20,6 +20,8 @@ const CHECK_NAME: &str = "deferred-tables";
 const NAMES_SHOWN_MAX: usize = 10;
 /// Assumed throughput of a final sync that rewrites few rows, including its verification.
 const SYNCED_BYTES_PER_MS: u64 = 10_000;
+/// Assumed rate at which a final sync rewrites rows that differ.
+const REWRITTEN_ROWS_PER_MS: u64 = 5;
 /// Assumed overhead of one table's tasks and sessions.
 const SYNC_PER_TABLE_MS: u64 = 100;
 
@@ -107,8 +109,18 @@ impl Plan {
             .collect()
     }
 
-    /// Estimates how much the final sync of `tables` adds to the write downtime.
+    /// Estimates how much the final sync of `tables` adds to the write downtime. Nothing shows how
+    /// many rows of a deferred table have changed, so all of them count.
     pub(crate) fn final_sync_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
+        let deferred = tables.iter().filter(|no| self.is_deferred(**no));
+        let rows: u64 = deferred
+            .map(|no| self.table(*no).source.rows_estimate)
+            .sum();
+        self.final_comparison_ms(tables) + rows / REWRITTEN_ROWS_PER_MS
+    }
+
+    /// Estimates the duration of a final sync of `tables` that finds no differences.
+    fn final_comparison_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
         let cost_ms = |no: &TableNo| {
             SYNC_PER_TABLE_MS + self.table(*no).source.bytes_estimate / SYNCED_BYTES_PER_MS
         };
@@ -138,7 +150,9 @@ impl Plan {
         }
         let cost_ms = self.final_sync_ms(tables);
         let found = format!(
-            "these tables are synced when writes stop, which adds about {} to a cutover: {}",
+            "these tables are synced when writes stop, which adds about {} to a cutover, or {} if \
+             many rows have changed: {}",
+            format_seconds(self.final_comparison_ms(tables)),
             format_seconds(cost_ms),
             names.join(", ")
         );
@@ -153,7 +167,7 @@ impl Plan {
                 .push_str("; refreshing the materialized views adds to that");
         }
         if cost_ms > spec.cutover.max_write_stop_ms {
-            check = check.fix("-- raise max_write_stop, or the cutover is likely to roll back");
+            check = check.fix("-- raise max_write_stop, or the cutover may roll back");
         }
         Some(check)
     }
