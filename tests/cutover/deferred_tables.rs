@@ -176,3 +176,19 @@ async fn virtual_tables_are_synced_into_a_file() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn inserts_may_omit_versioning_columns_on_another_engine() {
+    let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = lab.database(Kind::Mariadb, "period").await;
+    let table = "CREATE TABLE a (id int PRIMARY KEY, s timestamp(6) AS ROW START, e timestamp(6) AS \
+        ROW END, PERIOD FOR SYSTEM_TIME (s, e)) WITH SYSTEM VERSIONING";
+    source.exec(&[table, "INSERT INTO a (id) VALUES (1)"]).await;
+    let target = lab.database(Kind::Postgres, "period_copy").await;
+    lab.clone(&source, &target, &[]).ok().await;
+    target.exec(&["INSERT INTO a (id) VALUES (2)"]).await;
+    let is_current = target.query_bool("SELECT bool_and(s < e) FROM a").await;
+    assert_eq!(is_current, Ok(true));
+}

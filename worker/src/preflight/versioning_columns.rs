@@ -1,5 +1,5 @@
 //! Warns about the ROW START and ROW END columns of system-versioned tables, which no other engine
-//! fills.
+//! maintains.
 
 use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckScope};
@@ -21,7 +21,7 @@ pub fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
     let names = Vec::from_iter(tables.iter().filter(has_period).map(TableSchema::full_name));
     (!names.is_empty()).then(|| {
         let found = format!(
-            "the target does not fill the ROW START and ROW END columns of {}",
+            "the target does not maintain the ROW START and ROW END columns of {}",
             format_name_list(&names)
         );
         Check::warning(
@@ -30,7 +30,7 @@ pub fn check(spec: &JobSpec, tables: &[TableSchema]) -> Option<Check> {
             Code::CheckFound,
             found,
         )
-        .means("an INSERT that omits them fails there, and a cutover needs --no-reverse")
-        .fix("-- give these columns defaults on the target before applications write to it")
+        .means("they get defaults there, but an UPDATE keeps their values, and a cutover needs --no-reverse")
+        .fix("-- add a trigger on the target if applications read these columns")
     })
 }

@@ -34,7 +34,8 @@ use crate::engine::mapping::indexes_and_keys::ReferencingTables;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
-    CanonicalType, Column, EndpointFacts, Engine, ExistingObjects, Omission, TableSchema,
+    CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, ExistingObjects, Omission,
+    TableSchema,
 };
 use crate::spec::job::JobSpec;
 
@@ -148,8 +149,10 @@ pub fn prepare_canonical_read(
     let name = table.full_name();
     let rule = spec.rule_of(table);
     for column in &mut table.columns {
-        if from != to && column.generated.take().is_some() {
-            column.default = None;
+        if from != to
+            && let Some(generated) = column.generated.take()
+        {
+            column.default = versioning_default(&generated.expression, &column.canonical);
         }
         let is_stored = column
             .generated
@@ -178,6 +181,24 @@ pub fn prepare_canonical_read(
         }
     }
     notes
+}
+
+/// Returns the default that stands in for a system versioning column, which applications omit from
+/// their inserts. Such a column holds a time or a transaction ID.
+fn versioning_default(expression: &str, canonical: &CanonicalType) -> Option<ColumnDefault> {
+    let literal = match (expression, canonical) {
+        ("ROW START", &CanonicalType::Timestamp { fraction }) => {
+            return Some(ColumnDefault::CurrentTimestamp {
+                fraction,
+                on_update: false,
+            });
+        }
+        ("ROW END", CanonicalType::Timestamp { .. }) => "2038-01-19 03:14:07.999999",
+        ("ROW START", _) => "0",
+        ("ROW END", _) => "9223372036854775807",
+        _ => return None,
+    };
+    Some(ColumnDefault::Literal(literal.to_owned()))
 }
 
 /// Returns whether a table takes the definition of an existing one. Within one engine, it does only if
