@@ -39,6 +39,20 @@ async fn check_round_trip(engine: Engine, definitions: &[&str]) {
             // The comparison of both sides includes materialized views.
             old.exec(&["REFRESH MATERIALIZED VIEW total"]).await;
         }
+        if old.kind == Kind::Mariadb && verb == "reverse" {
+            old.exec(&["ALTER TABLE a MODIFY n bigint"]).await;
+            let engine = "SELECT engine FROM information_schema.tables JOIN \
+                information_schema.columns USING (table_schema, table_name) WHERE table_schema = \
+                DATABASE() AND table_name = 'a' AND data_type = 'bigint'";
+            let reloaded = until("the reload", secs(60), || async {
+                query_strings(source, engine).await.pop()
+            });
+            assert_eq!(reloaded.await, "Aria");
+            until("the end of the reload", secs(60), || async {
+                (fixture.run(&[verb, "--dry-run"]).await.code == 0).then_some(())
+            })
+            .await;
+        }
         if verb == "cutover" {
             fixture.run(&["verify"]).await.expect_ok();
             let dry_run = fixture.run(&[verb, "--dry-run"]).await;
@@ -162,7 +176,12 @@ async fn virtual_tables_are_synced_into_a_file() {
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     source
-        .exec(&["CREATE VIRTUAL TABLE found USING fts5(body)"])
+        .exec(&[
+            "CREATE VIRTUAL TABLE found USING fts5(body)",
+            "CREATE TABLE page (body text PRIMARY KEY NOT NULL)",
+            "CREATE TRIGGER indexes AFTER INSERT ON page \
+             BEGIN INSERT INTO found VALUES (new.body); END",
+        ])
         .await;
     let stop = "stop = { exec = ['true'] }\n";
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;

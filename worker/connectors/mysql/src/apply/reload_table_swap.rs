@@ -45,12 +45,19 @@ pub async fn swap_tables(
         let create = sql_builder::create_database_sql(&old_database_name(database, swap));
         ddl.run_ddl(&create).await?;
         let staging = table_name(database, &swap.beside.target);
-        if !table_exists(&mut ddl.session, database, &swap.beside).await? {
+        if storage_engine(&mut ddl.session, database, &swap.beside)
+            .await?
+            .is_none()
+        {
             continue;
         }
         drop_conflicting_constraints(ddl, database, swap).await?;
         let table = table_name(database, &swap.table.target);
-        if table_exists(&mut ddl.session, database, &swap.table).await? {
+        if let Some(engine) = storage_engine(&mut ddl.session, database, &swap.table).await? {
+            // Only reverse replication recreates objects, and only InnoDB keeps foreign keys.
+            if swap.recreated.is_some() && swap.table.target.foreign_keys.is_empty() {
+                restore_engine(ddl, &staging, &engine).await?;
+            }
             let schema = database_of(database, &swap.table.target);
             let name = &swap.table.target.name;
             for drop in cutover::drop_trigger_statements(&mut ddl.session, schema, name).await? {
@@ -75,6 +82,23 @@ pub async fn swap_tables(
             class: ErrorClass::Transient,
             ..error
         })
+}
+
+/// Gives a staging table the storage engine of the table that it replaces, unless its new definition
+/// rules that out. Reverse replication reloads such a table from its InnoDB copy.
+async fn restore_engine(ddl: &mut MysqlDdlSession, staging: &str, engine: &str) -> Result<()> {
+    // Other engines may keep their rows elsewhere, or not at all.
+    if !["Aria", "MEMORY", "MyISAM"].contains(&engine) {
+        return Ok(());
+    }
+    let sql = format!("ALTER TABLE {staging} ENGINE = {engine}");
+    match ddl.run_ddl(&sql).await {
+        Err(failed) if failed.number != 0 && failed.error.class == ErrorClass::Permanent => {
+            tracing::warn!(staging, engine, error = %failed.error, "a reloaded table keeps InnoDB");
+            Ok(())
+        }
+        altered => Ok(altered?),
+    }
 }
 
 /// Drops constraints of the job's leftover tables whose names would collide with those of the
@@ -242,17 +266,19 @@ fn old_table_name(index: usize) -> String {
     format!("sterna_old_{index}")
 }
 
-async fn table_exists(
+/// Returns the storage engine of a target table, or `None` if it does not exist.
+async fn storage_engine(
     session: &mut MysqlSession,
     database: &str,
     plan: &TablePlan,
-) -> Result<bool> {
+) -> Result<Option<String>> {
     let sql = format!(
-        "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {}",
+        "SELECT COALESCE(engine, 'InnoDB') FROM information_schema.tables \
+         WHERE table_schema = {} AND table_name = {}",
         text_literal(database_of(database, &plan.target)),
         text_literal(&plan.target.name)
     );
-    Ok(session.query_row(&sql).await?.is_some())
+    Ok(session.query_value(&sql).await?)
 }
 
 /// Drops all staging databases whose names start with the prefix `prefix`.
