@@ -143,3 +143,30 @@ async fn tables_outside_the_change_log_do_not_end_a_schedule() {
         .await;
     chain.assert_continues().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deferred_tables_are_restored_with_foreign_keys_and_after_set_logged() {
+    let tables = [
+        "CREATE TABLE a (id int PRIMARY KEY)",
+        "CREATE UNLOGGED TABLE cache (id int PRIMARY KEY REFERENCES a ON DELETE CASCADE)",
+        "INSERT INTO a VALUES (1), (2); INSERT INTO cache TABLE a",
+    ];
+    let chain = ChainFixture::new(Kind::Postgres, &tables).await;
+    let source = &chain.source;
+    chain.create(HOURLY).ok().await;
+    source.exec(&["DELETE FROM a WHERE id = 1"]).await;
+    let moment = chain.moment().await;
+    for change in [
+        "INSERT INTO a VALUES (3); INSERT INTO cache VALUES (3)",
+        "ALTER TABLE cache SET LOGGED; DELETE FROM a WHERE id = 2",
+    ] {
+        source.exec(&[change]).await;
+        chain.create(HOURLY).ok().await;
+        assert_eq!(dump(&chain.restore(&[]).await.1), dump(source), "{change}");
+    }
+    // The copy of the child is older than the deletion of its parent.
+    let (restore, restored) = chain.restore(&["--to-time", &moment]).await;
+    restore.expect_ok();
+    let is_valid = "SELECT convalidated FROM pg_constraint WHERE contype = 'f'";
+    assert_eq!(restored.query_bool(is_valid).await, Ok(false));
+}
