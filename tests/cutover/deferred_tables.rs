@@ -176,21 +176,23 @@ async fn virtual_tables_are_synced_into_a_file() {
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     source
-        .exec(&[
-            "CREATE VIRTUAL TABLE found USING fts5(body)",
-            "CREATE TABLE page (body text PRIMARY KEY NOT NULL)",
-            "CREATE TRIGGER indexes AFTER INSERT ON page \
-             BEGIN INSERT INTO found VALUES (new.body); END",
-        ])
+        .exec(&["CREATE VIRTUAL TABLE found USING fts5(body)", "CREATE TABLE page (body text PRIMARY KEY NOT NULL)",
+            "CREATE TRIGGER indexes AFTER INSERT ON page BEGIN INSERT INTO found VALUES (new.body); END"])
         .await;
     let stop = "stop = { exec = ['true'] }\n";
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
-    source.exec(&["INSERT INTO found VALUES ('late')"]).await;
+    source.exec(&["INSERT INTO page VALUES ('late')"]).await;
     fixture.switch("cutover").await;
     assert_eq!(
         query_strings(target, "SELECT body FROM found('late')").await,
         ["late"]
     );
+    target.exec(&["INSERT INTO page VALUES ('later')"]).await;
+    fixture.switch("reverse").await;
+    for table in ["page", "found"] {
+        let sql = format!("SELECT body FROM {table} ORDER BY 1");
+        assert_eq!(query_strings(source, &sql).await, ["late", "later"]);
+    }
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);

@@ -26,15 +26,13 @@ pub use super::reload_table_swap::{drop_staging_tables, use_staging_tables};
 use super::table_applier::SqliteTableApplier;
 use super::update_target::SqliteUpdateTarget;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
-use crate::connection::session::{OpenMode, SqliteSession};
+use crate::connection::session::{OpenMode, SqliteSession, args};
 use crate::cutover::write_block_and_sequences;
 use crate::load::{metadata_tables, trigger_suppression};
 
 /// Opens an applier session without modifying the database.
 pub async fn open_applier(path: &Path, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-    let mut session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
-    let tables = work.tables.iter().map(|plan| plan.target.name.as_str());
-    trigger_suppression::suppress_triggers(&mut session, &tables.collect::<Vec<_>>()).await?;
+    let session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
     let shapes = work.tables.iter().map(SqliteTableApplier::new).collect();
     Ok(Box::new(SqliteApplier {
         path: path.to_owned(),
@@ -43,6 +41,8 @@ pub async fn open_applier(path: &Path, work: ApplierRequest) -> Result<Box<dyn T
         wide_appliers: BTreeMap::new(),
         postponed: PendingInserts::default(),
         session,
+        schema_version: None,
+        has_committed: false,
         bypasses_block: false,
         in_transaction: false,
         has_failed: false,
@@ -59,6 +59,10 @@ struct SqliteApplier {
     wide_appliers: BTreeMap<TableNo, SqliteTableApplier>,
     postponed: PendingInserts,
     session: SqliteSession,
+    /// The schema version for which the last transaction suppressed triggers.
+    schema_version: Option<i64>,
+    /// Whether that transaction committed, and so kept its temporary triggers.
+    has_committed: bool,
     /// Whether the open transaction bypasses a write block.
     bypasses_block: bool,
     /// Whether a write transaction is open.
@@ -82,6 +86,7 @@ impl SqliteApplier {
             self.in_transaction = true;
             self.wide_appliers.clear();
             self.postponed.end_transaction();
+            self.suppress_triggers().await?;
             // A write block may have been installed since the last transaction.
             self.bypasses_block =
                 write_block_and_sequences::begin_bypass(&mut self.session).await?;
@@ -89,11 +94,24 @@ impl SqliteApplier {
         Ok(())
     }
 
+    /// A cutover creates and drops triggers of every kind while the applier is open.
+    async fn suppress_triggers(&mut self) -> Result<()> {
+        let sql = "PRAGMA schema_version";
+        let version = self.session.query_i64(sql, args([])).await?;
+        if std::mem::take(&mut self.has_committed) && version == self.schema_version {
+            return Ok(());
+        }
+        self.schema_version = version;
+        let tables = Vec::from_iter(self.work.tables.iter().map(|it| it.target.name.as_str()));
+        trigger_suppression::suppress_triggers(&mut self.session, &tables).await
+    }
+
     async fn commit_transaction(&mut self) -> Result<()> {
         if self.bypasses_block {
             write_block_and_sequences::end_bypass(&mut self.session).await?;
         }
         self.session.commit().await?;
+        self.has_committed = true;
         self.in_transaction = false;
         Ok(())
     }

@@ -258,6 +258,13 @@ impl SqliteSession {
         }
     }
 
+    /// Returns false after [`SqliteSession::disable_triggers`].
+    pub(crate) async fn fires_triggers(&mut self) -> Result<bool> {
+        let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER;
+        let on = self.call(move |conn| conn.db_config(switch)).await?;
+        on.map_err(|error| self.context.error("reading the trigger setting", &error))
+    }
+
     /// Runs one statement without a timeout and returns the number of changed rows.
     pub async fn run(&mut self, sql: &str, args: SqliteParams) -> Result<u64> {
         let text = sql.to_owned();

@@ -369,7 +369,7 @@ async fn object_type(session: &mut SqliteSession, name: &str) -> Result<Option<S
 }
 
 /// Checks that an existing table can receive the rows: it must have their columns and require no
-/// others, and it must be possible to disable its triggers.
+/// others. Suppresses its triggers.
 async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
     let sql = "SELECT name, (\"notnull\" OR pk) AND dflt_value IS NULL FROM pragma_table_xinfo(?) WHERE hidden = 0";
     let (mut existing, mut required) = (Vec::new(), Vec::new());
