@@ -57,11 +57,12 @@ pub async fn ensure_absent_from_target(
     if names.is_empty() {
         return Ok(());
     }
+    let copies = names_of_copies(&plan, &names);
     let states = target.writable()?.occupied(&names).await?;
     let existing: Vec<String> = { names.iter().zip(states) }
-        .filter(|(_, state)| match state {
+        .filter(|(name, state)| match state {
             TargetTableState::Absent => false,
-            _ if adopts => true,
+            _ if adopts && !copies.contains(*name) => true,
             TargetTableState::Empty => spec.has_added_tables,
             TargetTableState::HoldsRows => spec.has_added_tables || keeps_rows,
         })
@@ -77,8 +78,29 @@ pub async fn ensure_absent_from_target(
     let mut error = Error::permanent(Code::TargetNotEmpty, what);
     let fix = "drop or rename these tables on the target, and then reload them";
     error.failure.fixes.push(fix.to_owned());
-    error.failure.table = existing.first().filter(|_| adopts).cloned();
+    error.failure.table = existing
+        .first()
+        .filter(|_| adopts && copies.is_empty())
+        .cloned();
     Err(error)
+}
+
+/// Returns the `names` under which the target finds the job's copy of another source table, as after
+/// a rename that changes only case. Such a copy must not be adopted.
+fn names_of_copies(plan: &Plan, names: &[TableRef]) -> BTreeSet<TableRef> {
+    let rules = &plan.target.engine.facts().names;
+    let folded = |it: &TableRef| {
+        (
+            it.schema.clone(),
+            rules.folded_table(&it.name, plan.target.folds_names),
+        )
+    };
+    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| folded(&it.target.place())));
+    names
+        .iter()
+        .filter(|it| planned.contains(&folded(it)))
+        .cloned()
+        .collect()
 }
 
 /// Fails if reloading `tables` would replace a table that is partitioned only on the target.
