@@ -152,12 +152,16 @@ impl SqliteConnector {
         let mut session = self.open_source().await?;
         let marker = source_write_detection::change_marker(&self.path).await?;
         let facts = read_endpoint_facts(&mut session).await?;
+        // A listed table may be dropped before it is sampled. Without a WAL, a snapshot would block writers.
+        if session.is_wal_mode().await? {
+            session.begin_snapshot().await?;
+        }
         let mut tables = inspection::read_tables(&mut session).await?;
         let bytes = file_bytes(&mut session).await?;
         // Skip excluded tables, which may be unreadable because of an application-defined
         // collation.
-        let chosen = |table: &&mut TableSchema| !spec.select(&[&table.name]).0.is_empty();
-        for table in tables.iter_mut().filter(chosen) {
+        let chosen = spec.choose(facts.engine, &tables);
+        for table in tables.iter_mut().filter(|it| chosen.contains(&it.name)) {
             let (rows, bytes) = key_sampling::estimate_size(&mut session, table, bytes).await?;
             table.rows_estimate = rows;
             table.bytes_estimate = bytes;
