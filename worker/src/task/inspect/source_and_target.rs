@@ -75,7 +75,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
     let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
-    let (notes, sampled) = try_join_prioritized(
+    let ((mut passed, notes), sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
     )
@@ -88,8 +88,9 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     let checking = preflight::check_catalog(&*source, &*target, spec, &mut catalog);
     let checks = Box::pin(checking).await;
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
-    catalog.notes.extend(preflight::warning_notes(&checks));
     catalog.notes.extend(hazard_notes::from_checks(&checks));
+    passed.extend(checks);
+    catalog.notes.extend(preflight::warning_notes(&passed));
     if let Some(backup) = catalog
         .target
         .archive
@@ -346,23 +347,22 @@ impl InspectedPair {
         preflight::before_job((source, from), (target, to), spec, tables, objects).await
     }
 
-    /// Fails if a preflight check does, and otherwise returns the job's notes about the warnings.
+    /// Fails if a preflight check does, and otherwise returns the checks and the notes about hazards.
     async fn require_checks(
         &self,
         source: &dyn Connector,
         target: &dyn Connector,
         spec: &JobSpec,
-    ) -> Result<Vec<String>> {
+    ) -> Result<(Vec<Check>, Vec<String>)> {
         let mut checks = Box::pin(self.run_checks(source, target, spec)).await;
         preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
-        let mut notes = preflight::warning_notes(&checks);
+        let passed = checks.clone();
         // Only an append expects an application to use the target tables meanwhile.
         if spec.purpose.is_migration() && spec.shares_tables() {
             let engine = self.target.engine;
             checks.extend(preflight::lock_waits::check_existing_tables(target, engine, spec).await);
         }
-        notes.extend(hazard_notes::from_checks(&checks));
-        Ok(notes)
+        Ok((passed, hazard_notes::from_checks(&checks)))
     }
 
     /// Runs the preflight checks that scan source rows. See [`Connector::check_rows`].
