@@ -38,7 +38,8 @@ async fn adoption_completes_an_unfinished_target() {
         .exec(&[
             "CREATE INDEX renamed ON bill (v)",
             "CREATE INDEX own ON bill (v, id)",
-            "INSERT INTO bill VALUES (1), (1)",
+            "INSERT INTO bill VALUES (1), (1), (2)",
+            "INSERT INTO bill VALUES (2, 7)",
         ])
         .await;
     source.exec(&dumped).await;
@@ -52,7 +53,8 @@ async fn adoption_completes_an_unfinished_target() {
             "ALTER TABLE visit ADD PRIMARY KEY (id)",
             "CREATE INDEX by_count ON total (n)",
             "INSERT INTO payer VALUES (1, 1)",
-            "INSERT INTO bill VALUES (1, 1, 'glad')",
+            "INSERT INTO bill VALUES (1, 1, 'glad'), (2, NULL, NULL)",
+            "ALTER TABLE bill ADD CONSTRAINT small CHECK (v < 5)",
             "ALTER TABLE bill ENABLE ROW LEVEL SECURITY",
             "CREATE POLICY mine ON bill USING (v = 1)",
         ])
@@ -63,6 +65,7 @@ async fn adoption_completes_an_unfinished_target() {
         &target,
         &[
             "relrowsecurity FROM pg_class WHERE relname = 'bill'",
+            "count(*) = 2 FROM pg_constraint WHERE conname IN ('small', 'bill_pkey')",
             "count(*) = 1 FROM pg_constraint WHERE contype = 'f' AND convalidated",
         ],
     )
@@ -73,7 +76,7 @@ async fn adoption_completes_an_unfinished_target() {
         &[
             "count(*) = 5 FROM pg_indexes WHERE tablename IN ('bill', 'total')",
             "count(*) = 1 FROM pg_policy",
-            "n = 1 FROM total",
+            "n = 2 FROM total",
             "count(*) = 2 FROM pg_indexes WHERE tablename LIKE 'visit%'",
         ],
     )

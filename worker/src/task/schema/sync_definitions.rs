@@ -8,13 +8,16 @@ use std::slice::from_ref;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
+use common::base::limits::BATCH_TABLES_MAX;
 use common::cdc::{DriftMode, StaleCause};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::protocol::table_sync::SyncMode;
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
-use common::schema::{CellForm, ExistingObjects, ObjectStage, TableSchema};
+use common::schema::{
+    CellForm, ExistingObjects, ObjectStage, PartitionRole, SchemaObject, TableSchema,
+};
 use common::verify::{SchemaDifference, schema_diff};
 use connector_base::{Error, Result, Role, TargetTableState};
 
@@ -23,6 +26,9 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
 use crate::task::cdc::{enum_values_changed, start_position};
 use crate::task::verify::schema_check;
+
+/// A table with the differences between its planned and its actual target definition.
+type ComparedTable = (TableNo, Vec<SchemaDifference>);
 
 /// Creates what the rows need: enum values, tables and primary keys. Returns the tables that must be
 /// reloaded, because their target definitions cannot hold the rows.
@@ -50,23 +56,19 @@ pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BT
     Box::pin(create_tables(ctx, absent)).await?;
     // The other tables stay readable until the sync's safeguards have passed.
     Box::pin(enable_row_security(ctx, &empty)).await?;
-    for (no, found) in compare_with_target(ctx, &tables).await? {
-        if found.iter().any(|it| needs_reload(ctx, no, it)) {
-            outdated.insert(no);
-        } else if plan.target.engine.facts().keys.after_rows && lacks(&found, "primary_key", "") {
-            run_ddl(
-                ctx,
-                TaskKind::Key { table: no },
-                vec![plan.table(no).definitions()],
-            )
-            .await?;
-        }
-    }
+    let mut compared = compare_with_target(ctx, &tables).await?;
+    compared.retain(|(no, found)| {
+        let is_altered = found.iter().any(|it| needs_reload(ctx, *no, it));
+        outdated.extend(is_altered.then_some(*no));
+        !is_altered
+    });
+    // Rows that violate a key are deleted under the sync's safeguards, and `finish` then adds the key.
+    let _rejected = Box::pin(create_primary_keys(ctx, &compared)).await?;
     outdated.retain(|_| spec.makes_tables() || spec.mirrors_schema());
     Ok(outdated)
 }
 
-/// Creates the row-level security, indexes and foreign keys that the target lacks. The tables must be
+/// Creates the row-level security, indexes and constraints that the target lacks. The tables must be
 /// consistent.
 pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()> {
     let tables = whole_tables(ctx, tables);
@@ -74,7 +76,18 @@ pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()>
         return Ok(());
     }
     Box::pin(enable_row_security(ctx, &tables)).await?;
-    let incomplete = Box::pin(find_missing_keys(ctx, &tables)).await?;
+    // The foreign keys of other tables may have waited for a synced one.
+    let checkpoint = schema_check::load_checkpoint(ctx).await?;
+    let mut replicated = BTreeSet::from_iter((0..ctx.plan()?.tables.len() as u32).map(TableNo));
+    replicated.retain(|no| !checkpoint.apart.aside.contains_key(no));
+    let mut compared = compare_with_target(ctx, &whole_tables(ctx, &replicated)).await?;
+    let incomplete = Box::pin(find_missing_keys(ctx, &tables, &compared)).await?;
+    compared.retain(|(no, _)| tables.binary_search(no).is_ok());
+    if let Some(rejected) = Box::pin(create_primary_keys(ctx, &compared)).await? {
+        return Err(rejected);
+    }
+    let lost = Box::pin(schema_check::find_lost_checks(ctx, &checkpoint)).await?;
+    Box::pin(create_checks(ctx, &tables, &lost)).await?;
     match Box::pin(create_keys(ctx, incomplete)).await {
         // An index of the active side's own must not end reverse replication.
         Err(error) if error.class == ErrorClass::Permanent && ctx.job.spec.reverse.is_some() => {
@@ -141,10 +154,7 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
 
 /// Compares the target's definitions with the plan. Omits tables that the user has partitioned, whose
 /// keys must differ.
-async fn compare_with_target(
-    ctx: &TaskContext,
-    tables: &[TableNo],
-) -> Result<Vec<(TableNo, Vec<SchemaDifference>)>> {
+async fn compare_with_target(ctx: &TaskContext, tables: &[TableNo]) -> Result<Vec<ComparedTable>> {
     if tables.is_empty() {
         return Ok(Vec::new());
     }
@@ -256,15 +266,13 @@ async fn enable_row_security(ctx: &TaskContext, tables: &[TableNo]) -> Result<()
         target.inspect(Role::Source, spec).await?.objects,
     ];
     let [wanted, existing] = objects.map(|it| AccessLimits::default().with_row_security(&it, spec));
-    let (lexis, mut statements) = (&plan.target.engine.facts().lexis, Vec::new());
+    let mut statements = Vec::new();
     for table in tables.iter().map(|no| plan.table(*no)) {
         if wanted.has_row_security(&table.source)
             && !existing.has_row_security(&table.target)
             && !table.has_filter()
         {
-            let parts = table.target.schema.iter().chain([&table.target.name]);
-            let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
-            let sql = format!("ALTER TABLE {name} ENABLE ROW LEVEL SECURITY");
+            let sql = alter_table_sql(plan, table, "ENABLE ROW LEVEL SECURITY");
             let mut object = AccessRule::new(AccessKind::Privilege, "", "", sql).to_object();
             object.optional = false;
             statements.push(object);
@@ -277,25 +285,127 @@ async fn enable_row_security(ctx: &TaskContext, tables: &[TableNo]) -> Result<()
     Ok(())
 }
 
+fn alter_table_sql(plan: &Plan, table: &TablePlan, action: &str) -> String {
+    let lexis = &plan.target.engine.facts().lexis;
+    let parts = table.target.schema.iter().chain([&table.target.name]);
+    let name = Vec::from_iter(parts.map(|part| lexis.quoted(part))).join(".");
+    format!("ALTER TABLE {name} {action}")
+}
+
+/// Adds the `lost` CHECK constraints of `tables`, unless the source has changed them. Completion and
+/// cutover name those that remain missing.
+async fn create_checks(
+    ctx: &TaskContext,
+    tables: &[TableNo],
+    lost: &[SchemaDifference],
+) -> Result<()> {
+    let plan = ctx.plan()?;
+    let facts = plan.target.engine.facts();
+    if lost.is_empty() || facts.is_file {
+        return Ok(());
+    }
+    let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
+    let current = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), &it.checks)));
+    let lost = BTreeSet::from_iter(
+        lost.iter()
+            .map(|it| (it.object.clone(), it.expected.clone())),
+    );
+    let mut tables = Vec::from_iter(tables.iter().map(|no| plan.table(*no)));
+    // Table partitions inherit the constraints of their root.
+    tables.sort_by_key(|it| it.target.member != Some(PartitionRole::Root));
+    let mut objects = Vec::new();
+    for table in tables {
+        let name = table.source.full_name();
+        // The constraint would also restrict other tenants or child tables.
+        let affects_others = table.has_filter()
+            || table
+                .source
+                .native_ddl
+                .iter()
+                .any(|it| it.contains("NO INHERIT"));
+        if affects_others || current.get(&name) != Some(&&table.source.checks) {
+            continue;
+        }
+        for check in &table.target.checks {
+            if !lost.contains(&(name.clone(), Some(check.expression.clone()))) {
+                continue;
+            }
+            let label = match check.name.as_str() {
+                "" => String::new(),
+                label => format!("CONSTRAINT {} ", facts.lexis.quoted(label)),
+            };
+            let action = format!("ADD {label}CHECK ({})", check.expression);
+            objects.push(SchemaObject {
+                kind: "check".to_owned(),
+                name: format!("{} of {name}", check.name),
+                stage: ObjectStage::AfterData,
+                statements: vec![alter_table_sql(plan, table, &action)],
+                undo: Vec::new(),
+                optional: true,
+                needs: Vec::new(),
+            });
+        }
+    }
+    ctx.run_ddl_with(TaskKind::Objects, Vec::new(), objects)
+        .await
+        .map(drop)
+}
+
+/// Adds the missing primary keys. Returns the error for the last key that the target has rejected.
+async fn create_primary_keys(
+    ctx: &TaskContext,
+    compared: &[ComparedTable],
+) -> Result<Option<Error>> {
+    let (plan, mut rejected) = (ctx.plan()?, None);
+    if !plan.target.engine.facts().keys.after_rows {
+        return Ok(None);
+    }
+    let mut tables = without_primary_key(compared);
+    // The connector handles duplicates and keys from a table's own definition only for a single table.
+    for size in [BATCH_TABLES_MAX, 1] {
+        rejected = None;
+        for batch in tables.chunks(size) {
+            let kinds = vec![TaskKind::Key { table: TableNo(0) }; batch.len()];
+            let request = Vec::from_iter(batch.iter().map(|no| plan.table(*no).definitions()));
+            match run_ddl(ctx, kinds, request).await {
+                Err(error) if error.class == ErrorClass::Permanent => rejected = Some(error),
+                result => result?,
+            }
+        }
+        if size == 1 || tables.len() <= 1 {
+            break;
+        }
+        tables = without_primary_key(&compare_with_target(ctx, &tables).await?);
+    }
+    Ok(rejected)
+}
+
+fn without_primary_key(compared: &[ComparedTable]) -> Vec<TableNo> {
+    let lacking = compared
+        .iter()
+        .filter(|(_, found)| lacks(found, "primary_key", ""));
+    lacking.map(|(no, _)| *no).collect()
+}
+
 /// Returns the incomplete tables, each with only the planned indexes and foreign keys that the target
 /// lacks and the source still has.
-async fn find_missing_keys(ctx: &TaskContext, tables: &[TableNo]) -> Result<Vec<TablePlan>> {
+async fn find_missing_keys(
+    ctx: &TaskContext,
+    tables: &[TableNo],
+    compared: &[ComparedTable],
+) -> Result<Vec<TablePlan>> {
     let (plan, mut incomplete) = (ctx.plan()?, Vec::new());
-    // The foreign keys of other tables may have waited for a synced one.
-    let suspended = schema_check::load_checkpoint(ctx).await?.apart.aside;
-    let all = (0..plan.tables.len() as u32).map(TableNo);
-    let replicated = whole_tables(ctx, &all.filter(|no| !suspended.contains_key(no)).collect());
     let postponed = plan.tables_with_postponed_keys();
-    for (no, found) in compare_with_target(ctx, &replicated).await? {
-        let is_synced = tables.binary_search(&no).is_ok();
-        let mut table = plan.table(no).definitions();
+    for (no, found) in compared {
+        let is_synced = tables.binary_search(no).is_ok();
+        let mut table = plan.table(*no).definitions();
         let target = &mut table.target;
         target
             .indexes
-            .retain(|it| is_synced && lacks(&found, "index", &it.name));
+            .retain(|it| is_synced && lacks(found, "index", &it.name));
         target
             .foreign_keys
-            .retain(|it| !postponed.contains(&no) && lacks(&found, "foreign_key", &it.name));
+            .retain(|it| !postponed.contains(no) && lacks(found, "foreign_key", &it.name));
         target.auto_increment = None;
         if !key_names(target).is_empty() {
             incomplete.push(table);
@@ -323,14 +433,14 @@ fn key_names(table: &TableSchema) -> BTreeSet<String> {
 
 async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
     let (plan, table) = (ctx.plan()?, TableNo(0));
-    for (at, own) in tables.iter().enumerate() {
-        let mut request = vec![own.clone()];
-        if at + 1 == tables.len() {
+    for (at, batch) in tables.chunks(BATCH_TABLES_MAX).enumerate() {
+        let mut request = batch.to_vec();
+        if (at + 1) * BATCH_TABLES_MAX >= tables.len() {
             // The indexes of table partitions are attached once all of them exist.
             let members = plan.tables.iter().filter(|it| it.target.member.is_some());
             request.extend(members.map(TablePlan::definitions));
         }
-        run_ddl(ctx, TaskKind::Index { table }, request).await?;
+        run_ddl(ctx, vec![TaskKind::Index { table }; batch.len()], request).await?;
     }
     tables.retain(|it| !it.target.foreign_keys.is_empty());
     // Added tables are not yet at the position of the tables that they reference.
@@ -343,12 +453,12 @@ async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()
     Ok(())
 }
 
-/// Runs DDL for the first of `tables`. Only batches can follow each other within one task.
-async fn run_ddl(ctx: &TaskContext, kind: TaskKind, tables: Vec<TablePlan>) -> Result<()> {
+/// Runs `kinds` for the leading `tables`. Only batches can follow each other within one task.
+async fn run_ddl(ctx: &TaskContext, kinds: Vec<TaskKind>, tables: Vec<TablePlan>) -> Result<()> {
     let objects = create_indexes::index_objects(ctx).await?;
     Box::pin(table_ddl::run(
         ctx,
-        &TaskKind::Batch(vec![kind]),
+        &TaskKind::Batch(kinds),
         tables,
         objects,
     ))

@@ -297,13 +297,14 @@ async fn compare_with_plan(
     Ok((Cow::Owned(now), changed))
 }
 
-/// Returns the CHECK constraints that a resynced or adopted target lacks, which no sync creates.
-async fn find_lost_checks(
+/// Returns the CHECK constraints that a resynced or adopted target lacks.
+pub async fn find_lost_checks(
     ctx: &TaskContext,
     checkpoint: &Checkpoint,
 ) -> Result<Vec<SchemaDifference>> {
     let (plan, spec, mut lost) = (ctx.plan()?, &ctx.job.spec, Vec::new());
     if checkpoint.resynced.is_none()
+        || plan.tables.iter().all(|it| it.target.checks.is_empty())
         || !is_same_dialect(plan)
         || !(spec.makes_tables() || spec.adopt)
     {

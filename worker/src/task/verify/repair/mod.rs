@@ -4,6 +4,7 @@
 //! after the job's sync.
 
 pub mod cdc_route;
+mod duplicate_keys;
 pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;

@@ -16,8 +16,8 @@ use common::verify::{DifferenceCounts, DifferenceKind, RangeResult};
 use connector_base::{Error, Result};
 
 use super::row_writer::{RepairOperation, RepairWriter};
-use super::saved_rows;
 use super::staged_rows::{RowFile, StagedRows, next_batch};
+use super::{duplicate_keys, saved_rows};
 use crate::runtime::saved_row_store::SavedRowKind;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::verify::hash_spool::{HashSpool, Record, SpoolCursor};
@@ -118,6 +118,12 @@ pub async fn run(
         ),
         None => Box::pin(StagedRows::read_both(range, mismatches)).await?,
     };
+    let widened = Box::pin(duplicate_keys::widen(range, mismatches, &old.index)).await?;
+    let mismatches = widened.as_ref().unwrap_or(mismatches);
+    if widened.is_some() {
+        let reading = StagedRows::read_differing(range, MonitoredSide::Source, mismatches);
+        new = Box::pin(reading).await?;
+    }
     let has_key = !range.hasher().key_places().is_empty() && writer.can_update();
     let rows = Box::pin(RowLocations::find(
         mismatches, &old.index, &new.index, has_key,
