@@ -1,6 +1,8 @@
 //! A sync creates the definitions that the target lacks, and keeps those that only the target has.
 
 use test_support::oracle::row_diff;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::short_wait;
 use test_support::test_env::{Database, Kind, TestEnv};
 
 const PAYER: &str = "CREATE TABLE payer (id int PRIMARY KEY, v int)";
@@ -145,4 +147,36 @@ async fn added_table_is_written_in_place() {
         )
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn interrupted_append_of_an_added_table_is_synced() {
+    const POINT: &str = "join-before-replay";
+    let (lab, source, target) = databases(Kind::Postgres).await;
+    source
+        .exec(&[PAYER, BILL, "INSERT INTO bill VALUES (1, 1), (2, 1)"])
+        .await;
+    target.exec(&[BILL, "INSERT INTO bill VALUES (7, 7)"]).await;
+    let rule = |table: &str| format!("{{ name = '{table}', filter = 'v == 1' }}");
+    let one = format!("table=[{}]", rule("payer"));
+    let both = format!("table=[{}, {}]", rule("payer"), rule("bill"));
+    let mut args = vec!["--set", &one, "--target-mode", "append", "-t", "payer"];
+    lab.follow_until_synced(&source, &target, &args).await;
+    args[1] = &both;
+    args.extend(["-t", "bill"]);
+    let hold = FaultHold::new();
+    let job = lab
+        .follow(&source, &target, &args)
+        .env("STERNA_LOG", "warn");
+    let mut job = job.env("STERNA_FAULT", &hold.at(POINT)).spawn();
+    job.wait_output(POINT, short_wait()).await;
+    job.kill().await;
+    assert_all(&target, &["count(*) = 3 FROM bill"]).await;
+    source.exec(&["UPDATE bill SET id = 3 WHERE id = 2"]).await;
+    // A resync cancels the reload.
+    lab.follow(&source, &target, &args)
+        .args(&["--resync", "--complete"])
+        .ok()
+        .await;
+    assert_all(&target, &["sum(id) = 11 FROM bill"]).await;
 }

@@ -52,7 +52,7 @@ pub struct PlanStrategy {
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_log_gaps: BTreeMap<String, LogGap>,
     /// The source names of the shared tables that had no row matching their filter, or no row at all,
-    /// when the job was planned.
+    /// when the job was planned or first tried to add them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
     /// The source names of the tables with a cascading foreign key to a table outside the job. `None`

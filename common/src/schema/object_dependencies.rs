@@ -30,6 +30,17 @@ pub fn resolve_table_dependencies<'a>(
     }
 }
 
+const LACKS_TABLE: &str = " is not migrated: it depends on a table that is not copied";
+
+/// Returns the note for an object that an inspection omits together with an unselected table.
+pub fn unselected_table_note(kind: &str, name: &str) -> String {
+    format!("{kind} {name}{LACKS_TABLE}")
+}
+
+pub(crate) fn is_unselected_table_note(note: &str) -> bool {
+    note.ends_with(LACKS_TABLE)
+}
+
 /// Returns the objects that belong to the `chosen` tables, given by full name. An object that also
 /// depends on other tables becomes optional.
 pub fn objects_for_tables(

@@ -142,11 +142,10 @@ impl Plan {
 
     /// Returns whether the job can tell the rows that it copied from all others, in every table.
     pub fn identifies_copied_rows(&self, spec: &JobSpec) -> bool {
-        let claimed = self.strategy.claimed_tables.len();
-        !spec.shares_tables()
-            || (claimed > 0
-                && claimed == self.tables.len()
-                && self.tables.iter().all(TablePlan::has_filter))
+        let claimed = &self.strategy.claimed_tables;
+        let is_identified =
+            |it: &TablePlan| it.has_filter() && claimed.contains(&it.source.full_name());
+        !spec.shares_tables() || (!claimed.is_empty() && self.tables.iter().all(is_identified))
     }
 }
 

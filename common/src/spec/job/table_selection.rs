@@ -125,7 +125,13 @@ impl JobSpec {
 
     /// Returns whether [`JobSpec::select`] selects the table with this name.
     pub fn chooses(&self, table: &str) -> bool {
-        self.table_filter().selects(&[table], &[table])
+        self.chooser()(table)
+    }
+
+    /// Like [`JobSpec::chooses`], but compiles the patterns once for many names.
+    pub(crate) fn chooser(&self) -> impl Fn(&str) -> bool {
+        let filter = self.table_filter();
+        move |table: &str| filter.selects(&[table], &[table])
     }
 
     /// Returns whether an exclude pattern matches the table.

@@ -3,12 +3,15 @@
 //! The reload job then works in place: it adopts the target tables, or appends to them if its parent
 //! does, and joins the parent without a swap. It never covers a table that the parent has planned.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
-use crate::spec::job::{JobSpec, TargetMode};
-use crate::state::{Job, State};
+use crate::schema::object_dependencies::is_unselected_table_note;
+use crate::spec::job::{JobSpec, exact_pattern};
+use crate::state::table::transition::ReloadEvent;
+use crate::state::{Job, PartitionStage, State};
 
 impl State {
     /// Restarts a reload as an adoption if its inspection found that a new table exists on the
@@ -44,45 +47,73 @@ impl State {
         true
     }
 
-    /// If job `id` is a reload, tells its parent where it has saved rows, whatever its outcome.
-    pub(crate) fn pass_on_saved_rows(&mut self, id: JobId) {
+    /// If job `id` is a reload, tells its parent where it has saved rows, and which rows its filters
+    /// have claimed. Both outlast a failed reload.
+    pub(crate) fn pass_on_to_parent(&mut self, id: JobId) {
         let job = &self.jobs[&id];
-        let Some((parent, notes)) = job
-            .spec
-            .reload
-            .as_ref()
-            .map(|it| (it.of, job.rewrite_notes()))
-        else {
+        let Some(parent) = job.spec.reload.as_ref().map(|it| it.of) else {
             return;
         };
-        if let Some(parent) = self.jobs.get_mut(&parent) {
-            parent.rewrite.add_notes(&notes);
+        let (notes, mut claimed) = (job.rewrite_notes(), Vec::new());
+        let has_written = job.partitions().iter().any(|it| {
+            matches!(
+                it.stage,
+                PartitionStage::Committing { .. } | PartitionStage::Committed { .. }
+            )
+        });
+        if let Some(plan) = job
+            .plan
+            .as_ref()
+            .filter(|_| has_written && job.spec.shares_tables())
+        {
+            let tables = plan.tables.iter().filter(|it| !plan.is_shared(it));
+            let names = tables.map(|it| it.source.full_name());
+            claimed.extend(names.filter(|it| plan.strategy.claimed_tables.contains(it)));
+        }
+        let Some(parent) = self.jobs.get_mut(&parent) else {
+            return;
+        };
+        parent.rewrite.add_notes(&notes);
+        if let Some(plan) = parent.plan.as_mut().filter(|_| !claimed.is_empty()) {
+            Arc::make_mut(plan).strategy.claimed_tables.extend(claimed);
+            parent.revision += 1;
         }
     }
 
-    /// Gives job `id` what a reload that has joined it knows about the ownership of rows.
+    /// Gives job `id` what a reload that has joined it knows about the ownership of rows, and removes
+    /// the notes about objects that were omitted only for lack of the reloaded tables.
     pub(super) fn inherit_from_reload(&mut self, id: JobId, reload: JobId) {
         let reload = &self.jobs[&reload];
-        let Some(added) = reload
-            .plan
-            .clone()
-            .filter(|_| reload.spec.staging().is_none())
-        else {
+        let is_addition = reload.spec.staging().is_none() || reload.spec.has_added_tables;
+        let added = reload.plan.clone().filter(|_| is_addition);
+        let job = self.existing_job(id);
+        let (true, Some(added), Some(plan)) = (job.syncs_tables(), added, &mut job.plan) else {
             return;
         };
-        let job = self.existing_job(id);
-        if let Some(plan) = &mut job.plan {
-            let (own, added) = (&mut Arc::make_mut(plan).strategy, &added.strategy);
-            own.claimed_tables
-                .extend(added.claimed_tables.iter().cloned());
-            own.shared_tables
-                .extend(added.shared_tables.iter().cloned());
-            job.revision += 1;
-        }
+        let (plan, repeated) = (Arc::make_mut(plan), BTreeSet::from_iter(&added.notes));
+        plan.notes
+            .retain(|note| !is_unselected_table_note(note) || repeated.contains(note));
+        let (own, added) = (&mut plan.strategy, &added.strategy);
+        own.claimed_tables
+            .extend(added.claimed_tables.iter().cloned());
+        own.shared_tables
+            .extend(added.shared_tables.iter().cloned());
+        job.revision += 1;
     }
 }
 
 impl Job {
+    /// Returns the queued tables of an append that an interrupted reload has claimed. Their matching
+    /// rows are the job's own, so the next reload syncs them.
+    pub(super) fn interrupted_appends(&self) -> Vec<String> {
+        let plan = self.plan.iter().filter(|_| self.spec.shares_tables());
+        let claimed = plan.flat_map(|plan| &plan.strategy.claimed_tables);
+        claimed
+            .map(|name| exact_pattern(name))
+            .filter(|it| self.to_reload.contains(it))
+            .collect()
+    }
+
     /// An append never swaps tables, so its reloads are in place from the start.
     pub(super) fn reload_target_mode(&self) -> TargetMode {
         if self.spec.shares_tables() {

@@ -18,7 +18,7 @@ use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, exact_pattern};
-use crate::state::table::transition::TableEvent;
+use crate::state::table::transition::{ReloadEvent, TableEvent};
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
 };
@@ -111,35 +111,26 @@ impl State {
             return;
         }
         job.queue_automatic_reloads();
-        if job.spec.shares_tables() {
-            for pattern in std::mem::take(&mut job.to_reload) {
-                if job.adds_tables(&pattern) {
-                    job.to_reload.insert(pattern);
-                } else {
-                    job.not_reloaded
-                        .insert(unescape_pattern(&pattern), Job::shared_table_failure());
-                }
-            }
-        }
+        job.refuse_shared_reloads();
         if job.to_reload.is_empty() {
             return;
         }
-        let include: Vec<String> = std::mem::take(&mut job.to_reload).into_iter().collect();
+        let mut include = job.interrupted_appends();
+        let adopts = !include.is_empty();
+        if !adopts {
+            include.extend(job.to_reload.iter().cloned());
+        }
         let mut spec = JobSpec {
             include,
             target_mode: job.reload_target_mode(),
             follow: FollowMode::Live,
             drift: DriftMode::Stop,
             from: None,
-            adopt: false,
+            adopt: adopts,
             reverse: None,
             ..job.spec.clone()
         };
-        let names: Vec<&str> = job.not_reloaded.keys().map(String::as_str).collect();
-        let again: Vec<String> = { spec.select(&names).0.into_iter() }
-            .map(str::to_owned)
-            .collect();
-        job.not_reloaded.retain(|name, _| !again.contains(name));
+        job.record_reload_event(ReloadEvent::Started(&spec));
         spec.name = format!("{}/{}", job.spec.name, reload_label(&spec.include));
         spec.reload = Some(ReloadSpec {
             of: id,
@@ -157,6 +148,8 @@ impl State {
             tables: spec.include.clone(),
         };
         let mut reload = Job::new(uid, spec, now);
+        reload.extension.overrides.allow_mass_delete =
+            adopts && job.extension.overrides.allow_mass_delete;
         reload.begin_phase();
         self.next_job = number;
         self.jobs.insert(JobId(number), reload);
@@ -352,8 +345,7 @@ impl State {
         if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
             job.to_reload.extend(patterns);
         } else {
-            let failed = tables.into_iter().map(|table| (table, failure.clone()));
-            job.not_reloaded.extend(failed);
+            job.record_reload_event(ReloadEvent::Failed(tables, failure));
         }
         let failure = failure.clone();
         self.log(Some(of), EventKind::NotReloaded { by, failure });
@@ -427,6 +419,20 @@ impl State {
 }
 
 impl Job {
+    /// Fails the queued reloads of tables to which the job has appended.
+    fn refuse_shared_reloads(&mut self) {
+        let mut refused = Vec::from_iter(self.to_reload.iter().cloned());
+        refused.retain(|it| self.spec.shares_tables() && !self.adds_tables(it));
+        for pattern in refused {
+            self.record_reload_event(ReloadEvent::Withdrawn(&pattern));
+            let name = unescape_pattern(&pattern);
+            self.record_reload_event(ReloadEvent::Failed(
+                vec![name],
+                &Job::shared_table_failure(),
+            ));
+        }
+    }
+
     /// Updates the plan with the source's current objects and invalidates the workers' cached
     /// copies.
     pub(crate) fn revise_plan_objects(&mut self, objects: Vec<SchemaObject>) {

@@ -272,7 +272,7 @@ impl State {
             self.log(Some(id), EventKind::PhaseChanged { from, to });
         }
         if to.is_ended() {
-            self.pass_on_saved_rows(id);
+            self.pass_on_to_parent(id);
             self.evict_ended_jobs();
             if let Some(parent) = parent {
                 self.after_reload(parent);

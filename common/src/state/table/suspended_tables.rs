@@ -32,7 +32,8 @@ impl Job {
         let named = (0u32..)
             .map(TableNo)
             .zip(tables.map(|table| table.source.full_name()));
-        named.filter(|(_, name)| spec.chooses(name)).collect()
+        let is_chosen = spec.chooser();
+        named.filter(|(_, name)| is_chosen(name)).collect()
     }
 
     /// Suspends the tables that match `patterns`, and schedules their reload.
@@ -54,11 +55,8 @@ impl Job {
                 .collect();
         }
         let planned = self.tables_matching(&reload.spec.include);
-        let new = self
-            .apart
-            .newcomers
-            .iter()
-            .filter(|name| reload.spec.chooses(name));
+        let is_chosen = reload.spec.chooser();
+        let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
         planned
             .into_iter()
             .map(|(_, name)| name)
@@ -142,6 +140,7 @@ impl Job {
     /// Marks as dropped each suspended table that matches `patterns` but is not among the source
     /// tables `found`.
     pub(crate) fn mark_dropped_on_source(&mut self, patterns: &[String], found: &[String]) {
+        let found = BTreeSet::from_iter(found);
         for (no, name) in self.tables_matching(patterns) {
             if !found.contains(&name) {
                 self.record_table_event(no, TableEvent::NotFound);

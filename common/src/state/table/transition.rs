@@ -3,8 +3,10 @@
 //! Invariant: a suspension only escalates, from stale to needing a reload to dropped. It ends only
 //! with a checkpoint, in which a sync or a table swap has resumed the table.
 
+use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
+use crate::spec::job::JobSpec;
 use crate::state::Job;
 
 /// The stored reason that tells an excluded table from a dropped one.
@@ -24,6 +26,24 @@ pub(crate) enum TableEvent<'a> {
     Excluded,
     /// The checkpoint of reverse replication has this suspension of the table.
     Mirrored(Option<&'a TableSuspension>),
+}
+
+/// What has happened to the reloads of tables. These may not be planned, so they have no numbers.
+pub(crate) enum ReloadEvent<'a> {
+    /// The tables that match these patterns await a reload.
+    Queued(Vec<String>),
+    /// A reload job with these options has started.
+    Started(&'a JobSpec),
+    /// The tables with these names could not be reloaded.
+    Failed(Vec<String>, &'a Failure),
+    /// This pattern needs no reload after all.
+    Withdrawn(&'a str),
+    /// The job's include patterns become those of these options.
+    Reselected(&'a JobSpec),
+    /// The job's exclude patterns may have grown.
+    Excluded,
+    /// The job resumes, so failed reloads may be tried again.
+    Resumed,
 }
 
 /// Returns a table's suspension after `event`; `None` means that the table is replicated.
@@ -51,6 +71,36 @@ impl Job {
     pub(crate) fn record_table_event(&mut self, table: TableNo, event: TableEvent<'_>) {
         let after = next_suspension(self.apart.aside.remove(&table), event);
         self.apart.aside.extend(after.map(|it| (table, it)));
+    }
+
+    pub(crate) fn record_reload_event(&mut self, event: ReloadEvent<'_>) {
+        match event {
+            ReloadEvent::Queued(patterns) => self.to_reload.extend(patterns),
+            ReloadEvent::Started(spec) => {
+                for pattern in &spec.include {
+                    self.to_reload.remove(pattern);
+                }
+                let is_chosen = spec.chooser();
+                self.not_reloaded.retain(|name, _| !is_chosen(name));
+            }
+            ReloadEvent::Failed(names, failure) => {
+                self.not_reloaded
+                    .extend(names.into_iter().map(|name| (name, failure.clone())));
+            }
+            ReloadEvent::Withdrawn(pattern) => {
+                self.to_reload.remove(pattern);
+                self.not_reloaded.remove(pattern);
+            }
+            ReloadEvent::Reselected(spec) => self.apart.newcomers.retain(|name| spec.chooses(name)),
+            ReloadEvent::Excluded => {
+                self.apart
+                    .newcomers
+                    .retain(|name| !self.spec.excludes(name));
+                self.not_reloaded
+                    .retain(|name, _| !self.spec.excludes(name));
+            }
+            ReloadEvent::Resumed => self.not_reloaded.clear(),
+        }
     }
 
     /// Suspends a table until the job has synced it. Returns false, and changes nothing, if the job

@@ -4,6 +4,7 @@
 
 use common::base::fault_injection::Fault;
 use common::engine::type_name_parser::contains_word;
+use common::schema::object_dependencies::unselected_table_note;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
@@ -43,9 +44,7 @@ pub async fn read_objects(
         if kind == "view" {
             owners.push(name.clone());
         } else if needs.is_empty() {
-            notes.push(format!(
-                "trigger {name} is not migrated: its table {owner} is not copied"
-            ));
+            notes.push(unselected_table_note("trigger", &name));
             continue;
         }
         objects.push(SchemaObject {

@@ -8,6 +8,7 @@ mod pre_data_queries;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::limits;
+use common::schema::object_dependencies::unselected_table_note;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::Result;
@@ -314,9 +315,7 @@ pub fn filter_by_dependencies(
     for mut item in found {
         let (kind, name) = (&item.object.kind, &item.object.name);
         if touches(&item, &omitted) {
-            notes.push(format!(
-                "{kind} {name} is not migrated: it depends on a table that is not copied"
-            ));
+            notes.push(unselected_table_note(kind, name));
             continue;
         }
         let mut oids = [Some(item.catalog_oid), item.view_oid, item.relation].into_iter();
