@@ -68,10 +68,7 @@ impl State {
             },
             sync: job.sync_context(),
             suspended_tables: job
-                .apart
-                .aside
-                .keys()
-                .copied()
+                .skipped_tables()
                 .filter(|_| job.is_resyncing())
                 .collect(),
             protected_partitions: job.protected_partitions(),
@@ -80,11 +77,7 @@ impl State {
                 .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
-            unrepaired_tables: job
-                .tables
-                .having(|it| it.is_unrepaired.then_some(()))
-                .map(|(no, ())| no)
-                .collect(),
+            unrepaired_tables: job.tables.unrepaired().collect(),
         }
     }
 }

@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
-use crate::schema::object_dependencies::is_unselected_table_note;
-use crate::spec::job::{JobSpec, exact_pattern};
+use crate::spec::job::{JobSpec, TargetMode, exact_pattern};
 use crate::state::table::transition::ReloadEvent;
-use crate::state::{Job, PartitionStage, State};
+use crate::state::{Job, State};
 
 impl State {
     /// Restarts a reload as an adoption if its inspection found that a new table exists on the
@@ -35,7 +34,7 @@ impl State {
         if added.is_empty() {
             return false;
         }
-        parent.to_reload.extend(planned);
+        parent.record_reload_event(ReloadEvent::Queued(planned));
         let mut overrides = parent.extension.overrides;
         // The user has agreed to empty the tables that the job's first patterns select.
         overrides.allow_mass_delete |= parent.spec.is_destructive() && !spec.has_added_tables;

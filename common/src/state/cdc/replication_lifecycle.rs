@@ -131,7 +131,7 @@ impl State {
                 (kind, kind.and_then(TaskKind::table))
             }
         };
-        if let Some(table) = table.filter(|table| !job.apart.aside.contains_key(table)) {
+        if let Some(table) = table.filter(|table| !job.skips_table(*table)) {
             return job.with_reload_remedy(table, failure);
         }
         if kind == Some(&TaskKind::Release) {
@@ -249,7 +249,7 @@ impl Job {
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if self.is_final_in_archive(table) {
                 self.totals[table.0 as usize].indexed = true;
-            } else if !self.apart.aside.contains_key(&table) {
+            } else if !self.skips_table(table) {
                 self.add_task(TaskKind::Index { table });
             }
         }
@@ -336,7 +336,7 @@ impl Job {
             let has_keys = !planned.target.foreign_keys.is_empty() && !postponed.contains(&table);
             // Skip tables that were dropped or renamed on the source, since another table may now
             // use their constraint names.
-            if has_keys && !self.apart.aside.contains_key(&table) {
+            if has_keys && !self.skips_table(table) {
                 self.add_task(TaskKind::ForeignKeys { table });
             }
         }

@@ -15,6 +15,7 @@ use crate::cdc::Position;
 use crate::protocol::lease::Lease;
 use crate::protocol::recovery_task::{FailoverTask, NewSource};
 use crate::protocol::task::TaskKind;
+use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, Ending, EventKind, Job, PartitionStage, Phase, Rejected, State};
 
 /// An address that changes its server this often within [`FLAPPING_MS`] is load-balanced.
@@ -110,7 +111,7 @@ impl State {
             }
         }
         if let Some((reload, patterns)) = reload {
-            job.to_reload.extend(patterns);
+            job.record_reload_event(ReloadEvent::Queued(patterns));
             self.end_job(reload, Ending::Cancelled);
         }
     }

@@ -17,7 +17,8 @@ use crate::plan::partitioner::TableSplit;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
-use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, exact_pattern};
+use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
+use crate::state::table::record::SyncEvent;
 use crate::state::table::transition::{ReloadEvent, TableEvent};
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
@@ -65,7 +66,7 @@ impl State {
             return refused("a cutover of the job is in progress".to_owned());
         }
         match job.phase {
-            Phase::Following => job.to_reload.extend(tables),
+            Phase::Following => job.record_reload_event(ReloadEvent::Queued(tables)),
             Phase::Failed if can_resume => {
                 job.queue_reload(tables, "a reload was requested");
                 // Any verification done so far must be repeated.
@@ -292,9 +293,11 @@ impl State {
             .and_then(|it| it.strategy.external_cascades.clone());
         let job = self.existing_job(id);
         job.add_external_cascades(children);
-        let suspended = &job.apart.aside;
-        job.tables
-            .update_all(|no, it| it.is_unrepaired &= suspended.contains_key(&no));
+        for table in Vec::from_iter(job.tables.unrepaired()) {
+            if !job.skips_table(table) {
+                job.tables.record(table, SyncEvent::Replaced);
+            }
+        }
         self.inherit_from_reload(id, join.job);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);
@@ -343,7 +346,7 @@ impl State {
         job.reloads_failed += 1;
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
         if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
-            job.to_reload.extend(patterns);
+            job.record_reload_event(ReloadEvent::Queued(patterns));
         } else {
             job.record_reload_event(ReloadEvent::Failed(tables, failure));
         }
@@ -381,8 +384,8 @@ impl State {
         if !can_continue || job.spec.reload.is_some() || !job.is_followed() {
             return false;
         }
-        job.to_reload
-            .extend(failure.table.as_deref().map(exact_pattern));
+        let patterns = Vec::from_iter(failure.table.as_deref().map(exact_pattern));
+        job.record_reload_event(ReloadEvent::Queued(patterns));
         job.record_table_event(table, TableEvent::Failed(&failure.what));
         match lease.unit {
             WorkUnit::Partition(no) => {

@@ -107,7 +107,7 @@ impl State {
         if !dry_run {
             job.drop_waiting_trigger_removal();
         }
-        attempt.dropped = job.apart.aside.keys().copied().collect();
+        attempt.dropped = job.skipped_tables().collect();
         job.expire_server_pins();
         job.cutover = Some(Box::new(attempt));
         let kind = EventKind::CutoverAsked { round, to, dry_run };

@@ -216,7 +216,7 @@ impl Job {
     /// replicated.
     fn reverse_spec(&self, reverse: ReverseReplication) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
-        let is_included = |no: TableNo| !self.apart.aside.contains_key(&no);
+        let is_included = |no: TableNo| !self.skips_table(no);
         reverse_replication_plan::replication_job_spec(&self.spec, plan, is_included, reverse)
     }
 }

@@ -39,7 +39,7 @@ impl State {
         };
         let (stream, mut task) = (cutover.stream, job.cutover_task(cutover, act));
         let stream = self.existing_job(stream);
-        task.dropped = stream.apart.aside.keys().copied().collect();
+        task.dropped = stream.skipped_tables().collect();
         stream.add_task(TaskKind::Cutover(Box::new(task)));
     }
 
@@ -113,7 +113,7 @@ impl State {
             return;
         };
         let Some(plan) = &stream.plan else { return };
-        let dropped = stream.apart.aside.keys().copied().collect();
+        let dropped = stream.skipped_tables().collect();
         let mut changed = schema_changes::without_dropped_tables(
             stream.changed.clone(),
             plan,
@@ -177,12 +177,13 @@ impl State {
         }
         job.revision += 1;
         job.reindex();
+        let dropped = job.skipped_tables().collect();
         if let Some(cutover) = job
             .cutover
             .as_deref_mut()
             .filter(|cutover| !cutover.step.is_over())
         {
-            cutover.dropped = job.apart.aside.keys().copied().collect();
+            cutover.dropped = dropped;
         }
     }
 
@@ -225,7 +226,7 @@ impl Job {
             .followed
             .iter()
             .flat_map(|checkpoint| checkpoint.altered.keys());
-        let altered = altered.filter(|table| !self.apart.aside.contains_key(table));
+        let altered = altered.filter(|table| !self.skips_table(**table));
         let tables: Vec<TableNo> = altered.copied().collect();
         for table in &tables {
             self.add_task(TaskKind::Index { table: *table });

@@ -169,7 +169,7 @@ impl Job {
         let totals = (0u32..).zip(tables.zip(&self.totals));
         let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
         let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
-        let is_replicated = |(_, no): &(u64, u32)| !self.apart.aside.contains_key(&TableNo(*no));
+        let is_replicated = |(_, no): &(u64, u32)| !self.skips_table(TableNo(*no));
         let mut sizes: Vec<(u64, u32)> = sizes.filter(is_replicated).collect();
         sizes.sort_unstable_by(|left, right| right.cmp(left));
         sizes

@@ -11,6 +11,7 @@ use crate::base::id::JobId;
 use crate::schema::SchemaObject;
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
 use crate::spec::job_file::diff_throttle;
+use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State};
 
 impl State {
@@ -204,17 +205,19 @@ impl Job {
         if self.plan.is_none() || spec.include == self.spec.include {
             return false;
         }
-        let removed = self.spec.include.iter();
-        for pattern in removed.filter(|pattern| !spec.include.contains(pattern)) {
+        let before = self.spec.include.clone();
+        for pattern in before
+            .iter()
+            .filter(|pattern| !spec.include.contains(pattern))
+        {
             if self.planned_tables_matching(from_ref(pattern)).is_empty() {
-                self.to_reload.remove(pattern);
-                self.not_reloaded.remove(pattern);
+                self.record_reload_event(ReloadEvent::Withdrawn(pattern));
             }
         }
-        self.apart.newcomers.retain(|name| spec.chooses(name));
+        self.record_reload_event(ReloadEvent::Reselected(spec));
         let added = self.added_patterns(spec);
         if self.planned_tables_matching(&added).is_empty() {
-            self.to_reload.extend(added);
+            self.record_reload_event(ReloadEvent::Queued(added));
         }
         true
     }

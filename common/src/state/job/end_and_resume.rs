@@ -5,6 +5,7 @@ use crate::base::id::{JobId, Millis};
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::{ResolveUnit, TaskKind};
 use crate::spec::job::BackupChainRole;
+use crate::state::table::transition::ReloadEvent;
 use crate::state::{Ending, EventKind, Intent, Job, PartitionStage, Phase, State};
 
 impl State {
@@ -142,7 +143,7 @@ impl State {
         }
         job.withdraw_rewrite_approval();
         job.queue_remaining_reloads();
-        job.not_reloaded.clear();
+        job.record_reload_event(ReloadEvent::Resumed);
         job.reloads_failed = 0;
         job.ended_at = None;
         for partition in &mut job.partitions {

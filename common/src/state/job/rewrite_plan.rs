@@ -11,6 +11,7 @@ use crate::cdc::StaleCause;
 use crate::protocol::context_extension::RewriteStage;
 use crate::protocol::task::{TaskKind, TaskResult};
 use crate::spec::job::{JobPurpose, RewritePreview};
+use crate::state::table::record::SyncEvent;
 use crate::state::{Job, Phase};
 use crate::verify::deletion_limit::{self, PlannedChanges};
 
@@ -56,7 +57,7 @@ impl RewritePlan {
 impl Job {
     /// Forgets the first pass.
     pub(crate) fn restart_rewrite(&mut self) {
-        self.tables.update_all(|_, it| it.equal_parts = None);
+        self.tables.record_all(SyncEvent::ComparisonDiscarded);
         self.rewrite = RewritePlan {
             has_adopted: self.rewrite.has_adopted,
             notes: std::mem::take(&mut self.rewrite.notes),
@@ -121,11 +122,7 @@ impl Job {
         match earlier {
             [TaskResult::Examined(found)] => {
                 let changes = PlannedChanges::new(found.at_target.rows, &found.counts);
-                self.tables
-                    .entry(table)
-                    .equal_parts
-                    .get_or_insert_default()
-                    .merge(changes);
+                self.tables.record(table, SyncEvent::Compared(changes));
             }
             [TaskResult::Noted(notes)] => plan.add_notes(notes),
             _ => {}
@@ -174,7 +171,7 @@ impl Job {
 
     fn limits_deletions(&self, table: TableNo) -> bool {
         let cause = self.sync_cause(table);
-        !self.apart.aside.contains_key(&table)
+        !self.skips_table(table)
             && match cause {
                 // The rows of a table that is not replicated may all have changed since its copy.
                 Some(StaleCause::LostPosition) if !self.spec.adopt || self.rewrite.has_adopted => {

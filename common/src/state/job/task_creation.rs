@@ -34,7 +34,7 @@ impl Job {
     /// Adds a task for each table except suspended ones, whose target rows are not consistent.
     pub(crate) fn add_for_tables(&mut self, kind: impl Fn(TableNo) -> TaskKind) {
         for table in (0..self.totals.len() as u32).map(TableNo) {
-            if !self.apart.aside.contains_key(&table) {
+            if !self.skips_table(table) {
                 self.add_task(kind(table));
             }
         }

@@ -5,6 +5,7 @@ use crate::base::id::{PartitionNo, TableNo};
 use crate::protocol::recovery_task::RecoveryResult;
 use crate::protocol::task::{TargetRangeScan, TaskKind, TaskResult, WriteDetectionResult};
 use crate::row::digest::Digest;
+use crate::state::table::transition::TableEvent;
 use crate::state::{CopyConsistency, Job, Rejected};
 
 impl Job {
@@ -96,7 +97,9 @@ impl Job {
                 TaskKind::ForeignKeys { table } | TaskKind::Drop { table },
                 TaskResult::Noted(notes),
             ) => _ = self.noted.insert(*table, notes),
-            (TaskKind::Drop { table }, TaskResult::Done) => _ = self.dropped.insert(*table),
+            (TaskKind::Drop { table }, TaskResult::Done) => {
+                self.record_table_event(*table, TableEvent::DroppedOnTarget)
+            }
             (TaskKind::Create | TaskKind::Release, TaskResult::Done) => {}
             (
                 TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },

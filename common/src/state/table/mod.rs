@@ -191,6 +191,16 @@ impl Job {
         }
     }
 
+    /// Returns whether the job's work omits the table, because it is stale, suspended, dropped or
+    /// excluded.
+    pub(crate) fn skips_table(&self, table: TableNo) -> bool {
+        self.apart.aside.contains_key(&table)
+    }
+
+    pub(crate) fn skipped_tables(&self) -> impl Iterator<Item = TableNo> + '_ {
+        self.apart.aside.keys().copied()
+    }
+
     /// Returns whether the job starts table syncs by itself.
     pub(crate) fn syncs_tables(&self) -> bool {
         self.plan.iter().any(|plan| plan.strategy.syncs_tables)

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::TableNo;
 use crate::cdc::StaleCause;
 use crate::protocol::recovery_task::RewrittenRows;
+use crate::protocol::table_sync::SyncMode;
 use crate::verify::deletion_limit::PlannedChanges;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -31,10 +32,31 @@ pub(crate) struct TableRecord {
     pub is_unrepaired: bool,
 }
 
+/// What a sync has done with one table, or with all.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SyncEvent {
+    Queued(StaleCause),
+    /// A user's request replaces the previous one.
+    RequestReplaced,
+    Requested,
+    /// A sync with a replay takes over the queue. It covers the stale tables with further events.
+    Began(SyncMode),
+    Covered(StaleCause),
+    /// The first pass has found a part that needs no second one.
+    Compared(PlannedChanges),
+    ComparisonDiscarded,
+    Repaired(RewrittenRows),
+    /// A resync has skipped the table, because it is suspended.
+    Skipped,
+    /// A reload or another resync makes up for [`SyncEvent::Skipped`].
+    Replaced,
+    Ended,
+}
+
 /// The records that differ from the default, which in a replicating job is usually none.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct TableRecords(BTreeMap<TableNo, TableRecord>);
+pub(crate) struct TableRecords(pub(super) BTreeMap<TableNo, TableRecord>);
 
 impl TableRecords {
     pub fn is_empty(&self) -> bool {
@@ -43,10 +65,6 @@ impl TableRecords {
 
     pub fn get(&self, table: TableNo) -> TableRecord {
         self.0.get(&table).copied().unwrap_or_default()
-    }
-
-    pub fn entry(&mut self, table: TableNo) -> &mut TableRecord {
-        self.0.entry(table).or_default()
     }
 
     /// Returns the tables for which `field` is set, with its value.
@@ -59,10 +77,8 @@ impl TableRecords {
             .filter_map(move |(no, record)| Some((*no, field(record)?)))
     }
 
-    pub fn update_all(&mut self, update: impl Fn(TableNo, &mut TableRecord)) {
-        self.0.retain(|no, record| {
-            update(*no, record);
-            *record != TableRecord::default()
-        });
+    pub fn unrepaired(&self) -> impl Iterator<Item = TableNo> + '_ {
+        self.having(|it| it.is_unrepaired.then_some(()))
+            .map(|(no, ())| no)
     }
 }

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use super::record::SyncEvent;
+use super::transition::ReloadEvent;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
 use crate::cdc::lineage::SourceOrigin;
@@ -63,11 +65,9 @@ impl State {
             _ => job.extension.overrides.merge(overrides),
         }
         // Repeat the reloads that the safeguards of an earlier resync have stopped.
-        for (table, failure) in &job.not_reloaded {
-            if is_safeguard(failure) {
-                job.to_reload.extend([exact_pattern(table)]);
-            }
-        }
+        let stopped = job.not_reloaded.iter().filter(|(_, it)| is_safeguard(it));
+        let patterns = stopped.map(|(table, _)| exact_pattern(table)).collect();
+        job.record_reload_event(ReloadEvent::Queued(patterns));
         job.revision += 1;
         Ok(applied)
     }
@@ -109,7 +109,7 @@ impl State {
         let job = self.existing_job(id);
         job.begin_sync(SyncMode::NewPosition, BTreeMap::new());
         job.rewrite.is_automatic = failure.is_some();
-        job.tables.update_all(|_, it| it.is_unrepaired = false);
+        job.tables.record_all(SyncEvent::Replaced);
         job.extension.overrides = RewriteOverrides::default();
         job.failover.abandon();
         self.stop_reading(id);

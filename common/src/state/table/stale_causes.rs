@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::TableState;
+use super::transition::ReloadEvent;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::base::limits::FINAL_SCHEMA_CHECKS_MAX;
@@ -45,7 +46,7 @@ impl State {
             job.intent = Intent::Run;
             self.resume(id);
         } else {
-            job.to_reload.extend(rest);
+            job.record_reload_event(ReloadEvent::Queued(rest));
         }
         true
     }

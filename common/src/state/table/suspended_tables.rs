@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::TableState;
-use super::transition::TableEvent;
+use super::transition::{ReloadEvent, TableEvent};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
@@ -41,7 +41,7 @@ impl Job {
         for (no, _) in self.tables_matching(&patterns) {
             self.record_table_event(no, TableEvent::ReloadQueued(why));
         }
-        self.to_reload.extend(patterns);
+        self.record_reload_event(ReloadEvent::Queued(patterns));
     }
 
     /// Returns the source names of the tables that a reload of this job copies, as far as they are
@@ -90,7 +90,7 @@ impl Job {
             .filter(|name| !self.not_reloaded.contains_key(name))
             .map(|name| exact_pattern(&name))
             .collect();
-        self.to_reload.extend(pending);
+        self.record_reload_event(ReloadEvent::Queued(pending));
     }
 
     /// Returns the command that retries a failed reload. `key` is a table name, or the user's
@@ -117,14 +117,14 @@ impl Job {
         let left = self
             .suspended_tables()
             .map(|(table, _)| exact_pattern(&table.source.full_name()));
-        let left: Vec<String> = left.collect();
-        self.to_reload.extend(left);
         let new_tables = self
             .not_reloaded
             .keys()
             .filter(|name| self.apart.newcomers.contains(*name));
-        self.to_reload
-            .extend(new_tables.map(|name| exact_pattern(name)));
+        let patterns = left
+            .chain(new_tables.map(|name| exact_pattern(name)))
+            .collect();
+        self.record_reload_event(ReloadEvent::Queued(patterns));
     }
 
     /// Returns the suspended tables that only a reload can resume.
@@ -154,13 +154,9 @@ impl Job {
         self.record_excluded_parents();
         for (no, name) in self.excluded() {
             self.record_table_event(no, TableEvent::Excluded);
-            self.to_reload.remove(&exact_pattern(&name));
+            self.record_reload_event(ReloadEvent::Withdrawn(&exact_pattern(&name)));
         }
-        self.apart
-            .newcomers
-            .retain(|name| !self.spec.excludes(name));
-        self.not_reloaded
-            .retain(|name, _| !self.spec.excludes(name));
+        self.record_reload_event(ReloadEvent::Excluded);
     }
 
     /// Returns the planned tables that were excluded later, directly or through their partitioned

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use super::record::SyncEvent;
 use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::cdc::{Checkpoint, Position, StaleCause, StartPosition};
 use crate::protocol::recovery_task::{RecoveryResult, ResyncTask};
@@ -143,17 +144,14 @@ impl Job {
         let mut request = previous.request;
         let mut overrides = previous.overrides.filter(|_| interrupts);
         if mode != SyncMode::NoReplay {
-            self.tables.update_all(|_, it| {
-                let queued = it.queued.take().filter(|_| mode == SyncMode::KeptPosition);
-                it.syncing = queued.filter(|cause| *cause == StaleCause::Requested);
-            });
+            self.tables.record_all(SyncEvent::Began(mode));
             if let Some(queued) = self.sync_queue.request.take() {
                 overrides = Some(queued.overrides);
                 request = Some(queued);
             }
         }
         for (table, cause) in tables {
-            self.tables.entry(table).syncing = Some(cause);
+            self.tables.record(table, SyncEvent::Covered(cause));
         }
         // Starting a resync changes the revision only when it has its position.
         self.revision += u32::from(mode != SyncMode::NewPosition);
@@ -284,8 +282,7 @@ impl Job {
         // Workers must forget the tables and overrides of this sync.
         self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
         self.resync_mut().step = ResyncStep::Finished;
-        self.tables
-            .update_all(|_, it| (it.syncing, it.equal_parts) = (None, None));
+        self.tables.record_all(SyncEvent::Ended);
     }
 
     pub(super) fn add_resync_task(&mut self, task: ResyncTask) {
@@ -348,7 +345,7 @@ impl Job {
                 if self.sync_mode() == Some(SyncMode::NewPosition) {
                     self.rewrite.has_adopted = self.spec.adopt;
                     for table in self.apart.aside.keys() {
-                        self.tables.entry(*table).is_unrepaired = true;
+                        self.tables.record(*table, SyncEvent::Skipped);
                     }
                 }
                 let sync = self.resync_mut();

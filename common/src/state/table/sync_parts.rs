@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::record::SyncEvent;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::base::limits::STAGED_TABLE_BYTES_MAX;
@@ -35,7 +36,7 @@ impl Job {
     }
 
     fn is_syncing(&self, table: TableNo) -> bool {
-        !self.apart.aside.contains_key(&table) && self.sync_cause(table).is_some()
+        !self.skips_table(table) && self.sync_cause(table).is_some()
     }
 
     /// Returns the lanes of the parts that were assigned to a worker but never finished, in order.
@@ -207,26 +208,19 @@ impl Job {
         rows: RewrittenRows,
         snapshot: Option<String>,
     ) {
-        let add = |total: &mut RewrittenRows| {
-            total.inserted += rows.inserted;
-            total.updated += rows.updated;
-            total.deleted += rows.deleted;
-        };
         let sync = self.resync_mut();
         sync.pending.remove(&part.lane);
         sync.parts_done += 1;
         sync.snapshots
             .extend(snapshot.map(|snapshot| (part.table, snapshot)));
-        add(&mut sync.rows);
+        sync.rows.inserted += rows.inserted;
+        sync.rows.updated += rows.updated;
+        sync.rows.deleted += rows.deleted;
         if matches!(self.spec.purpose, JobPurpose::Repair(_)) {
             self.count_repaired_rows(part.table, rows);
         }
         if self.sync_queue.outcome.iter().any(|it| !it.is_finished) {
-            add(self
-                .tables
-                .entry(part.table)
-                .repaired
-                .get_or_insert_default());
+            self.tables.record(part.table, SyncEvent::Repaired(rows));
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::record::SyncEvent;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::StaleCause;
@@ -163,7 +164,7 @@ impl State {
             return false;
         }
         for table in requested {
-            job.tables.entry(table).syncing = None;
+            job.tables.record(table, SyncEvent::Ended);
         }
         job.sync_queue.outcome.get_or_insert_default().failure = Some(failure.clone());
         job.restart_rewrite();
@@ -268,15 +269,9 @@ impl Job {
                 self.mark_stale(*table, StaleCause::Mismatch, "a repair was requested");
             }
         }
-        self.tables.update_all(|_, it| {
-            it.queued = it.queued.filter(|cause| *cause != StaleCause::Requested);
-            it.repaired = None;
-        });
+        self.tables.record_all(SyncEvent::RequestReplaced);
         for table in tables {
-            self.tables
-                .entry(table)
-                .queued
-                .get_or_insert(StaleCause::Requested);
+            self.tables.record(table, SyncEvent::Requested);
         }
         let queue = &mut self.sync_queue;
         queue.request = Some(request);

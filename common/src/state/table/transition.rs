@@ -1,11 +1,14 @@
-//! The transitions that stop or resume the replication of a table.
+//! Every transition of a table: its suspension, its reloads and its part in syncs. No other module
+//! writes the table state of a job.
 //!
 //! Invariant: a suspension only escalates, from stale to needing a reload to dropped. It ends only
 //! with a checkpoint, in which a sync or a table swap has resumed the table.
 
+use super::record::{SyncEvent, TableRecord, TableRecords};
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
+use crate::protocol::table_sync::SyncMode;
 use crate::spec::job::JobSpec;
 use crate::state::Job;
 
@@ -23,6 +26,8 @@ pub(crate) enum TableEvent<'a> {
     ReloadQueued(&'a str),
     /// A reload did not find the table on the source.
     NotFound,
+    /// The job has dropped the target's copy.
+    DroppedOnTarget,
     Excluded,
     /// The checkpoint of reverse replication has this suspension of the table.
     Mirrored(Option<&'a TableSuspension>),
@@ -63,7 +68,52 @@ fn next_suspension(
         TableEvent::Failed(why) | TableEvent::ReloadQueued(why) => Some(suspension(why, false)),
         TableEvent::Mirrored(reported) => reported.filter(|it| it.gone).cloned(),
         TableEvent::NotFound => before.map(|it| suspension(&it.why, true)),
+        TableEvent::DroppedOnTarget => before,
         TableEvent::Excluded => Some(suspension(EXCLUDED, true)),
+    }
+}
+
+fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
+    let request = record.queued.filter(|it| *it == StaleCause::Requested);
+    match event {
+        SyncEvent::Queued(cause) => record.queued = Some(cause.added_to(record.queued)),
+        SyncEvent::RequestReplaced => {
+            record.queued = record.queued.filter(|_| request.is_none());
+            record.repaired = None;
+        }
+        SyncEvent::Requested => record.queued = record.queued.or(Some(StaleCause::Requested)),
+        SyncEvent::Began(mode) => {
+            record.queued = None;
+            record.syncing = request.filter(|_| mode == SyncMode::KeptPosition);
+        }
+        SyncEvent::Covered(cause) => record.syncing = Some(cause),
+        SyncEvent::Compared(changes) => record.equal_parts.get_or_insert_default().merge(changes),
+        SyncEvent::ComparisonDiscarded => record.equal_parts = None,
+        SyncEvent::Repaired(rows) => {
+            let total = record.repaired.get_or_insert_default();
+            total.inserted += rows.inserted;
+            total.updated += rows.updated;
+            total.deleted += rows.deleted;
+        }
+        SyncEvent::Skipped => record.is_unrepaired = true,
+        SyncEvent::Replaced => record.is_unrepaired = false,
+        SyncEvent::Ended => (record.syncing, record.equal_parts) = (None, None),
+    }
+    record
+}
+
+impl TableRecords {
+    pub fn record(&mut self, table: TableNo, event: SyncEvent) {
+        let after = next_record(self.0.remove(&table).unwrap_or_default(), event);
+        self.0
+            .extend((after != TableRecord::default()).then_some((table, after)));
+    }
+
+    /// Applies an event to the tables that have a record.
+    pub fn record_all(&mut self, event: SyncEvent) {
+        for table in Vec::from_iter(self.0.keys().copied()) {
+            self.record(table, event);
+        }
     }
 }
 
@@ -71,6 +121,9 @@ impl Job {
     pub(crate) fn record_table_event(&mut self, table: TableNo, event: TableEvent<'_>) {
         let after = next_suspension(self.apart.aside.remove(&table), event);
         self.apart.aside.extend(after.map(|it| (table, it)));
+        if matches!(event, TableEvent::DroppedOnTarget) {
+            self.dropped.insert(table);
+        }
     }
 
     pub(crate) fn record_reload_event(&mut self, event: ReloadEvent<'_>) {
@@ -109,8 +162,7 @@ impl Job {
         let is_possible = self.syncs_tables() && self.can_sync(table);
         if is_possible {
             self.record_table_event(table, TableEvent::BecameStale(cause, detail));
-            let record = self.tables.entry(table);
-            record.queued = Some(cause.added_to(record.queued));
+            self.tables.record(table, SyncEvent::Queued(cause));
         }
         is_possible
     }

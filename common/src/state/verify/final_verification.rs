@@ -54,7 +54,7 @@ impl Job {
         };
         let at = StartPosition { position, identity };
         for table in (0..self.totals.len() as u32).map(TableNo) {
-            if has_log && self.apart.aside.contains_key(&table) {
+            if has_log && self.skips_table(table) {
                 // The table no longer exists on the source.
                 continue;
             }
