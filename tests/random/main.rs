@@ -274,6 +274,14 @@ fn the_oracles_detect_known_bugs() {
     assert_bugs_occur(symptoms.into_iter().filter_map(first).collect());
 }
 
+#[test]
+fn a_starting_resync_continues_after_a_target_switchover() {
+    let story = Story::from_outline("sqlite mariadb follow pause resync target-failover");
+    for verdict in run_all(vec![("switchover".to_owned(), story)], run_one) {
+        assert_eq!(verdict.unwrap().stops, Vec::<String>::new());
+    }
+}
+
 /// Stories that showed a bug which is now fixed.
 #[test]
 fn fixed_bugs_stay_fixed() {

@@ -27,7 +27,7 @@ impl State {
     pub(crate) fn starts_failover(&self, lease: Lease, failure: &Failure) -> bool {
         let id = self.replicating_job(lease.job);
         let can_continue = |job: &Job| match failure.code {
-            Code::SourceOther => job.can_fail_over(),
+            Code::SourceOther => job.can_fail_over() && !job.awaits_source(),
             Code::TargetOther => job.can_change_target(failure),
             _ => false,
         };
@@ -139,17 +139,19 @@ impl Job {
         (Phase::Copying..=Phase::Verifying).contains(&self.phase)
             && self.ending.is_none()
             && self.restored.is_none()
-            && !self.awaits_source()
             && !is_flapping
     }
 
     /// A target that has lost commits is reported without the remedy to resume. An automatic resync
     /// is preferred, because it also recovers from such a loss.
     fn can_change_target(&self, failure: &Failure) -> bool {
-        let resyncs = self.spec.auto_resync && self.can_resync();
+        let resyncs = self.spec.auto_resync && self.can_resync() && !self.is_starting_resync();
+        // A running sync cannot start again before the new source is accepted.
+        let is_sync_held = self.failover.cause.is_some() && self.is_resyncing();
         self.syncs_tables()
             && self.spec.purpose.is_migration()
             && !resyncs
+            && !is_sync_held
             && !self.has_unverifiable_rewrites()
             && failure.remedies().iter().any(Remedy::continues_job)
             && !self.changed_hosts.may_explain(failure)
