@@ -322,6 +322,11 @@ fn resolve_parents(tables: &mut [TableSchema]) {
 
 /// Returns the next `AUTOINCREMENT` value of `table`, or `None` if none has been assigned yet.
 pub async fn next_autoincrement(session: &mut SqliteSession, table: &str) -> Result<Option<u64>> {
+    // An existing target table may lack the `AUTOINCREMENT` of its planned definition.
+    let exists = "SELECT count(*) > 0 FROM pragma_table_info('sqlite_sequence')";
+    if session.query_i64(exists, SqliteParams::default()).await? != Some(1) {
+        return Ok(None);
+    }
     let sql = "SELECT seq FROM sqlite_sequence WHERE name = ?";
     let mut arguments = SqliteParams::default();
     bind(&mut arguments, table);

@@ -491,7 +491,6 @@ pub async fn refresh_pragmas(path: &Path, objects: &mut Vec<SchemaObject>) -> Re
 }
 
 pub async fn read_next_value(path: &Path, table: &TableSchema) -> Result<Option<u64>> {
-    // `sqlite_sequence` exists only if some table uses `AUTOINCREMENT`.
     if !table.columns.iter().any(|column| column.auto_increment) {
         return Ok(None);
     }
