@@ -7,6 +7,7 @@ use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::base::limits::{CUTOVER_VERIFY_BYTES, CUTOVER_VERIFY_TABLES};
 use crate::cdc::StartPosition;
 use crate::cutover::{CutoverOperation, VerificationCoverage, schema_changes};
+use crate::engine::type_name_parser::contains_word;
 use crate::plan::TablePlan;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::protocol::task::TaskKind;
@@ -40,7 +41,8 @@ impl State {
             return failed("source and target have not been verified".to_owned());
         };
         if let Some(flaw) = verification.cutover_blocker(job) {
-            return failed(format!("the last verification found {flaw}"));
+            return failed(format!("the last verification found {flaw}"))
+                .fix("-- if it still finds differences, correct them and verify again");
         }
         let age_ms = self.now.since(verification.ended_at.unwrap_or_default());
         let minutes = age_ms / 60_000;
@@ -111,7 +113,7 @@ impl State {
 
 impl Job {
     /// For a verification job, returns the finding that prevents a cutover of `main`. Missing keys
-    /// that the cutover will create do not count.
+    /// that the cutover will create do not count, and neither do the target's own additions.
     fn cutover_blocker(&self, main: &Job) -> Option<String> {
         let mut rows = DifferenceCounts::default();
         // The cutover itself syncs and verifies these tables.
@@ -125,9 +127,12 @@ impl Job {
                 rows.merge(&verdict.counts);
             }
         }
-        let is_applied = |change: &&SchemaDifference| {
+        let is_accepted = |change: &&SchemaDifference| {
             let plan = main.plan.as_deref();
-            plan.is_some_and(|plan| schema_changes::is_applied_at_cutover(change, plan, &main.spec))
+            plan.is_some_and(|plan| {
+                schema_changes::is_applied_at_cutover(change, plan, &main.spec)
+                    || (plan.strategy.syncs_tables && is_target_addition(change))
+            })
         };
         let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
         let found = [
@@ -138,7 +143,7 @@ impl Job {
                 " that kept changing and could not be verified",
             ),
             (
-                schema.filter(|change| !is_applied(change)).count() as u64,
+                schema.filter(|change| !is_accepted(change)).count() as u64,
                 "schema difference",
                 "",
             ),
@@ -232,6 +237,18 @@ impl Job {
     }
 }
 
+/// Returns whether the difference is a column that only the target has, or such an index that cannot
+/// reject a row.
+fn is_target_addition(difference: &SchemaDifference) -> bool {
+    let (None, Some(definition)) = (&difference.expected, &difference.found) else {
+        return false;
+    };
+    let is_constraint = ["unique", "exclude"]
+        .iter()
+        .any(|word| contains_word(definition, word));
+    difference.kind == "column" || (difference.kind == "index" && !is_constraint)
+}
+
 /// Returns the leading tables that can be verified in about a second. Their number is limited too,
 /// because each has a fixed overhead.
 fn within_time_budget(sizes: &[(u64, u32)]) -> &[(u64, u32)] {
@@ -302,6 +319,25 @@ mod tests {
             other => panic!("{other:?}"),
         });
         assert_eq!(coverage, Some(VerificationCoverage::Before(60_000)));
+    }
+
+    #[test]
+    fn constraints_are_not_accepted_as_additions() {
+        for (kind, definition, is_accepted) in [
+            ("column", "int", true),
+            ("index", "CREATE INDEX i ON t (unique_visits)", true),
+            ("index", "CREATE UNIQUE INDEX i ON t (a)", false),
+            ("check", "a > 0", false),
+        ] {
+            let difference = SchemaDifference {
+                object: "t".to_owned(),
+                kind: kind.to_owned(),
+                name: "i".to_owned(),
+                expected: None,
+                found: Some(definition.to_owned()),
+            };
+            assert_eq!(is_target_addition(&difference), is_accepted, "{definition}");
+        }
     }
 
     #[test]
