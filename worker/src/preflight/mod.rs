@@ -29,6 +29,7 @@ use std::path::PathBuf;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
+use common::base::remedy::{Action, Remedy};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
 use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
@@ -456,6 +457,15 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
         .code
         .filter(|_| same_code)
         .unwrap_or(Code::CheckFailed);
+    if matches!(code, Code::SourceOther | Code::TargetOther) {
+        // Each check repeats the connection's error, whose remedy assumes that rows were copied.
+        let again = Remedy::step("after a failover, wait for the new primary").then(Action::Resume);
+        let failure = Failure::new(code, first.found.clone())
+            .fix("use an address that leads to a single server")
+            .remedy(again);
+        let class = ErrorClass::Permanent;
+        return Some(Error { class, failure });
+    }
     let messages = failed.iter().map(|check| {
         let end = check.end.word();
         format!("{} ({end}): {}", check.name, check.found)
