@@ -79,14 +79,22 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
         let (prefix, suffix) = match kind {
             _ if kind != story.from => ("", ""),
             Kind::Postgres => ("UNLOGGED", ""),
-            Kind::Mariadb if story.seed % 5 > 1 => ("", "ENGINE = Aria"),
-            _ => ("", "ENGINE = MyISAM"),
+            _ => ("", basket_engine(story)),
         };
         sql.push(format!(
             "CREATE {prefix} TABLE basket (id INTEGER PRIMARY KEY, items INT) {suffix}"
         ));
     }
     sql
+}
+
+/// Returns the storage engine clause of the deferred table on a MySQL or MariaDB source.
+pub fn basket_engine(story: &Story) -> &'static str {
+    if story.from == Kind::Mariadb && story.seed % 5 > 1 {
+        "ENGINE = Aria"
+    } else {
+        "ENGINE = MyISAM"
+    }
 }
 
 /// Returns the `number`th write to the deferred table, which cannot take part in a transaction.

@@ -14,7 +14,7 @@ use crate::story::{Setup, Story, label};
 /// Statements are separated by semicolons.
 #[derive(Clone)]
 pub struct Bystander {
-    setup: Setup,
+    pub setup: Setup,
     pub side: Side,
     /// Whether it can be created only when the job has copied the tables and is in sync.
     pub needs_copy: bool,

@@ -261,10 +261,7 @@ impl Run<'_> {
             .database(Side::Target)
             .exec(&[drop_metadata])
             .await;
-        self.job
-            .options
-            .retain(|option| !option.starts_with("--target-mode"));
-        self.job.next_options = vec!["--resync".to_owned()];
+        self.job.adopt_on_next_start();
         self.job.start();
         self.job.wait_for(&["to control this job"]).await.map(drop)
     }

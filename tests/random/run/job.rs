@@ -177,6 +177,12 @@ impl<'a> Job<'a> {
         self.process = Some(command.spawn());
     }
 
+    pub fn adopt_on_next_start(&mut self) {
+        self.options
+            .retain(|option| !option.starts_with("--target-mode"));
+        self.next_options = strings(&["--resync"]);
+    }
+
     pub fn is_running(&mut self) -> bool {
         self.process.as_mut().is_some_and(SternaProcess::is_running)
     }
@@ -350,6 +356,13 @@ impl<'a> Job<'a> {
                 self.kill().await;
             }
             RemedyAction::Once(options) => self.next_options = options,
+            RemedyAction::Adopt => {
+                self.next_options = strings(&["--cancel"]);
+                self.start();
+                self.wait_for(&[]).await?;
+                self.process = None;
+                self.adopt_on_next_start();
+            }
             RemedyAction::NoReverse => self.has_reverse = false,
             RemedyAction::Again => drop(self.control(&["resume"]).await?),
         }

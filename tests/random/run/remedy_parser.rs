@@ -14,6 +14,8 @@ pub enum RemedyAction {
     Once(Vec<String>),
     /// Run this command against the running job, such as `reload -j shop -t orders`.
     Control(Vec<String>),
+    /// Cancel the job, and let a new one adopt the target.
+    Adopt,
     /// Repeat the cutover with `--no-reverse`.
     NoReverse,
     Again,
@@ -29,6 +31,7 @@ impl RemedyAction {
             RemedyAction::With(options)
             | RemedyAction::Once(options)
             | RemedyAction::Control(options) => options.join(" "),
+            RemedyAction::Adopt => "adopt".to_owned(),
             RemedyAction::NoReverse => "--no-reverse".to_owned(),
             RemedyAction::Again => "again".to_owned(),
         }
@@ -93,6 +96,9 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     }
     if let Some(tables) = option_value(line, "--reload ") {
         return Some(RemedyAction::Once(vec![format!("--reload={tables}")]));
+    }
+    if line.contains("cancel the job and start it again with --resync") {
+        return Some(RemedyAction::Adopt);
     }
     if line.contains("with --resync") {
         return Some(RemedyAction::Once(

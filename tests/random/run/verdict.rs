@@ -222,6 +222,7 @@ impl Run<'_> {
                           DROP OWNED BY dba_anon; END IF; END $$";
             source.exec(&[remove]).await;
         }
+        self.align_definitions().await;
         if self.story.has(Setup::RenameRule) {
             source
                 .exec(&["ALTER TABLE orders RENAME COLUMN note TO remark"])
@@ -237,6 +238,32 @@ impl Run<'_> {
             self.drop_retained_tables(Side::Source, output).await;
         }
         Ok(())
+    }
+
+    /// Evens out the definitions that differ by design within one engine.
+    async fn align_definitions(&self) {
+        let (story, [source, target]) = (self.story, self.sites.databases());
+        if story.from != story.to {
+            return;
+        }
+        // The active side's indexes reach the inactive side, at the latest with the next switch.
+        for bystander in &self.bystanders {
+            if bystander.setup == Setup::TargetIndex && self.has_switched() {
+                let _ = bystander.remove(source).await;
+            }
+        }
+        if !matches!(story.from, Kind::Mariadb | Kind::Mysql9) {
+            return;
+        }
+        if story.has(Setup::MaskRule) && !story.keeps_target_tables() {
+            let retype = "ALTER TABLE orders MODIFY address VARCHAR(7) COLLATE utf8mb4_bin";
+            source.exec(&[retype]).await;
+        }
+        // Target tables use InnoDB. The source must still have its original engine.
+        if story.has(Setup::DeferredTable) {
+            let engine = application_model::basket_engine(story);
+            target.exec(&[format!("ALTER TABLE basket {engine}")]).await;
+        }
     }
 
     /// Drops the tables that Sterna has kept on `side` after they were dropped on the other side.
