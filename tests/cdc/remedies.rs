@@ -78,7 +78,13 @@ async fn all_unsupported_tables_are_reported_at_once() {
         let target = lab.database(kind, "obstacles_copy").await;
         source.exec(&["CREATE TABLE t (id int PRIMARY KEY)"]).await;
         source.exec(tables).await;
-        let follow = || lab.follow(&source, &target, &["--complete"]);
+        // A cascade is an obstacle only in a table of unknown ownership.
+        let mode = if kind == Kind::Mariadb {
+            "append"
+        } else {
+            "require-empty"
+        };
+        let follow = || lab.follow(&source, &target, &["--complete", "--target-mode", mode]);
         let refused = follow().run().await;
         let remedy = { refused.stderr.lines() }.find_map(|line| line.split_once(" from the job: "));
         let (_, options) = remedy.unwrap_or_else(|| panic!("{refused}"));
@@ -149,7 +155,7 @@ async fn table_that_cannot_be_reloaded_can_be_excluded() {
 
 /// The binlog records neither the foreign key's earlier definition nor its cascaded changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_or_dropping_a_cascading_key_causes_a_reload() {
+async fn adding_or_dropping_a_cascading_key_causes_a_sync() {
     let job = StoppedJob::new(Kind::Mariadb, &[]).await;
     let add_key = [
         "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE",
@@ -159,17 +165,8 @@ async fn adding_or_dropping_a_cascading_key_causes_a_reload() {
     ];
     job.source.exec(&add_key).await;
     let (source, target) = (&job.source, &job.target);
-    // Omit --complete, because CDC must continue afterwards.
-    let stopped = job.lab.follow(source, target, &[]).run().await;
-    for words in [
-        "cascaded changes are not written to the binlog",
-        "--reload 't'",
-    ] {
-        assert!(stopped.stderr.contains(words), "{words}: {stopped}");
-    }
-    job.lab
-        .follow_until_synced(source, target, &["--reload", "t"])
-        .await;
+    job.lab.follow_until_synced(source, target, &[]).await;
+    row_diff::assert_same(source, target, &[]).await;
     let drop_key = [
         "DELETE FROM other WHERE id = 2",
         "ALTER TABLE t DROP FOREIGN KEY k",

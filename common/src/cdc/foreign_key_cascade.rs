@@ -152,6 +152,13 @@ pub fn unsupported_cascade_reason(
     }
 }
 
+/// Returns whether the job can sync `child` when writes stop, instead of emulating its cascades.
+pub fn can_defer_child(spec: &JobSpec, child: &TableSchema) -> bool {
+    spec.may_defer_tables()
+        && !spec.target.is_archive()
+        && (!spec.shares_tables() || identifying_filter(spec, child).is_some())
+}
+
 /// Returns whether an action could move child rows into or out of their filter.
 fn changes_filtered_column(spec: &JobSpec, child: &TableSchema, key: &ForeignKey) -> bool {
     let updates = parse_action(&key.on_update).is_some() || key.on_delete == "SET NULL";
@@ -264,6 +271,11 @@ impl Cascades {
     /// Collects the cascading foreign keys of `tables`, skipping those that involve a table or
     /// column that is not copied.
     pub fn of(tables: &[TablePlan]) -> Cascades {
+        Cascades::of_children(tables, |_| true)
+    }
+
+    /// Like [`Cascades::of`], but only for the child tables that satisfy `is_wanted`.
+    pub fn of_children(tables: &[TablePlan], is_wanted: impl Fn(&TablePlan) -> bool) -> Cascades {
         let mut all = Cascades::default();
         let mut by_folded_name: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (at, table) in tables.iter().enumerate() {
@@ -272,7 +284,7 @@ impl Cascades {
         }
         for (child, table) in (0u32..).map(TableNo).zip(tables) {
             let found = |key: &ForeignKey| {
-                cascading_clause(key)?;
+                cascading_clause(key).filter(|_| is_wanted(table))?;
                 let similar = by_folded_name.get(&key.references_table.to_ascii_lowercase())?;
                 let sources = similar.iter().map(|at| &tables[*at].source);
                 let parent = similar[find_table_index(sources, &key.references_table)?];

@@ -17,6 +17,12 @@ pub enum StaleCause {
     /// A change did not match the target's rows.
     Mismatch,
     MissedCascade,
+    /// A foreign key with an unlogged cascade was added, dropped or changed.
+    ChangedCascade,
+    /// Further cascades may be missed, so the table is also synced when writes stop.
+    UntracedCascade,
+    /// A change conflicts with the rows of an untraced table, which is deferred after its sync.
+    CascadeConflict,
     /// The change log has an event from which the changed rows cannot be derived.
     UnusableEvent,
     /// A value that the change log omits could not be read from the source.
@@ -30,10 +36,13 @@ pub enum StaleCause {
 
 impl StaleCause {
     /// Checkpoints store these names.
-    const NAMES: [(StaleCause, &'static str); 8] = [
+    const NAMES: [(StaleCause, &'static str); 11] = [
         (StaleCause::Requested, "requested"),
         (StaleCause::Mismatch, "mismatch"),
         (StaleCause::MissedCascade, "missed_cascade"),
+        (StaleCause::ChangedCascade, "changed_cascade"),
+        (StaleCause::UntracedCascade, "untraced_cascade"),
+        (StaleCause::CascadeConflict, "cascade_conflict"),
         (StaleCause::UnusableEvent, "unusable_event"),
         (StaleCause::FailedReread, "failed_reread"),
         (StaleCause::UniqueConflict, "unique_conflict"),

@@ -1,16 +1,62 @@
 //! Finds the tables that unlogged foreign key cascades can change without the job noticing.
 //!
-//! The job derives a cascade from the parent's change and from the target's rows. It cannot if the
-//! parent is not replicated, or if the cascade passes through a row that a filter excludes. The
-//! logged changes of the affected tables are still applied, and they are synced when writes stop.
+//! A cascade is either reproduced exactly, or the tables that it reaches are synced when writes stop.
+//! They are *untraced* if only some cascades are lost, as from a parent that is not replicated, and
+//! their logged changes are still applied. They are *deferred* if the key cannot be reproduced at
+//! all, or once a logged change conflicts with a row that a cascade should have changed.
 
 use std::collections::BTreeSet;
 
-use super::foreign_key_cascade::Cascades;
+use super::foreign_key_cascade::{Cascade, Cascades, cascading_clause, unsupported_cascade_reason};
 use crate::base::id::TableNo;
 use crate::plan::Plan;
+use crate::schema::ForeignKey;
+use crate::schema::log_gap::LogGap;
+use crate::spec::job::{FollowMode, JobSpec};
 
 impl Plan {
+    fn reproduces(&self, spec: &JobSpec, key: &Cascade) -> bool {
+        let (parent, child) = (&self.table(key.parent).source, self.table(key.child));
+        unsupported_cascade_reason(spec, std::slice::from_ref(parent), &child.source, &key.key)
+            .is_none()
+            && (!child.has_filter() || child.target_predicate(self.target.engine).is_some())
+    }
+
+    /// Defers the children of the keys that cannot be reproduced, the `conflicting` tables, and the
+    /// descendants of both.
+    pub(crate) fn defer_cascades(&mut self, spec: &JobSpec, conflicting: &BTreeSet<TableNo>) {
+        if self.strategy.external_cascades.is_none()
+            || self.follow == FollowMode::Off
+            || self.target.archive.is_some()
+        {
+            return;
+        }
+        let (cascades, mut reached) = (Cascades::of(&self.tables), BTreeSet::new());
+        let exact = cascades
+            .keys()
+            .iter()
+            .filter(|key| self.reproduces(spec, key));
+        let exact = BTreeSet::from_iter(exact.map(|key| (key.child, &key.key.name)));
+        let planned =
+            BTreeSet::from_iter(self.tables.iter().map(|it| it.source.name.to_lowercase()));
+        for (no, table) in (0u32..).map(TableNo).zip(&self.tables) {
+            let is_lost = |key: &ForeignKey| {
+                cascading_clause(key).is_some()
+                    && planned.contains(&key.references_table.to_lowercase())
+                    && !exact.contains(&(no, &key.name))
+            };
+            if conflicting.contains(&no) || table.source.foreign_keys.iter().any(is_lost) {
+                cascades.reach(no, &mut reached);
+            }
+        }
+        for name in self.source_names(reached) {
+            self.strategy
+                .inherited_log_gaps
+                .entry(name)
+                .or_insert(LogGap::Cascades);
+        }
+    }
+
     /// Returns the tables that a cascade can reach along a path that the job cannot follow.
     pub fn untraced_tables(&self) -> BTreeSet<TableNo> {
         let mut reached = BTreeSet::new();

@@ -62,7 +62,7 @@ impl Plan {
     /// Returns the tables whose foreign keys wait for the final sync, because the target would
     /// validate them against outdated rows.
     pub fn tables_with_postponed_keys(&self) -> BTreeSet<TableNo> {
-        let synced = BTreeSet::from_iter(self.deferred_tables());
+        let synced = self.final_sync_tables();
         if synced.is_empty()
             || self.target.archive.is_some()
             || !self.target.engine.facts().keys.are_checked
@@ -236,7 +236,10 @@ impl Plan {
                 {
                     continue;
                 }
-                let gap = forward.log_gap(original);
+                // Each direction decides on its own source's cascades.
+                let gap = forward
+                    .log_gap(original)
+                    .filter(|gap| *gap != LogGap::Cascades);
                 self.strategy
                     .inherited_log_gaps
                     .extend(gap.map(|gap| (stored, gap)));

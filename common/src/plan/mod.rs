@@ -470,6 +470,7 @@ fn finish_partitioning(
         plan.record_shared_tables(spec);
     }
     let mut plan = check_partition_limit(heaps.split_by_pages(plan, spec, writers))?;
+    plan.defer_cascades(spec, &BTreeSet::new());
     plan.restrict_deferred_splits();
     if spec.copies() {
         plan.strategy.table_groups =

@@ -48,15 +48,16 @@ pub struct PlanStrategy {
     /// Whether the job creates the plan's ported objects, and updates their list during CDC.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ports_objects: bool,
-    /// In reverse replication, the source names of the tables that the forward direction defers.
+    /// The source names of the tables that are deferred because of cascades or, in reverse replication,
+    /// because the forward direction defers them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_log_gaps: BTreeMap<String, LogGap>,
     /// The source names of the shared tables that had no row matching their filter, or no row at all,
     /// when the job was planned or first tried to add them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub claimed_tables: BTreeSet<String>,
-    /// The source names of the tables with a cascading foreign key to a table outside the job. `None`
-    /// if the source logs cascades, or no table has such an action.
+    /// The source names of the tables with a cascading foreign key to a table outside the job, or with
+    /// inexact text keys. `None` if the source logs cascades, or no table has such an action.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub external_cascades: Option<BTreeSet<String>>,
     /// The source names of the tables of unknown ownership.

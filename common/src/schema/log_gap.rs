@@ -17,6 +17,8 @@ pub enum LogGap {
     /// The table has or needs REPLICA IDENTITY FULL, which cannot cover its virtual generated column.
     /// Publishing it would make the server reject updates.
     NoReplicaIdentity,
+    /// The log omits foreign key cascades to the table, and the job cannot reproduce them.
+    Cascades,
     /// The storage engine keeps the changes of failed statements, or loses rows in a restart.
     NonTransactional,
     /// The log mixes history rows with current ones, or has only the table's statements.
@@ -31,6 +33,7 @@ impl LogGap {
         match self {
             LogGap::Unlogged => "unlogged",
             LogGap::NoReplicaIdentity => "unpublishable",
+            LogGap::Cascades => "unlogged cascades",
             LogGap::NonTransactional => "non-transactional",
             LogGap::SystemVersioned => "system-versioned",
             LogGap::Virtual => "virtual",

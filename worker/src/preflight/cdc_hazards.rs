@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
-use common::cdc::foreign_key_cascade::{Cascades, cascading_clause};
+use common::cdc::foreign_key_cascade::Cascades;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, TablePlan, build_plan, unlogged_cascades};
+use common::plan::{Plan, TablePlan, build_plan};
 use common::schema::{CanonicalType, Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use common::transform::Expression;
@@ -63,8 +63,7 @@ fn list_tables(plan: &Plan, applies: impl Fn(&TablePlan) -> bool) -> Option<Stri
     (!names.is_empty()).then(|| format_name_list(&names))
 }
 
-/// Fails if a conversion keeps the target from evaluating a child table's filter. Warns about filtered
-/// tables within a chain of cascades, whose excluded rows the target cannot follow.
+/// Fails if an unlogged cascade reaches a filtered table of unknown ownership.
 async fn check_filtered_cascades(
     source: &dyn Connector,
     spec: &JobSpec,
@@ -72,70 +71,25 @@ async fn check_filtered_cascades(
 ) -> Option<Check> {
     let cascades = Cascades::of(&plan.tables);
     let mut children = BTreeSet::from_iter(cascades.keys().iter().map(|key| key.child));
-    children.retain(|no| plan.table(*no).has_filter());
-    if children.is_empty() || source.followable().ok()?.logs_cascades().await.ok()? {
+    children.retain(|no| {
+        let child = plan.table(*no);
+        child.has_filter() && plan.scope(spec, child).target.is_unknown()
+    });
+    let name = plan.table(*children.first()?).source.full_name();
+    if source.followable().ok()?.logs_cascades().await.ok()? {
         return None;
     }
-    let (check, mut links) = ("filtered-cascades", Vec::new());
-    for no in children {
-        let name = plan.table(no).source.full_name();
-        if plan
-            .scope(spec, plan.table(no))
-            .target
-            .predicate()
-            .is_none()
-        {
-            let found =
-                format!("the filter of {name} does not identify the job's target rows in SQL");
-            return Some(
-                Check::failed(check, CheckScope::Both, Code::LogUnusable, found)
-                    .means("CDC cannot reproduce the cascades that the binlog omits")
-                    .fix("-- filter by a column that is copied unchanged, or exclude the table"),
-            );
-        }
-        if cascades.to(no).next().is_some() {
-            links.push(name);
-        }
-    }
-    (!links.is_empty()).then(|| {
-        let found = format!(
-            "cascades pass through filtered tables: {}",
-            format_name_list(&links)
-        );
-        Check::warning(check, CheckScope::Both, Code::LogUnusable, found)
-            .means("a cascade through an excluded row reaches the target only when writes stop")
-            .fix("-- make sure that the job's rows reference only rows that pass the filters")
-    })
-}
-
-/// Warns about unlogged cascades on text keys, which another engine may compare differently.
-pub fn check_text_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
-    let applies = spec.follow == FollowMode::Live
-        && catalog.source.engine != catalog.target.engine
-        && unlogged_cascades::is_recorded(catalog);
-    let has_text_key = |table: &&TableSchema| {
-        let keys = table
-            .foreign_keys
-            .iter()
-            .filter(|key| cascading_clause(key).is_some());
-        keys.flat_map(|key| &key.columns)
-            .filter_map(|name| table.column(name))
-            .any(|column| matches!(column.canonical, CanonicalType::Text { .. }))
-    };
-    let tables = applies
-        .then_some(&catalog.tables)?
-        .iter()
-        .map(|it| &it.schema);
-    let names = Vec::from_iter(tables.filter(has_text_key).map(TableSchema::full_name));
-    (!names.is_empty()).then(|| {
-        let found = format!(
-            "unlogged cascades use text keys in {}",
-            format_name_list(&names)
-        );
-        Check::warning("text-cascades", CheckScope::Both, Code::CheckFound, found)
-            .means("a child whose key differs from its parent's in case or accents misses them")
-            .fix("-- give such rows the exact key of their parent")
-    })
+    let found = format!("the filter of {name} does not identify the job's target rows in SQL");
+    Some(
+        Check::failed(
+            "filtered-cascades",
+            CheckScope::Both,
+            Code::LogUnusable,
+            found,
+        )
+        .means("CDC cannot reproduce the cascades that the binlog omits")
+        .fix("-- filter by a column that is copied unchanged, or exclude the table"),
+    )
 }
 
 fn filter_reads_long_values(table: &TablePlan) -> bool {

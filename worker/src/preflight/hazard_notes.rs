@@ -10,7 +10,6 @@ const HAZARDS: &[&str] = &[
     "default-privileges",
     "deferred-tables",
     "extension-privileges",
-    "filtered-cascades",
     "filtered-values",
     "lock-waits",
     "owner-privileges",
@@ -18,7 +17,6 @@ const HAZARDS: &[&str] = &[
     "scope",
     "target-only-children",
     "target-only-columns",
-    "text-cascades",
     "versioning-columns",
     "write-stop-account",
 ];

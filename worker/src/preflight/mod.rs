@@ -139,7 +139,7 @@ pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Op
 }
 
 fn checks_planned_rows(spec: &JobSpec, source: &Inspection, tables: &[TableSchema]) -> bool {
-    let children = external_cascades(tables, &[], &source.notes).unwrap_or_default();
+    let children = external_cascades(tables, &[], &source.notes);
     row_ownership::is_required(spec)
         || change_ownership::is_required(spec)
         || cdc_hazards::is_required(spec)
@@ -147,7 +147,7 @@ fn checks_planned_rows(spec: &JobSpec, source: &Inspection, tables: &[TableSchem
             spec,
             source.facts.engine,
             tables.iter(),
-            !children.is_empty(),
+            children.is_some(),
         )
 }
 
@@ -178,7 +178,6 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
-        .chain(cdc_hazards::check_text_cascades(spec, catalog))
         .chain(deferred_tables::check(spec, catalog))
         .collect()
 }

@@ -158,19 +158,39 @@ impl Job {
             && (1..FINAL_SCHEMA_CHECKS_MAX).contains(&self.tasks.iter().filter(is_check).count())
     }
 
-    /// Adds to the tables whose cascading parent is outside the job.
+    /// Adds to the untraced tables, and decides again which cascades the job reproduces.
     pub(crate) fn add_external_cascades(&mut self, children: Option<BTreeSet<String>>) {
+        let conflicting = self.reported_stale(StaleCause::CascadeConflict);
         let (Some(plan), Some(children)) = (&mut self.plan, children) else {
             return;
         };
-        let known = plan.strategy.external_cascades.as_ref();
-        if plan.strategy.syncs_tables && known.is_none_or(|known| !children.is_subset(known)) {
-            let strategy = &mut Arc::make_mut(plan).strategy;
-            strategy
-                .external_cascades
-                .get_or_insert_default()
-                .extend(children);
-            self.revision += 1;
+        let plan = Arc::make_mut(plan);
+        let before = plan.strategy.clone();
+        plan.strategy
+            .external_cascades
+            .get_or_insert_default()
+            .extend(children);
+        plan.defer_cascades(&self.spec, &conflicting);
+        self.revision += u32::from(plan.strategy != before);
+    }
+
+    fn reported_stale(&self, cause: StaleCause) -> BTreeSet<TableNo> {
+        let stale = self
+            .apart
+            .aside
+            .iter()
+            .filter(|(_, it)| it.stale_cause() == Some(cause));
+        stale.map(|(no, _)| *no).collect()
+    }
+
+    /// Records in the plan what CDC has found out about cascades, so that one sync suffices.
+    pub(super) fn revise_cascades(&mut self) {
+        use StaleCause::{CascadeConflict, ChangedCascade, UntracedCascade};
+        let [untraced, changed, conflicting] =
+            [UntracedCascade, ChangedCascade, CascadeConflict].map(|it| self.reported_stale(it));
+        if !(untraced.is_empty() && changed.is_empty() && conflicting.is_empty()) {
+            let children = self.plan.as_ref().map(|plan| plan.source_names(untraced));
+            self.add_external_cascades(children);
         }
     }
 
@@ -187,6 +207,6 @@ impl Job {
                     .filter(|key| excluded.contains_key(&key.parent));
                 plan.source_names(keys.map(|key| key.child))
             });
-        self.add_external_cascades(children);
+        self.add_external_cascades(children.filter(|it| !it.is_empty()));
     }
 }

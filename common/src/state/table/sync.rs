@@ -137,6 +137,7 @@ impl Job {
 
     /// Replaces the job's sync by a new one. The caller must drop the tasks of an unfinished one.
     pub(super) fn begin_sync(&mut self, mode: SyncMode, tables: BTreeMap<TableNo, StaleCause>) {
+        self.revise_cascades();
         let interrupts = self.sync_mode() == Some(mode);
         let keeps_ledger =
             mode != SyncMode::NewPosition && self.resync.iter().all(|it| it.keeps_ledger);

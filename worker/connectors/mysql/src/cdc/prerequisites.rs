@@ -328,7 +328,10 @@ async fn find_unsupported_storage(
 /// not log the child rows that a cascade changes.
 fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut CdcBlockers) {
     let mut explained = BTreeSet::new();
-    for table in tables {
+    for table in tables
+        .iter()
+        .filter(|table| !foreign_key_cascade::can_defer_child(spec, table))
+    {
         for key in &table.foreign_keys {
             let obstacle = |rule| {
                 Some((

@@ -174,7 +174,8 @@ impl TableEditor<'_, '_> {
             self.checkpoints.pending.altered.insert(no, table);
         }
         let plan = ctx.altered_plan(&self.checkpoints.pending.altered).await?;
-        self.cascades.foreign_keys = unlogged_cascades(ctx, &plan.tables).await?;
+        let foreign_keys = unlogged_cascades(ctx, &plan.tables).await?;
+        *self.cascades = CascadeTracker::new(foreign_keys, &plan, &ctx.job.spec);
         let children = missed_cascades::after_reload(&self.cascades.foreign_keys, &reloaded);
         let (pending, detail) = (
             &mut self.checkpoints.pending,
@@ -182,6 +183,10 @@ impl TableEditor<'_, '_> {
         );
         let unsynced = missed_cascades::mark_stale(&plan, &ctx.job.spec, pending, children, detail);
         pending.orphaned.extend(unsynced);
+        let watched = &self.cascades.text_keys;
+        pending
+            .orphaned
+            .extend(reloaded.iter().filter(|no| watched.contains_key(*no)));
         joining.foreign_keys = dropped_foreign_keys;
         self.checkpoints.pending.joining = Some(joining);
         self.checkpoints.commit(self.session).await

@@ -3,6 +3,8 @@
 //! Invariant: a target transaction contains whole source transactions and the checkpoint after them. A
 //! source transaction too large for memory is flushed in parts within one target transaction.
 
+mod cascades;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -23,8 +25,8 @@ use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
 
 use super::alter_and_swap_tables::TableEditor;
 use super::background_commit::BackgroundCommit;
+use super::cascade_tracker::CascadeTracker;
 pub use super::cascade_tracker::unlogged_cascades;
-use super::cascade_tracker::{self, CascadeTracker};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
 pub use super::checkpoint::open_for_spooling;
@@ -34,7 +36,7 @@ use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
-use super::{cascade_recopy, foreign_rows, orphan_row_cleanup, table_errors};
+use super::{foreign_rows, orphan_row_cleanup, table_errors, text_keys};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
@@ -126,6 +128,7 @@ impl<'a> ApplyBuffer<'a> {
         ))
         .await;
         let foreign_keys = Box::pin(unlogged_cascades(ctx, &plan.tables)).await?;
+        let cascades = CascadeTracker::new(foreign_keys, &plan, &ctx.job.spec);
         let mut session = ApplySession::new(ctx, applier, plan)?;
         let route = cdc_route::missing_record(ctx, &stored);
         let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed)?;
@@ -150,7 +153,7 @@ impl<'a> ApplyBuffer<'a> {
             session,
             checkpoints,
             rereader: Rereader::new(strict),
-            cascades: CascadeTracker::new(foreign_keys),
+            cascades,
             spool_head: stored.lanes.get(&SPOOL_HEAD_LANE).cloned(),
             keyless,
             committing: None,
@@ -191,7 +194,7 @@ impl<'a> ApplyBuffer<'a> {
         // A resync stores its snapshots in the checkpoint instead of the ledger.
         self.keyless = KeylessSnapshots::new(self.ctx, BTreeMap::new(), self.checkpoint()).ok()?;
         self.rereader = Rereader::new(self.strict);
-        self.cascades = CascadeTracker::new(std::mem::take(&mut self.cascades.foreign_keys));
+        self.cascades.reset();
         self.deferred = HeldRows::default();
         self.nets.clear();
         (self.bytes, self.rows, self.partial_table) = (0, 0, None);
@@ -418,79 +421,6 @@ impl<'a> ApplyBuffer<'a> {
         Ok(())
     }
 
-    /// Buffers a change and its foreign key actions. `checked` is whether the source enforced foreign keys.
-    /// `cause` is the change before the row filter, if that may have altered or removed it.
-    async fn add_with_cascades(
-        &mut self,
-        source: &dyn Connector,
-        no: TableNo,
-        image: Option<RowChange>,
-        cause: Option<RowChange>,
-        checked: bool,
-    ) -> Result<()> {
-        let Some(cause) = cause.as_ref().or(image.as_ref()) else {
-            return Ok(());
-        };
-        let is_ordered = self.ordered_tables.contains(&no);
-        // Only strict mode rejects a change that has wrongly overtaken an action.
-        let may_reorder = self.session.tables[&no].is_strict(self.strict) && checked && !is_ordered;
-        if self
-            .cascades
-            .must_run_before(&self.session.tables, no, cause, may_reorder)
-        {
-            self.flush().await?;
-        }
-        let mut actions = self.cascades.triggered_by(no, cause, checked);
-        let resumed = self.cascades.take_deferred(no, cause.new.as_ref());
-        let op = cause.op;
-        let added = match image {
-            Some(image) => self.add_change(no, image).await,
-            None => Ok(()),
-        };
-        if added.is_err() && self.cascades.affects(no) && !is_ordered {
-            self.order_conflict.get_or_insert(no);
-        }
-        added?;
-        self.bytes += self.cascades.schedule(resumed);
-        let keys = self.cascades.foreign_keys.keys();
-        for (action, values) in std::mem::take(&mut actions) {
-            if !self.keyless.skips(source, keys[action.0].child)? {
-                actions.insert(action, values);
-            }
-        }
-        if self.checkpoints.is_for_archive()
-            && let Some((number, _)) = actions.keys().next()
-        {
-            return Err(cascade_tracker::unsupported_in_archive(
-                &self.session.tables,
-                &keys[*number],
-            ));
-        }
-        if !self.strict {
-            self.cascades
-                .record_vacated(&actions, &mut self.checkpoints.pending);
-        }
-        if op == ChangeOp::Delete {
-            if !self.strict {
-                self.cascades.defer(&mut actions, &self.keyless);
-            }
-            self.bytes += self.cascades.schedule(actions);
-        } else if !actions.is_empty() {
-            // The actions may change the keys by which later changes identify the child rows.
-            self.flush().await?;
-            let mut writer = self.cascade_writer();
-            writer.run(actions.clone()).await?;
-            if !writer.strict {
-                let copying =
-                    cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
-                if let Some(position) = copying.await? {
-                    self.rereader.record_read_ahead(position);
-                }
-            }
-        }
-        Ok(())
-    }
-
     /// Merges a change into the table's net changes, flushing first if they cannot be combined.
     async fn add_change(&mut self, no: TableNo, image: RowChange) -> Result<()> {
         let RowChange {
@@ -696,6 +626,8 @@ impl<'a> ApplyBuffer<'a> {
         if self.cascades.has_pending() {
             let actions = self.cascades.take_pending();
             Box::pin(self.cascade_writer().run(actions)).await?;
+            let written = std::mem::take(&mut self.cascades.written_text);
+            Box::pin(text_keys::check(&mut self.cascade_writer(), written)).await?;
         }
         self.rereader.release_passed_snapshot();
         fault_injection::point(Fault::FollowAfterApply).await

@@ -30,8 +30,7 @@ pub async fn recopy_children(
         let is_reused = writer.tracker.was_vacated(*number, values);
         for key in keys {
             let row_key = &writer.session.tables[&key.child].key;
-            let is_replicated = !writer.checkpoint.apart.aside.contains_key(&key.child)
-                && !writer.session.is_deferred(key.child);
+            let is_replicated = !writer.checkpoint.apart.aside.contains_key(&key.child);
             let changes_key = key.columns.iter().any(|column| row_key.contains(column));
             // A table without a key was copied at a known log position.
             if is_replicated && (changes_key || is_reused && !row_key.is_empty()) {

@@ -11,7 +11,7 @@
 //! rows later. If a new parent reuses the values, the old children would not be orphans by then, so
 //! the action runs at that point.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::BuildHasher;
 
 use common::base::error_code::Code;
@@ -19,24 +19,27 @@ use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades, project_row};
 use common::cdc::net_changes::{OwnedRow, iter_changes};
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::schema::{CanonicalType, TableSchema};
+use common::spec::job::JobSpec;
 use connector_base::api::foreign_key_row_search::columns_at;
 use connector_base::{Error, Result};
 
 use super::keyless_snapshot_filter::KeylessSnapshots;
+use super::text_keys;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, RowChange};
 
 /// Maximum number of parent values to remember. Verification finds differences caused by any others.
 const TRACKED_VALUES_MAX: usize = 2_000_000;
 
-/// Returns the foreign keys whose actions the source does not log.
+/// Returns the foreign keys whose actions the source does not log, and the job reproduces.
 pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Result<Cascades> {
     let cascades = Cascades::of(tables);
     if cascades.keys().is_empty() || ctx.source()?.followable()?.logs_cascades().await? {
         return Ok(Cascades::default());
     }
+    let plan = ctx.plan()?;
     for child in cascades
         .keys()
         .iter()
@@ -45,10 +48,7 @@ pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Resul
         // Reloads and reverse replication are planned without the check `filtered-cascades`.
         let spec = &ctx.job.spec;
         let is_applied = spec.purpose.is_migration() && !spec.target.is_archive();
-        if is_applied
-            && child.has_filter()
-            && ctx.plan()?.scope(spec, child).target.predicate().is_none()
-        {
+        if is_applied && child.has_filter() && plan.scope(spec, child).target.is_unknown() {
             let name = child.source.full_name();
             let what = format!(
                 "cannot reproduce cascades to {name}: its filter does not identify the job's target rows"
@@ -56,18 +56,24 @@ pub async fn unlogged_cascades(ctx: &TaskContext, tables: &[TablePlan]) -> Resul
             return Err(Error::permanent(Code::LogUnusable, what));
         }
     }
-    Ok(cascades)
+    Ok(Cascades::of_children(tables, |child| {
+        plan.log_gap(child).is_none()
+    }))
 }
 
 /// The unlogged foreign key actions that have not been replayed yet.
 #[derive(Default)]
 pub struct CascadeTracker {
     pub foreign_keys: Cascades,
+    /// The numbers of the watched text keys, by child table.
+    pub text_keys: BTreeMap<TableNo, Vec<usize>>,
     /// Actions to run after the buffered changes.
     pending: PendingCascades,
     /// Tables that the pending actions may change.
     affected: BTreeSet<TableNo>,
     pub history: VacatedKeys,
+    /// The foreign key numbers and values that `text_keys` checks after the pending actions.
+    pub written_text: Vec<(usize, OwnedRow)>,
 }
 
 /// The parent keys that a replay has seen disappear.
@@ -80,11 +86,19 @@ pub struct VacatedKeys {
 }
 
 impl CascadeTracker {
-    pub fn new(foreign_keys: Cascades) -> Self {
+    pub fn new(foreign_keys: Cascades, plan: &Plan, spec: &JobSpec) -> Self {
         Self {
+            text_keys: text_keys::watched(plan, spec, &foreign_keys),
             foreign_keys,
             ..Self::default()
         }
+    }
+
+    /// Forgets the changes that were seen.
+    pub fn reset(&mut self) {
+        self.take_pending();
+        self.written_text.clear();
+        self.history = VacatedKeys::default();
     }
 
     /// Records the parent values that `actions` remove from child rows, and the affected tables in
@@ -110,7 +124,26 @@ impl CascadeTracker {
     }
 
     pub fn has_pending(&self) -> bool {
-        !self.pending.is_empty()
+        !self.pending.is_empty() || !self.written_text.is_empty()
+    }
+
+    /// Returns the values that a change newly references through the table's watched text keys.
+    pub fn text_values(&self, no: TableNo, image: Option<&RowChange>) -> Vec<(usize, OwnedRow)> {
+        let referenced = |number: &usize| {
+            let (image, columns) = (image?, &self.foreign_keys.keys()[*number].columns);
+            let values = project_row(image.new.as_ref()?, columns);
+            let is_new = image
+                .old
+                .iter()
+                .all(|old| project_row(old, columns) != values);
+            (is_new && values.iter().all(Option::is_some)).then_some((*number, values))
+        };
+        self.text_keys
+            .get(&no)
+            .into_iter()
+            .flatten()
+            .filter_map(referenced)
+            .collect()
     }
 
     /// Returns whether the pending actions may change rows of the table.
@@ -119,7 +152,7 @@ impl CascadeTracker {
     }
 
     /// Returns whether a table's unlogged foreign key actions changed. The catalog does not record when
-    /// they changed, so the table must be reloaded.
+    /// they changed, so the table must be synced or reloaded.
     pub fn actions_differ(&self, before: &TableSchema, now: &TableSchema) -> bool {
         !self.foreign_keys.keys().is_empty() && foreign_key_cascade::cascades_differ(before, now)
     }

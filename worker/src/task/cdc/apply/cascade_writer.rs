@@ -55,6 +55,14 @@ impl CascadeWriter<'_, '_> {
         Ok(())
     }
 
+    /// Returns whether CDC applies the changes of both of the key's tables.
+    pub fn is_replicated(&self, key: &Cascade) -> bool {
+        let suspended = &self.checkpoint.apart.aside;
+        !(suspended.contains_key(&key.child)
+            || suspended.contains_key(&key.parent)
+            || self.session.is_deferred(key.parent))
+    }
+
     /// Returns the searches that find the child rows affected by `actions`.
     fn plan_searches(&self, actions: PendingCascades) -> Vec<(Cascade, CascadeEffect, RowSearch)> {
         let mut steps = Vec::new();
@@ -66,7 +74,6 @@ impl CascadeWriter<'_, '_> {
                 keys.extend(self.tracker.foreign_keys.below(key));
             }
             keys.retain(|key| !self.checkpoint.apart.aside.contains_key(&key.child));
-            keys.retain(|key| !self.session.is_deferred(key.child));
             for chunk in Vec::from_iter(values).chunks(SEARCH_VALUES_MAX) {
                 for key in &keys {
                     let among = SearchCondition::Values(to_batch(key.columns.len(), chunk));

@@ -16,5 +16,6 @@ mod orphan_row_cleanup;
 mod source_clock;
 mod table_errors;
 pub(super) mod target_session;
+mod text_keys;
 mod toast_reread;
 pub(super) mod unique_conflicts;

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 
 use common::base::id::TableNo;
-use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, Cascades, project_row};
+use common::cdc::foreign_key_cascade::{CascadeEffect, Cascades, project_row};
 use common::cdc::net_changes::OwnedRow;
+use common::cdc::{StaleCause, TableSuspension};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::ForeignKey;
@@ -16,32 +17,42 @@ use connector_base::api::foreign_key_row_search::{SearchCondition, columns_named
 use connector_base::{CdcSource, ReadRequest, Result};
 
 use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch, to_rows};
+use super::text_keys;
 
 /// Applies the ON DELETE actions to the orphans in the scheduled tables. Returns whether cleanup ran.
 pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn CdcSource) -> Result<bool> {
     let order = writer.checkpoint.position.order;
     let is_ahead = writer.checkpoint.since.values().any(|since| *since > order);
-    if writer.checkpoint.orphaned.is_empty() || is_ahead {
+    let tracker = writer.tracker;
+    let mut watched = tracker.text_keys.clone();
+    watched.retain(|child, _| !writer.strict || writer.checkpoint.orphaned.contains(child));
+    if (writer.checkpoint.orphaned.is_empty() && watched.is_empty()) || is_ahead {
         return Ok(false);
     }
-    let foreign_keys = &writer.tracker.foreign_keys;
+    let (foreign_keys, mut unexplained) = (&tracker.foreign_keys, BTreeSet::new());
     let mut remaining = std::mem::take(&mut writer.checkpoint.orphaned);
     while let Some(child) = next_table(foreign_keys, &remaining) {
         remaining.remove(&child);
-        let keys = foreign_keys.keys().iter().filter(|key| key.child == child);
-        for key in keys {
+        for (number, key) in foreign_keys.keys().iter().enumerate() {
             // The descendants of a suspended or deferred table are corrected together with it.
-            let is_suspended = |no: &TableNo| {
-                writer.checkpoint.apart.aside.contains_key(no) || writer.session.is_deferred(*no)
-            };
-            if [key.parent, child].iter().any(is_suspended) {
-                continue;
-            }
-            if let Some(action) = key.orphaned()
-                && clean_up_foreign_key(writer, source, key, &action).await?
+            if key.child == child
+                && writer.is_replicated(key)
+                && let Some(action) = key.orphaned()
+                && clean_up_foreign_key(writer, source, number, &action, &mut unexplained).await?
             {
                 remaining.extend(foreign_keys.to(child).map(|(_, key)| key.child));
             }
+        }
+    }
+    let watched = Vec::from_iter(watched.into_values().flatten());
+    for number in watched {
+        let key = &foreign_keys.keys()[number];
+        let orphans = SearchCondition::Orphans(key.parent, key.referenced.clone());
+        if writer.is_replicated(key)
+            && (unexplained.contains(&number) || text_keys::has_child(writer, key, orphans).await?)
+        {
+            let suspension = TableSuspension::stale(StaleCause::UntracedCascade, text_keys::DETAIL);
+            writer.checkpoint.apart.aside.insert(key.child, suspension);
         }
     }
     Ok(true)
@@ -60,21 +71,28 @@ fn next_table(cascades: &Cascades, remaining: &BTreeSet<TableNo>) -> Option<Tabl
 }
 
 /// Cleans up the orphans of one foreign key. Returns whether rows were deleted, which may orphan
-/// their own children.
+/// their own children. Adds the key to `unexplained` if an orphan may have missed an update instead.
 async fn clean_up_foreign_key(
     writer: &mut CascadeWriter<'_, '_>,
     source: &dyn CdcSource,
-    key: &Cascade,
+    number: usize,
     action: &CascadeEffect,
+    unexplained: &mut BTreeSet<usize>,
 ) -> Result<bool> {
+    let tracker = writer.tracker;
+    let key = &tracker.foreign_keys.keys()[number];
+    let updates = ["CASCADE", "SET NULL"].contains(&key.key.on_update.as_str());
     let condition = SearchCondition::Orphans(key.parent, key.referenced.clone());
     let (mut search, mut deleted) = (writer.child_search(key, action, condition), false);
     loop {
         let (mut found, is_last) = writer.next_page(&mut search).await?;
-        let values = found
+        let values: BTreeSet<OwnedRow> = found
             .iter()
             .map(|row| project_row(row, &key.columns))
             .collect();
+        if updates && values.iter().any(|it| !tracker.was_vacated(number, it)) {
+            unexplained.insert(number);
+        }
         let [parent, child] = [key.parent, key.child].map(|no| &*writer.session.tables[&no].plan);
         let retained = source_orphans(source, parent, child, &key.key, values).await?;
         let before = found.len();

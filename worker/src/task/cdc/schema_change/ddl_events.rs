@@ -91,10 +91,14 @@ pub async fn resolve_schema_change(
     if is_backup {
         return backup_history::record_event(ctx, buffer, drift, &seen.tables);
     }
-    if let [(no, Some(present))] = affected.as_slice()
-        && let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await?
-    {
-        return Ok(settled);
+    if let [(no, Some(present))] = affected.as_slice() {
+        let rekeying = stale_tables::after_changed_cascades(ctx, buffer, drift, *no, present);
+        if let Some(stale) = Box::pin(rekeying).await? {
+            return Ok(stale);
+        }
+        if let Some(settled) = try_adopt_definition(ctx, buffer, drift, *no, present).await? {
+            return Ok(settled);
+        }
     }
     if let Some(stale) = stale_tables::after_unlogged_rows(ctx, buffer, drift, &affected) {
         return Ok(stale);
@@ -228,7 +232,8 @@ async fn try_adopt_definition(
         return match !is_exempt && has_same_row_layout(&before.source, &table.source) {
             true if indexes_and_constraints::is_enabled(ctx)? => {
                 let is_done =
-                    indexes_and_constraints::alter_in_place(ctx, buffer, &before, &table).await?;
+                    indexes_and_constraints::alter_in_place(ctx, buffer, no, &before, &table)
+                        .await?;
                 if is_done { altered(table) } else { Ok(None) }
             }
             // The target still has the dropped unique key and would reject rows.
@@ -255,7 +260,8 @@ async fn try_adopt_definition(
         }
         if !indexes_and_constraints::is_enabled(ctx)? {
             buffer.table_editor().alter(&before, &table).await?;
-        } else if !indexes_and_constraints::alter_in_place(ctx, buffer, &before, &table).await? {
+        } else if !indexes_and_constraints::alter_in_place(ctx, buffer, no, &before, &table).await?
+        {
             return Ok(None);
         }
         tracing::info!(lease = %ctx.lease, table = %drift.name, "added a new source column to the target table");

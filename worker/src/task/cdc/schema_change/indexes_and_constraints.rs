@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
-use common::cdc::{CdcAvailability, DriftMode, TableSuspension, UnreplicatedTables};
+use common::cdc::foreign_key_cascade::cascades_differ;
+use common::cdc::{CdcAvailability, DriftMode, StaleCause, TableSuspension, UnreplicatedTables};
 use common::cutover::schema_changes;
 use common::plan::{self, Plan, TablePlan};
 use common::schema::{
@@ -52,7 +53,7 @@ pub async fn sync_definitions(
     // Alter parents first: dropping a parent's index also drops those of its partitions.
     found.sort_by_key(|(_, before, _)| before.source.member == Some(PartitionRole::Leaf));
     for (no, before, table) in found {
-        if alter_in_place(ctx, buffer, &before, &table).await? {
+        if alter_in_place(ctx, buffer, no, &before, &table).await? {
             altered.insert(no, table);
         } else if may_copy {
             let why = REDEFINED_REASON.to_owned();
@@ -153,6 +154,7 @@ pub fn with_keys(mut before: TablePlan, now: TablePlan) -> TablePlan {
 pub async fn alter_in_place(
     ctx: &TaskContext,
     buffer: &mut ApplyBuffer<'_>,
+    no: TableNo,
     before: &TablePlan,
     table: &TablePlan,
 ) -> Result<bool> {
@@ -165,16 +167,21 @@ pub async fn alter_in_place(
         let now = table.target.column(&old.name);
         now.is_some_and(|now| now.native_type != old.native_type)
     };
+    let is_stale = cascades_differ(&before.source, &table.source)
+        && !ctx.source()?.followable()?.logs_cascades().await?;
     if lost_key
-        || buffer
-            .cascades
-            .actions_differ(&before.source, &table.source)
+        || (is_stale && !ctx.plan()?.syncs_when_stale(&ctx.job.spec, table))
         || before.target.columns.iter().any(is_retyped)
         || !has_same_constraints(&before.source, &table.source)
     {
         return Ok(false);
     }
-    buffer.table_editor().try_alter(ctx, before, table).await
+    let is_done = buffer.table_editor().try_alter(ctx, before, table).await?;
+    if is_done && is_stale {
+        let stale = TableSuspension::stale(StaleCause::ChangedCascade, REDEFINED_REASON);
+        buffer.checkpoints.pending.apart.aside.insert(no, stale);
+    }
+    Ok(is_done)
 }
 
 /// Returns the old and new plans of replicated tables whose columns are unchanged but whose

@@ -3,14 +3,18 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
+use common::cdc::foreign_key_cascade::{cascades_differ, cascading_clause};
 use common::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
-use common::plan::TablePlan;
-use common::schema::TableSchema;
+use common::cutover::schema_changes::joins_other_tenants;
+use common::plan::{Plan, TablePlan};
+use common::schema::{ForeignKey, TableSchema};
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use connector_base::{Error, Result};
 
 use super::ddl_events::{self, STATEMENT_CHARS_MAX, SchemaChangeOutcome};
-use super::indexes_and_constraints::{has_same_definition, has_same_row_layout, replan_table};
+use super::indexes_and_constraints::{
+    self, dropped_unique_key, has_same_definition, has_same_row_layout, replan_table, with_keys,
+};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::CdcTask;
 use crate::task::cdc::apply::buffer::ApplyBuffer;
@@ -44,26 +48,20 @@ impl CdcTask<'_> {
         let is_conflict = ctx.target()?.is_unique_conflict(&error);
         let sync = ctx.job.extension.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
+        let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);
         let cause = match failure.code {
+            Code::ReplayMismatch if is_untraced => StaleCause::CascadeConflict,
+            Code::TargetRejected if is_untraced && has_unique => StaleCause::CascadeConflict,
+            Code::SourceChanged if buffer.cascades.text_keys.contains_key(&no) => {
+                StaleCause::UntracedCascade
+            }
             Code::LogUnusable => StaleCause::UnusableEvent,
             Code::SourceFailed | Code::Privileges | Code::NoSuchDatabase | Code::SchemaDrift => {
                 StaleCause::FailedReread
             }
             // The rows of a table that was just copied or synced are from different times.
             Code::TargetRejected if is_rewritten && is_conflict => StaleCause::UniqueConflict,
-            Code::ReplayMismatch => {
-                let suspended = buffer.pending().apart.aside.keys().copied();
-                let cascades = &buffer.cascades.foreign_keys;
-                if !missed_cascades::exposed_tables(
-                    ctx.plan()?,
-                    buffer.plans(),
-                    cascades,
-                    suspended,
-                )
-                .contains(&no)
-                {
-                    return Err(error);
-                }
+            Code::ReplayMismatch if may_miss_cascades(ctx.plan()?, &buffer, no) => {
                 StaleCause::Mismatch
             }
             _ => return Err(error),
@@ -86,6 +84,76 @@ impl CdcTask<'_> {
             .commit_ddl(&position, stale(ctx, &[no], cause, &detail))
             .await
     }
+}
+
+fn may_miss_cascades(plan: &Plan, buffer: &ApplyBuffer<'_>, no: TableNo) -> bool {
+    let suspended = buffer.pending().apart.aside.keys().copied();
+    let cascades = &buffer.cascades.foreign_keys;
+    missed_cascades::exposed_tables(plan, buffer.plans(), cascades, suspended).contains(&no)
+}
+
+/// Adopts a definition that differs only in its keys, if their unlogged cascades have changed. The
+/// catalog does not show when, so the table becomes stale.
+pub async fn after_changed_cascades(
+    ctx: &TaskContext,
+    buffer: &mut ApplyBuffer<'_>,
+    drift: &SchemaChangeEvent,
+    no: TableNo,
+    present: &TableSchema,
+) -> Result<Option<SchemaChangeOutcome>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let is_altered = matches!(
+        drift.evidence,
+        DdlEvidence::Statement {
+            removes_tables: false,
+            ..
+        }
+    ) && drift.new.is_empty();
+    let before = buffer.plan(no).filter(|it| {
+        is_altered
+            && cascades_differ(&it.source, present)
+            && plan.syncs_when_stale(spec, it)
+            && (spec.reverse.is_none() || it.is_replaceable(spec))
+    });
+    let Some(before) = before.map(TablePlan::without_bounds) else {
+        return Ok(None);
+    };
+    let Ok(now) = replan_table(ctx, buffer, &before, present) else {
+        return Ok(None);
+    };
+    let is_external =
+        |key: &ForeignKey| cascading_clause(key).is_some() && !spec.chooses(&key.references_table);
+    let cause =
+        if present.foreign_keys.iter().any(is_external) && !plan.untraced_tables().contains(&no) {
+            StaleCause::UntracedCascade
+        } else if cascades_differ(&before.source, &now.source) {
+            StaleCause::ChangedCascade
+        } else {
+            return Ok(None);
+        };
+    let mut adopted = with_keys(before.clone(), now.clone());
+    if !has_same_row_layout(&before.source, &now.source)
+        || !has_same_definition(&adopted.source, &now.source)
+        || before.source.native_options != now.source.native_options
+        || before.source.non_transactional != now.source.non_transactional
+        || dropped_unique_key(&before.source, &now.source)
+        || joins_other_tenants(spec)
+        || ctx.source()?.followable()?.logs_cascades().await?
+    {
+        return Ok(None);
+    }
+    if indexes_and_constraints::is_enabled(ctx)? {
+        if !indexes_and_constraints::alter_in_place(ctx, buffer, no, &before, &now).await? {
+            return Ok(None);
+        }
+        adopted = now;
+    }
+    let pending = &mut buffer.checkpoints.pending;
+    pending.altered.insert(no, adopted);
+    // The outcome has the more specific cause.
+    pending.apart.aside.remove(&no);
+    let statement: String = drift.statement.chars().take(STATEMENT_CHARS_MAX).collect();
+    Ok(Some(stale(ctx, &[no], cause, &statement)))
 }
 
 /// Returns whether the source, which is ahead of the change stream, has dropped or altered the table.

@@ -1,0 +1,97 @@
+//! Orders a buffered change and the unlogged foreign key actions that it triggers.
+
+use common::base::id::TableNo;
+use common::cdc::ChangeOp;
+use common::cdc::foreign_key_cascade::PendingCascades;
+use connector_base::{Connector, Result};
+
+use super::ApplyBuffer;
+use crate::task::cdc::apply::{cascade_recopy, cascade_tracker, text_keys};
+use crate::task::cdc::row_transform::RowChange;
+
+impl ApplyBuffer<'_> {
+    /// Buffers a change and its foreign key actions. `checked` is whether the source enforced foreign keys.
+    /// `cause` is the change before the row filter, if that may have altered or removed it.
+    pub(super) async fn add_with_cascades(
+        &mut self,
+        source: &dyn Connector,
+        no: TableNo,
+        image: Option<RowChange>,
+        cause: Option<RowChange>,
+        checked: bool,
+    ) -> Result<()> {
+        let Some(cause) = cause.as_ref().or(image.as_ref()) else {
+            return Ok(());
+        };
+        let is_ordered = self.ordered_tables.contains(&no);
+        // Only strict mode rejects a change that has wrongly overtaken an action.
+        let may_reorder = self.session.tables[&no].is_strict(self.strict) && checked && !is_ordered;
+        if self
+            .cascades
+            .must_run_before(&self.session.tables, no, cause, may_reorder)
+        {
+            self.flush().await?;
+        }
+        let mut actions = self.cascades.triggered_by(no, cause, checked);
+        let resumed = self.cascades.take_deferred(no, cause.new.as_ref());
+        let (op, text) = (cause.op, self.cascades.text_values(no, image.as_ref()));
+        let added = match image {
+            Some(image) => self.add_change(no, image).await,
+            None => Ok(()),
+        };
+        if added.is_err() && self.cascades.affects(no) && !is_ordered {
+            self.order_conflict.get_or_insert(no);
+        }
+        added?;
+        self.bytes += self.cascades.schedule(resumed);
+        let keys = self.cascades.foreign_keys.keys();
+        for (action, values) in std::mem::take(&mut actions) {
+            if !self.keyless.skips(source, keys[action.0].child)? {
+                actions.insert(action, values);
+            }
+        }
+        if self.checkpoints.is_for_archive()
+            && let Some((number, _)) = actions.keys().next()
+        {
+            return Err(cascade_tracker::unsupported_in_archive(
+                &self.session.tables,
+                &keys[*number],
+            ));
+        }
+        if self.strict {
+            self.cascades.written_text.extend(text);
+        } else {
+            self.cascades
+                .record_vacated(&actions, &mut self.checkpoints.pending);
+        }
+        if op == ChangeOp::Delete {
+            if !self.strict {
+                self.cascades.defer(&mut actions, &self.keyless);
+            }
+            self.bytes += self.cascades.schedule(actions);
+        } else if !actions.is_empty() {
+            Box::pin(self.run_update_actions(source, actions)).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs actions at once, because they may change the keys by which later changes find their rows.
+    async fn run_update_actions(
+        &mut self,
+        source: &dyn Connector,
+        actions: PendingCascades,
+    ) -> Result<()> {
+        let written = std::mem::take(&mut self.cascades.written_text);
+        self.flush().await?;
+        let mut writer = self.cascade_writer();
+        writer.run(actions.clone()).await?;
+        if writer.strict {
+            return text_keys::check(&mut writer, written).await;
+        }
+        let copying = cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
+        if let Some(position) = copying.await? {
+            self.rereader.record_read_ahead(position);
+        }
+        Ok(())
+    }
+}
