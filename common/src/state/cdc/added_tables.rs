@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use crate::base::error_code::{Code, Failure};
+use crate::base::glob_pattern::unmatched_patterns;
 use crate::base::id::JobId;
 use crate::spec::job::{JobSpec, TargetMode, exact_pattern};
 use crate::state::table::transition::ReloadEvent;
@@ -28,9 +29,7 @@ impl State {
         let Some(parent) = self.jobs.get_mut(&parent) else {
             return false;
         };
-        let (added, planned): (Vec<String>, Vec<String>) = std::mem::take(&mut spec.include)
-            .into_iter()
-            .partition(|it| parent.adds_tables(it));
+        let (added, planned) = parent.split_added(&spec.include);
         if added.is_empty() {
             return false;
         }
@@ -122,12 +121,15 @@ impl Job {
         }
     }
 
-    /// Returns whether the tables that match `pattern` are new to the job and can be added in place.
-    pub(crate) fn adds_tables(&self, pattern: &str) -> bool {
-        self.syncs_tables()
-            && self
-                .planned_tables_matching(&[pattern.to_owned()])
-                .is_empty()
+    /// Splits `patterns` into those whose tables are new and can be added in place, and the others.
+    pub(crate) fn split_added(&self, patterns: &[String]) -> (Vec<String>, Vec<String>) {
+        let planned = self.planned_tables_matching(&[]);
+        let names = Vec::from_iter(planned.iter().map(String::as_str));
+        let new = BTreeSet::from_iter(unmatched_patterns(patterns, &names));
+        patterns
+            .iter()
+            .cloned()
+            .partition(|it| self.syncs_tables() && new.contains(it))
     }
 
     /// Returns whether the rules of `spec` only add row filters for tables that are not planned yet.

@@ -53,7 +53,7 @@ impl State {
             let what = "tables of a backup cannot be reloaded; create a new backup instead";
             return refused(what.to_owned());
         }
-        if job.spec.shares_tables() && !tables.iter().all(|it| job.adds_tables(it)) {
+        if job.spec.shares_tables() && !job.split_added(&tables).1.is_empty() {
             return Err(Rejected::Refused(Job::shared_table_failure()));
         }
         if job.intent == Intent::Cancel || job.ending.is_some() {
@@ -424,8 +424,10 @@ impl State {
 impl Job {
     /// Fails the queued reloads of tables to which the job has appended.
     fn refuse_shared_reloads(&mut self) {
-        let mut refused = Vec::from_iter(self.to_reload.iter().cloned());
-        refused.retain(|it| self.spec.shares_tables() && !self.adds_tables(it));
+        if !self.spec.shares_tables() || self.to_reload.is_empty() {
+            return;
+        }
+        let (_, refused) = self.split_added(&Vec::from_iter(self.to_reload.iter().cloned()));
         for pattern in refused {
             self.record_reload_event(ReloadEvent::Withdrawn(&pattern));
             let name = unescape_pattern(&pattern);

@@ -62,6 +62,9 @@ impl Job {
             (TaskKind::Objects | TaskKind::CompareViews { .. }, TaskResult::Ported(statuses)) => {
                 self.record_ported_objects(kind, statuses)
             }
+            (TaskKind::Drop { table }, TaskResult::Done) => {
+                self.record_table_event(*table, TableEvent::DroppedOnTarget)
+            }
             (kind, result) => return self.apply_phase_result(kind, result),
         }
         Ok(Ok(()))
@@ -97,9 +100,6 @@ impl Job {
                 TaskKind::ForeignKeys { table } | TaskKind::Drop { table },
                 TaskResult::Noted(notes),
             ) => _ = self.noted.insert(*table, notes),
-            (TaskKind::Drop { table }, TaskResult::Done) => {
-                self.record_table_event(*table, TableEvent::DroppedOnTarget)
-            }
             (TaskKind::Create | TaskKind::Release, TaskResult::Done) => {}
             (
                 TaskKind::Objects | TaskKind::TakeBack | TaskKind::LargeObjects { .. },

@@ -83,48 +83,39 @@ impl Job {
         let plan = self
             .plan
             .clone()
-            .filter(|_| code != Some(Code::SchemaDrift))?;
+            .filter(|_| code != Some(Code::SchemaDrift) && !patterns.is_empty())?;
         // If the sync itself has failed, the target's definition may be the cause.
         let is_about_rows =
             matches!(code, Some(Code::ReplayMismatch | Code::LogUnusable)) && !self.is_resyncing();
-        let (mut rest, mut has_marked) = (Vec::new(), false);
-        for pattern in patterns {
-            let spec = self.spec_with_includes(std::slice::from_ref(pattern));
-            let mut names =
-                spec.choose(plan.source.engine, plan.tables.iter().map(|it| &it.source));
-            let matched = names.len();
-            for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
-                let name = table.source.full_name();
-                let is_unaltered = self
-                    .apart
-                    .aside
-                    .get(&no)
-                    .is_none_or(|it| it.stale_cause().is_some());
-                // Other failures may need a new definition, and the swap then looks for foreign rows.
-                let may_be_shared =
-                    table.has_filter() && matches!(code, None | Some(Code::Differences));
-                if names.contains(&name)
-                    && is_unaltered
-                    && (is_about_rows || may_be_shared || !table.is_replaceable(&self.spec))
-                    && plan.syncs_when_stale(&self.spec, table)
-                    && self.mark_stale(no, StaleCause::Mismatch, why)
-                {
-                    names.remove(&name);
-                }
-            }
-            if names.len() == matched {
-                rest.push(pattern.clone());
-            } else {
-                has_marked = true;
-                let new = self
-                    .apart
-                    .newcomers
-                    .iter()
-                    .filter(|name| spec.chooses(name));
-                rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
+        let spec = self.spec_with_includes(patterns);
+        let mut names = spec.choose(plan.source.engine, plan.tables.iter().map(|it| &it.source));
+        let matched = names.len();
+        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+            let name = table.source.full_name();
+            let is_unaltered = self
+                .apart
+                .aside
+                .get(&no)
+                .is_none_or(|it| it.stale_cause().is_some());
+            // Other failures may need a new definition, and the swap then looks for foreign rows.
+            let may_be_shared =
+                table.has_filter() && matches!(code, None | Some(Code::Differences));
+            if names.contains(&name)
+                && is_unaltered
+                && (is_about_rows || may_be_shared || !table.is_replaceable(&self.spec))
+                && plan.syncs_when_stale(&self.spec, table)
+                && self.mark_stale(no, StaleCause::Mismatch, why)
+            {
+                names.remove(&name);
             }
         }
-        has_marked.then_some(rest)
+        if names.len() == matched {
+            return None;
+        }
+        let ((mut rest, _), is_chosen) = (self.split_added(patterns), spec.chooser());
+        let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
+        rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
+        Some(rest)
     }
 
     /// Falls back to a swap for the tables whose reload in place has found them altered.
