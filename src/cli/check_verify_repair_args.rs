@@ -134,6 +134,9 @@ pub struct RepairArgs {
     /// Repair only this class of differences (may be repeated)
     #[arg(long, value_name = "CLASS", value_parser = ["missing", "extra", "different"])]
     pub only: Vec<String>,
+    /// Also create the primary keys, indexes and foreign keys that the target lacks
+    #[arg(long, conflicts_with = "only")]
+    pub schema: bool,
     /// Run this many workers in this process
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     #[arg(help_heading = heading::PERFORMANCE)]

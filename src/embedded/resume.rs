@@ -215,7 +215,10 @@ pub async fn start_or_resume(
 
 /// A repair receives its overrides and its CDC job when it is submitted.
 fn needs_new_job(options: &RunOptions<'_>) -> bool {
-    !options.overrides.is_default() || options.repair.is_some_and(|repair| repair.knows_cdc_job)
+    !options.overrides.is_default()
+        || options
+            .repair
+            .is_some_and(|repair| repair.knows_cdc_job || repair.repairs_schema)
 }
 
 fn has_read_source(job: &JobStatus) -> bool {

@@ -23,6 +23,9 @@ pub struct SyncRequest {
     /// The kinds of differences to repair; empty for all.
     pub only: Vec<DifferenceKind>,
     pub overrides: RewriteOverrides,
+    /// Whether the sync also restores the definitions of all tables.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub repairs_schema: bool,
 }
 
 impl SyncRequest {
@@ -35,6 +38,7 @@ impl SyncRequest {
             ranges,
             only,
             overrides,
+            repairs_schema: false,
         }
     }
 }
@@ -129,6 +133,18 @@ impl FinishedWork {
 }
 
 impl SyncContext {
+    /// Returns whether the sync does nothing but serve a user's request.
+    pub fn is_only_requested(&self) -> bool {
+        self.mode == SyncMode::KeptPosition
+            && self.new_target.is_none()
+            && self.tables.values().all(|it| *it == StaleCause::Requested)
+    }
+
+    /// Returns whether the sync restores the definitions of every table, including unsynced ones.
+    pub fn restores_all_definitions(&self) -> bool {
+        self.new_target.is_some() || self.request.iter().any(|it| it.repairs_schema)
+    }
+
     /// Returns why the table is synced, or `None` if it is not.
     pub fn cause(&self, table: TableNo) -> Option<StaleCause> {
         match self.mode {

@@ -262,6 +262,13 @@ impl SchemaDifference {
         self.found.is_none() && ["table", "column"].contains(&self.kind.as_str())
     }
 
+    /// Returns a description if the target lacks a primary key, index or foreign key.
+    pub fn describe_missing_key(&self) -> Option<String> {
+        let is_key = ["primary_key", "index", "foreign_key"].contains(&self.kind.as_str());
+        let item = format!("{} {}", self.kind.replace('_', " "), self.name);
+        (is_key && self.found.is_none()).then(|| format!("{} of {}", item.trim_end(), self.object))
+    }
+
     /// Returns whether both differences concern the same item.
     pub fn is_about(&self, other: &SchemaDifference) -> bool {
         (&self.object, &self.kind, &self.name) == (&other.object, &other.kind, &other.name)

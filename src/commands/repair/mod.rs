@@ -3,11 +3,13 @@
 
 mod owner;
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, Failure};
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension, SecretRef, TargetMode};
 use common::status::{API_VERSION, JobStatus};
-use common::verify::{DifferenceKind, RepairOptions, TableVerdict};
+use common::verify::{DifferenceKind, RepairOptions, SchemaDifference, TableVerdict};
 use connector_base::shared::connection::secrets::Secrets;
 
 use self::owner::Owner;
@@ -32,11 +34,13 @@ struct Report {
     uncompared: Option<String>,
     /// Whether the ranges were compared after the repair.
     is_compared: bool,
+    /// Whether a CDC job has failed to create a requested key or index.
+    lacks_keys: bool,
 }
 
 pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let plan = repair_plan_file::read(&args.plan)?;
-    if plan.ranges.is_empty() {
+    if plan.ranges.is_empty() && !args.schema {
         output::print_note(
             global.quiet,
             "the repair plan lists no differences: nothing to do",
@@ -45,7 +49,12 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
     }
     let mut extension = JobSpecExtension::default();
     extension.shared_tables.clone_from(&plan.shared_tables);
+    extension.repairs_schema = args.schema;
     let verified = match &plan.spec.purpose {
+        JobPurpose::Verify(options) if options.rows_only && args.schema => {
+            let what = "--schema needs the plan of a verification that compared the schemas";
+            return Err(Failure::new(Code::Usage, what));
+        }
         JobPurpose::Verify(options) => options.following.clone().map(|uid| uid.0),
         _ => None,
     };
@@ -64,11 +73,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         {
             // Afterwards, the repair job only counts the remaining differences.
             options.dry_run = true;
-            let request = SyncRequest::new(
-                plan.requested_ranges(&owner.status.keyed_repairs),
-                options.only.clone(),
-                args.rewrite.overrides(false),
-            );
+            let request = owner.request(&plan, options, &args);
             let message = format!(
                 "job {} performs the repair; the changes of all its tables wait meanwhile",
                 owner.status.job
@@ -85,12 +90,14 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
             synced = Some(outcome);
         }
     }
+    let postponed = owner.as_ref().map(|it| it.status.postponed_keys.clone());
     extension.knows_cdc_job = owner.is_some();
     extension.streaming_job = owner.filter(Owner::is_streaming).map(|it| it.status.uid);
     Box::pin(run_repair_job(
         (&spec, &extension),
         secrets,
         synced,
+        &postponed.unwrap_or_default(),
         &args,
         global,
         signals,
@@ -106,6 +113,7 @@ async fn run_repair_job(
     (spec, extension): (&JobSpec, &JobSpecExtension),
     secrets: Secrets,
     synced: Option<SyncOutcome>,
+    postponed_keys: &BTreeSet<String>,
     args: &RepairArgs,
     global: &GlobalArgs,
     signals: Signals,
@@ -136,8 +144,16 @@ async fn run_repair_job(
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
             let mut report = Report::from_status(&ended.status)?;
+            let is_synced = synced.is_some();
             if let Some(outcome) = synced {
                 report = report.with_sync(outcome);
+            }
+            if args.schema {
+                let notes = missing_key_notes(&ended.status, postponed_keys);
+                report.lacks_keys = is_synced && !notes.is_empty();
+                report.notes.extend(notes);
+                let rest = "other schema differences may remain; verify again to list them";
+                report.notes.push(rest.to_owned());
             }
             let exit = report_result(&report, args, global)?;
             if exit != 0 && args.only.is_empty() && !extension.shared_tables.is_empty() {
@@ -147,6 +163,24 @@ async fn run_repair_job(
             Ok(exit)
         }
     }
+}
+
+/// Names the keys and indexes that the target lacked when the repair job was planned.
+fn missing_key_notes(status: &JobStatus, postponed_keys: &BTreeSet<String>) -> Vec<String> {
+    let Some(verify) = &status.verify else {
+        return Vec::new();
+    };
+    let state = if verify.dry_run {
+        "the target lacks"
+    } else {
+        "created"
+    };
+    let keys = verify
+        .schema
+        .iter()
+        .filter(|it| it.kind != "foreign_key" || !postponed_keys.contains(&it.object))
+        .filter_map(SchemaDifference::describe_missing_key);
+    keys.map(|key| format!("{state} {key}")).collect()
 }
 
 fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
@@ -209,6 +243,7 @@ impl Report {
             notes: status.notes.clone(),
             uncompared: describe_uncompared(status),
             is_compared: true,
+            lacks_keys: false,
         })
     }
 
@@ -243,6 +278,7 @@ impl Report {
 fn report_result(report: &Report, args: &RepairArgs, global: &GlobalArgs) -> Result<u8> {
     let left = report.left();
     let exit = match (args.rewrite.dry_run, left) {
+        (false, 0) if report.lacks_keys => Code::SchemaDiffers.exit(),
         (true, _) | (false, 0) => 0,
         _ => Code::RepairFailed.exit(),
     };
@@ -261,11 +297,14 @@ fn report_result(report: &Report, args: &RepairArgs, global: &GlobalArgs) -> Res
         output::print_note(global.quiet, &format!("note: {note}"));
     }
     if exit != 0 && args.only.is_empty() {
-        let what = output::plural(left, "differing row");
-        error::print_to_stderr(
-            &Failure::new(Code::RepairFailed, what),
-            crate::logging::use_color(global),
-        );
+        let failure = match left {
+            0 => Failure::new(
+                Code::SchemaDiffers,
+                "the job could not create every key and index; see its log",
+            ),
+            _ => Failure::new(Code::RepairFailed, output::plural(left, "differing row")),
+        };
+        error::print_to_stderr(&failure, crate::logging::use_color(global));
     }
     Ok(exit)
 }

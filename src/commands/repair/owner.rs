@@ -10,12 +10,14 @@ use common::base::error_code::{Code, Failure};
 use common::protocol::table_sync::{SyncOutcome, SyncRequest};
 use common::spec::job::JobSpec;
 use common::state::{Phase, RepairOwner};
+use common::verify::RepairOptions;
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::sleep;
 
 use crate::cli::{GlobalArgs, RepairArgs};
 use crate::cluster_client::ClusterClient;
 use crate::config::endpoint_url::quote;
+use crate::config::repair_plan_file::RepairPlan;
 use crate::embedded::cluster::EmbeddedCluster;
 use crate::embedded::state_dir;
 use crate::output::cluster_address_in_hints::set_cluster_address;
@@ -155,6 +157,19 @@ impl Owner {
         Err(Failure::new(Code::WrongState, what)
             .fix(fix)
             .fix("then repeat the repair"))
+    }
+
+    pub fn request(
+        &self,
+        plan: &RepairPlan,
+        options: &RepairOptions,
+        args: &RepairArgs,
+    ) -> SyncRequest {
+        let ranges = plan.requested_ranges(&self.status.keyed_repairs);
+        let mut request =
+            SyncRequest::new(ranges, options.only.clone(), args.rewrite.overrides(false));
+        request.repairs_schema = args.schema;
+        request
     }
 
     /// Has the job sync the requested ranges. A failed `sterna clone` runs in this process meanwhile.

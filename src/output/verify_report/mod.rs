@@ -185,7 +185,8 @@ impl<'a> VerifyReport<'a> {
         let outcome = self.outcome();
         if !self.verify.schema.is_empty() {
             let what = "fix the listed schema differences on the target (`sterna plan --ddl \
-                 --target-mode recreate` prints the expected DDL without running it)";
+                 --target-mode recreate` prints the expected DDL without running it; repair with \
+                 --schema to create missing keys and indexes)";
             steps.push(what.to_owned());
             if !self
                 .verify

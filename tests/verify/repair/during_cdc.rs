@@ -16,6 +16,7 @@ async fn databases(kind: Kind) -> (TestEnv, Database, Database) {
         .exec(&[
             "CREATE TABLE tick (n INT PRIMARY KEY)",
             "INSERT INTO tick VALUES (0)",
+            "CREATE INDEX tick_n ON tick (n)",
             "CREATE TABLE hit (n INT)",
             "CREATE TABLE item (id INT PRIMARY KEY, n INT)",
             "INSERT INTO hit VALUES (1), (1), (2)",
@@ -144,7 +145,10 @@ async fn a_failed_job_is_repaired_together_with_its_unapplied_changes() {
             "UPDATE item SET n = -1 WHERE id = 2",
         ])
         .await;
-    repair(&lab, "own").ok().await;
+    target.exec(&["DROP INDEX tick_n"]).await;
+    repair(&lab, "own").args(&["--schema"]).ok().await;
+    let has_index = "SELECT to_regclass('tick_n') IS NOT NULL";
+    assert_eq!(target.query_bool(has_index).await, Ok(true));
     complete().ok().await;
     row_diff::assert_same(&source, &target, &[]).await;
 }

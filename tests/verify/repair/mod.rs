@@ -138,6 +138,34 @@ async fn rows_of_different_ranges_exchange_a_unique_value() {
     assert_eq!(finished.json()["tables"][0]["updated"], 2);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_keys_are_created_on_request() {
+    let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = lab.database(Kind::Mariadb, "keys_src").await;
+    let target = lab.database(Kind::Postgres, "keys_tgt").await;
+    source.exec(&[
+        "CREATE TABLE t (id INT PRIMARY KEY, up INT, UNIQUE KEY t_up (up), CONSTRAINT t_fk FOREIGN KEY (up) REFERENCES t (id))",
+        "INSERT INTO t VALUES (1, 1), (2, 2)",
+    ]).await;
+    lab.copy(&source, &target, &[]).await;
+    target
+        .exec(&[
+            "ALTER TABLE t DROP id CASCADE, DROP up, ADD id int NOT NULL DEFAULT 1, ADD up int",
+            "ALTER TABLE t ALTER id DROP DEFAULT",
+        ])
+        .await;
+    let plan = lab.dir.file("repair.json");
+    for args in [&[][..], &["--schema"]] {
+        let found = verify(&lab, &source, &target, &["--plan", &plan]).await;
+        assert_eq!(found.code, 10, "{found}");
+        let finished = repair(&lab, &plan, args).await;
+        assert_eq!(finished.code, 0, "{finished}");
+    }
+    assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
+}
+
 macro_rules! pairs {
     ($($name:ident: $from:ident, $to:ident;)*) => {
         $(

@@ -74,6 +74,7 @@ pub struct UnitInput {
 }
 
 /// The lease, job and worker services available to a running work unit.
+#[derive(Clone)]
 pub struct TaskContext {
     pub lease: Lease,
     pub job: Arc<LoadedJob>,

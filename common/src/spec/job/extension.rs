@@ -32,6 +32,9 @@ pub struct JobSpecExtension {
     /// job has caught up counts.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub streaming_job: Option<JobUid>,
+    /// For a repair, whether it also creates the keys and indexes that the target lacks.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub repairs_schema: bool,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.

@@ -30,6 +30,8 @@ pub struct RepairOwner {
     pub can_sync: bool,
     /// The tables in which the job repairs only the rows whose keys the request lists.
     pub keyed_repairs: BTreeSet<String>,
+    /// The tables whose foreign keys the job creates only when writes stop.
+    pub postponed_keys: BTreeSet<String>,
     /// Why neither the job nor a repair job may write the rows.
     pub refusal: Option<Failure>,
     pub outcome: Option<SyncOutcome>,
@@ -64,6 +66,11 @@ impl State {
                 writes_tables: false,
                 can_sync: false,
                 keyed_repairs: BTreeSet::new(),
+                postponed_keys: job
+                    .plan
+                    .iter()
+                    .flat_map(|plan| plan.source_names(plan.tables_with_postponed_keys()))
+                    .collect(),
                 refusal: None,
                 outcome: self.sync_outcome(id),
             };
@@ -85,7 +92,9 @@ impl RepairOwner {
         let planned =
             BTreeMap::from_iter(planned.map(|(no, it)| (it.source.full_name(), (no, it))));
         let names = BTreeSet::from_iter(options.ranges.iter().map(|range| &range.table));
-        self.writes_tables = names.iter().any(|name| planned.contains_key(*name));
+        // A repair without ranges concerns the definitions of all tables.
+        self.writes_tables =
+            names.is_empty() || names.iter().any(|name| planned.contains_key(*name));
         self.can_sync = true;
         // Writes have stopped before the final verification, and the job has applied all of them.
         let has_drained = job.phase == Phase::Failed && job.failed_in == Some(Phase::Verifying);

@@ -10,7 +10,7 @@ use crate::cdc::StaleCause;
 use crate::protocol::recovery_task::RewrittenRows;
 use crate::protocol::task::TaskKind;
 use crate::spec::job::JobPurpose;
-use crate::state::{Job, Phase, State, TaskStage};
+use crate::state::{Job, Phase, State, Task, TaskStage};
 use crate::verify::{DifferingRange, RangeResult, RepairResult, TableRange, TableVerdict};
 
 /// The sample rate, in thousandths, that selects every range.
@@ -136,7 +136,7 @@ impl Job {
         self.syncs_tables() && !self.only_reads()
     }
 
-    /// Starts the sync of a repair job, and after it the comparison. Returns false once both are done.
+    /// Starts the next step of a repair job: sync, keys, comparison. Returns false once all are done.
     pub(crate) fn add_repair_step(&mut self) -> bool {
         if self.resync.is_none() {
             let names = BTreeSet::from_iter(self.requested_ranges().iter().map(|it| &it.table));
@@ -147,6 +147,12 @@ impl Job {
                 .map(|(no, _)| TableNo(no))
                 .collect();
             self.sync_without_replay(tables, StaleCause::Requested);
+            return true;
+        }
+        let has_keys =
+            |task: &Task| task.kind == TaskKind::Objects && task.stage == TaskStage::Done;
+        if self.extension.repairs_schema && !self.tasks.iter().any(has_keys) {
+            self.add_task(TaskKind::Objects);
             return true;
         }
         self.batched(Job::add_unfinished_ranges);

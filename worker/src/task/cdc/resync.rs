@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{TableNo, TaskNo};
 use common::cdc::foreign_key_cascade::cascades_differ;
 use common::cdc::{
@@ -89,7 +89,7 @@ async fn run_step(
     };
     let tables: BTreeSet<TableNo> = (0..plan.tables.len() as u32)
         .map(TableNo)
-        .filter(|no| sync.cause(*no).is_some() || sync.new_target.is_some())
+        .filter(|no| sync.cause(*no).is_some() || sync.restores_all_definitions())
         .filter(|no| !current.suspended_tables.contains(no))
         .collect();
     match step {
@@ -98,14 +98,27 @@ async fn run_step(
             return Ok(TaskResult::Followed(Box::new(checkpoint)));
         }
         SyncStep::Prepare => {
-            let outdated = Box::pin(sync_definitions::prepare(ctx, &tables)).await?;
+            let mut outdated = Box::pin(sync_definitions::prepare(ctx, &tables)).await?;
+            // A repair never replaces a table.
+            outdated.retain(|no| {
+                sync.new_target.is_some()
+                    || sync
+                        .cause(*no)
+                        .is_some_and(|it| it != StaleCause::Requested)
+            });
             return Ok(TaskResult::SecuredLate {
                 secured: from,
                 mark: None,
                 outdated,
             });
         }
-        SyncStep::Finish => Box::pin(sync_definitions::finish(ctx, &tables)).await?,
+        SyncStep::Finish => match Box::pin(sync_definitions::finish(ctx, &tables)).await {
+            // `repair --schema` reports what remains missing, and must not stop replication.
+            Err(error) if error.class == ErrorClass::Permanent && sync.is_only_requested() => {
+                tracing::warn!(lease = %ctx.lease, %error, "cannot create a requested index or key");
+            }
+            result => result?,
+        },
         _ if sync.mode == SyncMode::NoReplay => {}
         _ => Box::pin(seal(ctx, &sync, &from, resynced)).await?,
     }

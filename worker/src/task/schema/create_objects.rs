@@ -16,9 +16,13 @@ use super::{mirror_objects, port_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::verify::repair::missing_keys;
 use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    if ctx.job.extension.options.repairs_schema {
+        return Box::pin(missing_keys::create(ctx)).await;
+    }
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let (source, target) = (ctx.source()?, ctx.target()?);
     let access = AccessMigration {

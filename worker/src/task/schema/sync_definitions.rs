@@ -1,7 +1,7 @@
 //! The steps of a table sync that compare the catalogs, and create what the target lacks.
 //!
 //! They drop nothing. An index or key counts as present under any name, because another tool may have
-//! created it. A requested repair changes no table's definition.
+//! created it. A repair changes definitions only with `--schema`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice::from_ref;
@@ -11,7 +11,7 @@ use common::base::id::TableNo;
 use common::base::limits::BATCH_TABLES_MAX;
 use common::cdc::{DriftMode, StaleCause};
 use common::plan::{Plan, TablePlan};
-use common::protocol::table_sync::SyncMode;
+use common::protocol::table_sync::{SyncContext, SyncMode};
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
@@ -45,7 +45,10 @@ pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BT
     for (no, state) in tables.iter().zip(states) {
         match state {
             // A reload also restores the write block of the inactive side, and rows that are not synced.
-            TargetTableState::Absent if spec.reverse.is_some() || cause(ctx, *no).is_none() => {
+            TargetTableState::Absent
+                if spec.reverse.is_some()
+                    || matches!(cause(ctx, *no), None | Some(StaleCause::Requested)) =>
+            {
                 _ = outdated.insert(*no)
             }
             TargetTableState::Absent => absent.push(plan.table(*no).definitions()),
@@ -143,7 +146,15 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
     tables
         .iter()
         .copied()
-        .filter(|no| cause(ctx, *no) != Some(StaleCause::Requested))
+        .filter(|no| {
+            cause(ctx, *no) != Some(StaleCause::Requested)
+                || ctx
+                    .job
+                    .extension
+                    .sync
+                    .iter()
+                    .any(SyncContext::restores_all_definitions)
+        })
         .filter(|no| {
             ctx.job
                 .table(*no)
@@ -154,7 +165,10 @@ fn whole_tables(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Vec<TableNo> {
 
 /// Compares the target's definitions with the plan. Omits tables that the user has partitioned, whose
 /// keys must differ.
-async fn compare_with_target(ctx: &TaskContext, tables: &[TableNo]) -> Result<Vec<ComparedTable>> {
+pub async fn compare_with_target(
+    ctx: &TaskContext,
+    tables: &[TableNo],
+) -> Result<Vec<ComparedTable>> {
     if tables.is_empty() {
         return Ok(Vec::new());
     }

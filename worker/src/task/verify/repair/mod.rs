@@ -5,6 +5,7 @@
 
 pub mod cdc_route;
 mod duplicate_keys;
+pub mod missing_keys;
 pub mod replaced_rows;
 pub mod resync_part;
 mod rewrite;
