@@ -236,10 +236,10 @@ impl Plan {
                 {
                     continue;
                 }
-                // Each direction decides on its own source's cascades.
+                // Each direction decides on its own source's cascades and conflicts.
                 let gap = forward
                     .log_gap(original)
-                    .filter(|gap| *gap != LogGap::Cascades);
+                    .filter(|gap| !matches!(gap, LogGap::Cascades | LogGap::MovingUniqueValues));
                 self.strategy
                     .inherited_log_gaps
                     .extend(gap.map(|gap| (stored, gap)));

@@ -25,6 +25,8 @@ pub enum LogGap {
     SystemVersioned,
     /// The table cannot have the triggers that capture changes.
     Virtual,
+    /// Unique values move between rows so often that no replay after a sync has succeeded.
+    MovingUniqueValues,
 }
 
 impl LogGap {
@@ -37,6 +39,7 @@ impl LogGap {
             LogGap::NonTransactional => "non-transactional",
             LogGap::SystemVersioned => "system-versioned",
             LogGap::Virtual => "virtual",
+            LogGap::MovingUniqueValues => "moving unique values",
         }
     }
 }

@@ -507,6 +507,26 @@ fn job_fails_if_new_tables_keep_appearing_during_completion() {
 }
 
 #[test]
+fn a_table_whose_unique_values_keep_moving_is_deferred() {
+    let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    let mut checkpoint = Checkpoint {
+        position: cluster_model::position(1 << 40),
+        ..Checkpoint::default()
+    };
+    let conflict = TableSuspension::stale(StaleCause::UniqueConflict, "duplicate key");
+    checkpoint.apart.aside.insert(TableNo(1), conflict);
+    let conflicts = std::cell::Cell::new(0);
+    cluster.run_until_idle(&|_, task| {
+        (task.moves_target() && conflicts.replace(conflicts.get() + 1) < 4)
+            .then(|| Ok(TaskResult::Followed(Box::new(checkpoint.clone()))))
+    });
+    let job = cluster.model.state.job(JOB).expect("the job exists");
+    assert_eq!(job.phase, Phase::Following);
+    let plan = job.plan.as_ref().expect("a plan");
+    assert_eq!(plan.final_sync_tables(), BTreeSet::from([TableNo(1)]));
+}
+
+#[test]
 fn a_stale_table_is_synced_a_bounded_number_of_times_instead_of_reloaded() {
     let (table, cause) = (TableNo(1), StaleCause::UnusableEvent);
     let mut cluster = ReloadCluster::following(DriftMode::Apply);

@@ -1,7 +1,7 @@
 //! The failures and requests that make a table stale. CDC tasks report further causes in their
 //! checkpoint.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::TableState;
@@ -13,6 +13,7 @@ use crate::cdc::StaleCause;
 use crate::cdc::foreign_key_cascade::Cascades;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::TaskKind;
+use crate::schema::log_gap::LogGap;
 use crate::spec::job::exact_pattern;
 use crate::state::{Intent, Job, Phase, State, Task};
 
@@ -116,6 +117,20 @@ impl Job {
         let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
         rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
         Some(rest)
+    }
+
+    /// Leaves the `stale` tables with unique conflicts to the sync that runs when writes stop.
+    pub(super) fn defer_conflicting_tables(&mut self, stale: &BTreeMap<TableNo, StaleCause>) {
+        let Some(plan) = self.plan.as_mut().filter(|_| self.spec.may_defer_tables()) else {
+            return;
+        };
+        let conflicting = stale
+            .iter()
+            .filter(|(_, cause)| **cause == StaleCause::UniqueConflict);
+        for name in plan.source_names(conflicting.map(|(no, _)| *no)) {
+            let gaps = &mut Arc::make_mut(plan).strategy.inherited_log_gaps;
+            gaps.entry(name).or_insert(LogGap::MovingUniqueValues);
+        }
     }
 
     /// Falls back to a swap for the tables whose reload in place has found them altered.

@@ -14,6 +14,8 @@ use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, ResyncStep,
 
 /// The number of syncs that may follow each other without the job returning to replication.
 const SYNCS_IN_A_ROW_MAX: u32 = 10;
+/// The number of those syncs after which a unique conflict makes its table a deferred table.
+const CONFLICTING_SYNCS_MAX: u32 = 3;
 
 impl State {
     /// Handles a user's request. A failed job resumes. After a cutover, the inactive side is synced
@@ -123,6 +125,9 @@ impl State {
                 failure.fix("remove the cause on the source, and resume the job"),
             );
             return true;
+        }
+        if in_a_row >= CONFLICTING_SYNCS_MAX {
+            job.defer_conflicting_tables(&tables);
         }
         job.sync_queue.in_a_row = in_a_row + 1;
         job.begin_sync(SyncMode::KeptPosition, tables);
