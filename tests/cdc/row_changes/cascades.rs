@@ -340,6 +340,11 @@ async fn unsupported_cascades_are_rejected_before_copying() {
     for word in ["ST2012", "rows from other sources", "-x post"] {
         assert!(refused.stderr.contains(word), "{word}: {refused}");
     }
+    let refused = forum
+        .complete(&["--target-mode", "append", "-t", "post"])
+        .run()
+        .await;
+    assert!(refused.stderr.contains("ST2012"), "{refused}");
     let plan = ["plan", &forum.source.url, &forum.target.url, "-x", "tag"];
     let planned = Sterna::new(forum.lab.dir.path(), &plan).ok().await;
     assert!(

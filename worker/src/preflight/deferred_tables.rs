@@ -14,7 +14,7 @@ pub fn is_required<'a>(
 ) -> bool {
     spec.purpose.is_migration()
         && spec.may_defer_tables()
-        && spec.reload.is_none()
+        && (spec.reload.is_none() || spec.shares_tables())
         && spec.reverse.is_none()
         && !spec.target.is_archive()
         && (may_miss_cascades || tables.any(|table| source.dialect().log_gap(table).is_some()))

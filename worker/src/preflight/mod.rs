@@ -444,10 +444,12 @@ async fn check_target_empty(
 /// Combines the failed checks into the error that stops a job, or returns `None` if none failed.
 /// The error is transient if a check was interrupted, for example by a lost connection.
 ///
-/// Failed change log checks are ignored here: the planner decides whether the job needs CDC.
+/// Failed checks of one server's change log are ignored here: the planner decides whether the job
+/// needs CDC. Those about both servers have already examined a plan with CDC.
 pub fn blocking_error(checks: &[Check]) -> Option<Error> {
     let is_blocking = |check: &&Check| {
-        check.grade == CheckOutcome::Failed && check.code != Some(Code::LogUnusable)
+        check.grade == CheckOutcome::Failed
+            && (check.code != Some(Code::LogUnusable) || check.end == CheckScope::Both)
     };
     let failed: Vec<&Check> = checks.iter().filter(is_blocking).collect();
     let (first, others) = failed.split_first()?;
