@@ -96,8 +96,9 @@ impl RepairOwner {
         self.writes_tables =
             names.is_empty() || names.iter().any(|name| planned.contains_key(*name));
         self.can_sync = true;
-        // Writes have stopped before the final verification, and the job has applied all of them.
-        let has_drained = job.phase == Phase::Failed && job.failed_in == Some(Phase::Verifying);
+        // Such a job has applied all changes, and its remedy is a repair. It would stop at a later
+        // change that the repair has written too, unless the table has no key.
+        let mut has_drained = job.phase == Phase::Failed && job.failed_in == Some(Phase::Verifying);
         let verify = format!(
             "write the plan while the job is running: sterna verify -j {} --plan repair.json",
             self.job
@@ -113,6 +114,7 @@ impl RepairOwner {
                     if !table.change_key().is_empty() || selects_all_rows(options, name) {
                         continue;
                     }
+                    has_drained = false;
                     (
                         "has no key, so the job can repair it only completely",
                         "repeat the repair without --only, or remove the table's ranges from the plan",
@@ -135,8 +137,10 @@ impl RepairOwner {
                 "job {} replicates tables of the plan, and {name} {why}",
                 self.job
             );
-            self.refusal = (!has_drained).then(|| Failure::new(Code::WrongState, what).fix(fix));
-            return;
+            if !has_drained {
+                self.refusal = Some(Failure::new(Code::WrongState, what).fix(fix));
+                return;
+            }
         }
     }
 }

@@ -51,7 +51,7 @@ impl CdcTask<'_> {
         let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);
         let cause = match failure.code {
             Code::ReplayMismatch if is_untraced => StaleCause::CascadeConflict,
-            Code::TargetRejected if is_untraced && has_unique => StaleCause::CascadeConflict,
+            Code::TargetRejected if is_untraced && is_conflict => StaleCause::CascadeConflict,
             Code::SourceChanged if buffer.cascades.text_keys.contains_key(&no) => {
                 StaleCause::UntracedCascade
             }

@@ -57,10 +57,9 @@ pub async fn run(
             if ctx.job.extension.rewrite_stage == RewriteStage::Comparing {
                 return Ok(rewrite::comparison_report(left.at_target, counts, None));
             }
-            let (writer, saves) = (
-                RepairWriter::new(&range, number),
-                saved_rows::is_required(ctx, &counts),
-            );
+            let mut writer = RepairWriter::new(&range, number);
+            writer.fence().await?;
+            let saves = saved_rows::is_required(ctx, &counts);
             let outcome = Box::pin(rewrite::run(&mut range, writer, &selected, None, saves)).await;
             note = saved_rows::with_note(ctx, outcome)?;
             (left, _) = compare_range(&range).await?;

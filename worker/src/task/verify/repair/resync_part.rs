@@ -19,6 +19,7 @@ use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::DifferenceKind;
 use common::verify::checksum::RowHashes;
+use common::verify::deletion_limit::{self, PlannedChanges};
 use common::verify::row_diff::RowMismatch;
 use connector_base::{Error, Result};
 
@@ -33,7 +34,7 @@ use crate::task::inspect::schema_drift;
 use crate::task::schema::sync_definitions;
 use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::mismatch_list::MismatchList;
-use crate::task::verify::range_comparison::{FirstPass, hash_side};
+use crate::task::verify::range_comparison::{FirstPass, compare_range, hash_side};
 use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 use crate::task::verify::table_split;
 
@@ -145,15 +146,11 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     {
         return Ok(TaskResult::Cut(split));
     }
-    // The rows of a single read have no conflicting unique values.
-    let reads_once = part.rejections > 0 && part.range.is_none();
-    let (at_target, found, mut source_rows) = if range.pinned || reads_once {
-        Box::pin(compare_in_snapshot(range)).await?
-    } else {
-        // Server-side checksums would cost an extra scan of every part that has changed.
-        let pass = Box::pin(FirstPass::read_rows(range)).await?;
-        (pass.at_target, pass.mismatches, None)
-    };
+    let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
+    // The only part of a repair job knows the totals, which saves a pass.
+    let checks_limit = is_comparing && is_only_part(ctx, part);
+    let is_comparing = is_comparing && !checks_limit;
+    let (at_target, found, mut source_rows) = Box::pin(compare(range, part, is_comparing)).await?;
     let selection = selection(range, part);
     let mismatches = stale_rows(range, &found, &selection).await?;
     let counts = mismatches.counts;
@@ -163,10 +160,13 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     }
     let snapshot = source_rows.as_mut().and_then(|rows| rows.snapshot.take());
     let snapshot = snapshot.filter(|_| range.pinned);
+    if checks_limit {
+        let changes = PlannedChanges::new(at_target.rows, &counts).of_some_ranges(&range.table);
+        deletion_limit::check(&ctx.job.spec, [(&range.table, changes)]).map_err(Error::refused)?;
+    }
     super::ensure_deletable(range, &counts)?;
     saved_rows::ensure_possible(range, &counts)?;
     let saves = saved_rows::is_required(ctx, &counts);
-    let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
     if is_comparing && ctx.job.extension.is_adopting && counts.extra + counts.different > 0 {
         Box::pin(ensure_target_is_idle(range, at_target)).await?;
     }
@@ -197,6 +197,34 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         true => rewrite::comparison_report(at_target, counts, Some(result)),
         false => rewrite::rewrite_report(ctx, note, result),
     })
+}
+
+fn is_only_part(ctx: &TaskContext, part: &ResyncPart) -> bool {
+    let JobPurpose::Repair(options) = &ctx.job.spec.purpose else {
+        return false;
+    };
+    matches!(options.ranges.as_slice(), [only]
+        if part.range.iter().all(|(_, own)| only.ranges.iter().eq([own])))
+}
+
+/// Returns the target's digest, the differences, and their source rows if those are staged already.
+async fn compare(
+    range: &RangeReader<'_>,
+    part: &ResyncPart,
+    only_counts: bool,
+) -> Result<(Digest, MismatchList, Option<StagedRows>)> {
+    // Another tool may be replicating to the target, so a repair job skips rows that are in flight.
+    if !only_counts && !range.ctx.job.spec.purpose.is_migration() {
+        let (result, found) = Box::pin(compare_range(range)).await?;
+        return Ok((result.at_target, found, None));
+    }
+    // The rows of a single read have no conflicting unique values.
+    if range.pinned || (part.rejections > 0 && part.range.is_none()) {
+        return Box::pin(compare_in_snapshot(range)).await;
+    }
+    // Server-side checksums would cost an extra scan of every part that has changed.
+    let pass = Box::pin(FirstPass::read_rows(range)).await?;
+    Ok((pass.at_target, pass.mismatches, None))
 }
 
 async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
