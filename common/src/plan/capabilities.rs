@@ -104,7 +104,7 @@ impl Plan {
         }
         let synced = self.final_sync_tables();
         let misses_cascades = self.strategy.external_cascades.is_some();
-        let cascades = Cascades::of(&self.tables);
+        let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());
         let spools = spec.spool && self.supports_spool(spec);
         let mirrors = spec.cutover.reverse
             && can_mirror_schema(spec, self)
@@ -112,7 +112,8 @@ impl Plan {
         let decide = |(no, table): (TableNo, &TablePlan)| TableCapabilities {
             stream: !synced.contains(&no),
             spool: spools
-                && table.is_spoolable(misses_cascades && cascades.to(no).next().is_some()),
+                && (self.is_deferred(no)
+                    || table.is_spoolable(misses_cascades && cascades.to(no).next().is_some())),
             sync: self.syncs_when_stale(spec, table),
             reload: table.is_replaceable(spec),
             // Reverse replication has a rule for each table in canonical form.

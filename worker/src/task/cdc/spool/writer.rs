@@ -1,6 +1,6 @@
 //! Appends a change stream to the spool. Each target transaction holds whole source transactions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use common::base::error_code::Code;
@@ -73,6 +73,8 @@ pub struct SpoolWriter {
     frame_bytes: usize,
     /// The tables whose rules hide data.
     hidden: ReplicatedTables,
+    /// The tables whose changes CDC ignores.
+    deferred: BTreeSet<TableNo>,
     /// The names of the tables whose first change ends the spool.
     unspoolable: BTreeMap<TableNo, String>,
 }
@@ -97,6 +99,7 @@ impl SpoolWriter {
             },
             frame_bytes: 0,
             hidden: BTreeMap::new(),
+            deferred: BTreeSet::new(),
             unspoolable: BTreeMap::new(),
             head: SpoolHead {
                 is_open: true,
@@ -137,7 +140,9 @@ impl SpoolWriter {
             Cascades::default()
         };
         for (no, table) in (0..).map(TableNo).zip(tables) {
-            if !table.is_spoolable(cascades.to(no).next().is_some()) {
+            if ctx.plan()?.log_gap(table).is_some() {
+                self.deferred.insert(no);
+            } else if !table.is_spoolable(cascades.to(no).next().is_some()) {
                 self.unspoolable.insert(no, table.source.full_name());
             } else if table.hides_data() {
                 let table = ReplicatedTable::new(ctx, table.without_bounds(), no)?;
@@ -163,6 +168,7 @@ impl SpoolWriter {
         loop {
             let event = match reading.next().await? {
                 ChangeEvent::Begin(origin) => SpooledEvent::Begin(origin.xid, origin.order),
+                ChangeEvent::Rows(batch) if self.deferred.contains(&batch.table) => continue,
                 ChangeEvent::Rows(mut batch) => {
                     if let Some(name) = self.unspoolable.get(&batch.table) {
                         return Ok(format!(
