@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ResyncProgress;
+use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
 use crate::cdc::{ChangeCounts, DriftMode, FollowProgress, LogState, detach_dropped_partitions};
@@ -287,8 +288,9 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
                 failure.what
             ),
             (_, Some(failure)) => format!(
-                "could not be reloaded: {}; fix the cause, then run: {}",
+                "could not be reloaded: {}; {}, then run: {}",
                 failure.what,
+                reload_advice(&table, failure),
                 job.spec.reload_command(&table)
             ),
             (_, None) => "is being reloaded; its replication resumes afterwards".to_owned(),
@@ -318,6 +320,17 @@ fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
     }
 }
 
+/// Returns the step that must precede another reload. Tables that were reloaded together share one
+/// failure, so a step that names `table` is preferred.
+fn reload_advice(table: &str, failure: &Failure) -> String {
+    let remedies = failure.remedies().into_iter();
+    let steps = remedies.filter(|it| it.action.is_none()).map(|it| it.step);
+    match steps.min_by_key(|step| !step.contains(table)) {
+        Some(step) => format!("fix the cause ({step})"),
+        None => "fix the cause".to_owned(),
+    }
+}
+
 fn kept_table_note(job: &Job, table: &TablePlan) -> String {
     let note = "no longer exists on the source; the target table keeps its rows";
     if unlinks_dropped_table(&job.spec, table) {
@@ -340,8 +353,8 @@ fn new_table_note(job: &Job, table: &str) -> String {
     let command = job.retry_reload_action(table).render(RunMode::Cluster);
     let remedy = if job.spec.shares_tables() && !job.syncs_tables() {
         "copy it with a separate job".to_owned()
-    } else if job.not_reloaded.contains_key(table) {
-        format!("fix the cause, then run `{command}`")
+    } else if let Some(failure) = job.not_reloaded.get(table) {
+        format!("{}, then run `{command}`", reload_advice(table, failure))
     } else if job.spec.drift == DriftMode::Apply {
         "the job will copy it automatically".to_owned()
     } else {

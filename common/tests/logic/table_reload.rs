@@ -8,6 +8,7 @@ use common::base::id::{JobId, TableNo, WorkerId};
 use common::cdc::{
     CdcAvailability, Checkpoint, DriftMode, FollowMode, StaleCause, TableSuspension,
 };
+use common::cutover::Side;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{WorkOrder, worker_directives};
 use common::protocol::recovery_task::{RecoveryResult, RewrittenRows};
@@ -15,7 +16,10 @@ use common::protocol::table_sync::{SyncRequest, SyncStep};
 use common::protocol::task::{CdcStopPoint, SchemaCheckResult, TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
 use common::spec::job::DroppedTablePolicy;
-use common::state::{Command, EventKind, ExtendedCommand, Intent, Phase, TableState, TaskStage};
+use common::state::{
+    Command, EventKind, ExtendedCommand, Intent, Phase, Rejected, SwitchRequest, TableState,
+    TaskStage,
+};
 use common::verify::{DifferenceKind, SchemaDifference, TableRange};
 
 use crate::support::cluster_model::{self, ClusterModel, JOB, schema};
@@ -309,6 +313,41 @@ fn new_table_is_added_to_the_job() {
     assert_eq!(job.partitions().len(), 4);
     cluster.complete(NO_OVERRIDE);
     assert_eq!(cluster.phase(JOB), Phase::Completed);
+}
+
+#[test]
+fn refused_cutover_has_the_remedies_for_a_new_table() {
+    let fixes = |cluster: &mut ReloadCluster| {
+        let request = SwitchRequest {
+            job: JOB,
+            to: Side::Target,
+            dry_run: false,
+            without_reverse: false,
+        };
+        match cluster.model.apply(Command::Switch(request)) {
+            Err(Rejected::Refused(failure)) if failure.code == Code::WrongState => failure.fixes,
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut cluster = ReloadCluster::following(DriftMode::Stop);
+    cluster.has_new_table = true;
+    cluster.finish_cdc_task(|checkpoint| {
+        checkpoint.apart.newcomers.insert("newer".to_owned());
+    });
+    cluster.run_until_idle(NO_OVERRIDE);
+    let reload = "sterna reload -j shop -t 'newer'";
+    assert_eq!(fixes(&mut cluster), [reload]);
+
+    let alter = "ALTER TABLE newer REPLICA IDENTITY FULL";
+    let fails: ResultOverride<'_> = &|job, task| {
+        let inspects = job != JOB && matches!(task, TaskKind::Inspect { .. });
+        inspects.then(|| Err(Failure::new(Code::LogUnusable, "no key").fix(alter)))
+    };
+    cluster.reload("newer");
+    cluster.run_until_idle(fails);
+    let found = fixes(&mut cluster);
+    assert_eq!(found[0], alter);
+    assert!(found.iter().any(|fix| fix.starts_with(reload)), "{found:?}");
 }
 
 #[test]

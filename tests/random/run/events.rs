@@ -8,7 +8,7 @@ use test_support::wait::pause;
 
 use super::Run;
 use super::job::{HANG_TIMEOUT, error_code, run_command};
-use super::remedy_parser::parse_remedy;
+use super::remedy_parser::{parse_remedies, parse_remedy};
 use crate::oracle::application::last_transaction;
 use crate::oracle::{Checked, Oracle, query};
 use crate::site::Side;
@@ -85,9 +85,11 @@ impl Run<'_> {
             let Some(output) = self.job.control(&args).await? else {
                 return Ok(false);
             };
+            let waits =
+                started.elapsed() < HANG_TIMEOUT && parse_remedies(&output.stderr).is_empty();
             match output.code {
                 0 => return Ok(true),
-                EXIT_WRONG_STATE if started.elapsed() < HANG_TIMEOUT => pause(POLL_INTERVAL).await,
+                EXIT_WRONG_STATE if waits => pause(POLL_INTERVAL).await,
                 _ => self.job.recover(&output, self.sites.databases()).await?,
             }
             Box::pin(self.wait_for_replication()).await?;

@@ -44,6 +44,9 @@ impl State {
         let job = self.job_mut(id)?;
         job.check_reconciled()?;
         let refused = |what: String| Err(Rejected::WrongState(what));
+        if job.plan.is_none() {
+            return refused(format!("the job is {} and has copied no table", job.phase));
+        }
         if !job.is_followed() || job.spec.reload.is_some() || job.spec.has_fixed_tables() {
             let what = "tables can be reloaded only in a CDC job, and after a cutover only if both \
                  sides have the same engine, names and values";

@@ -142,7 +142,10 @@ impl State {
         // Reverse replication with fixed tables reports the others in `tables-left-behind`.
         let must_be_in_sync = stream == id || job.spec.mirrors_schema() || job.needs_sync();
         if must_be_in_sync && let Some(tables) = self.describe_unsynced_tables(stream) {
-            return Err(wrong_state(format!("{UNREPLICATED_TABLES}; {tables}")));
+            let what = format!("{UNREPLICATED_TABLES}; {tables}");
+            let mut failure = Failure::new(Code::WrongState, what);
+            failure.add_remedies(job.unsynced_table_remedies(&self.unsynced_tables(stream)));
+            return Err(Rejected::Refused(failure));
         }
         Ok(stream)
     }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TableState;
 use super::transition::{ReloadEvent, TableEvent};
+use super::{TableState, TableStatus};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
@@ -318,6 +318,30 @@ impl Job {
             failure.set_remedies(self.failed_reload_remedies(table, why), RunMode::Cluster);
         }
         failure
+    }
+
+    /// Returns the next steps for those of `tables` that the job will not reload by itself.
+    pub(crate) fn unsynced_table_remedies(&self, tables: &[TableStatus]) -> Vec<Remedy> {
+        const NAMES_MAX: usize = 20;
+        let names = tables
+            .iter()
+            .filter(|table| matches!(table.state, TableState::New | TableState::Suspended))
+            .map(|table| table.name.as_str());
+        let failed = names
+            .clone()
+            .filter_map(|name| Some((name, self.not_reloaded.get(name)?)));
+        if let Some((name, why)) = failed.min_by_key(|(name, why)| !why.what.contains(*name)) {
+            let mut remedies = self.failed_reload_remedies(name, why);
+            // The selection of tables is final after a cutover.
+            remedies
+                .retain(|it| self.spec.reverse.is_none() || it.kind() != StepKind::ExcludeTable);
+            return remedies;
+        }
+        let names: Vec<&str> = names.take(NAMES_MAX).collect();
+        if names.is_empty() || self.spec.drift == DriftMode::Apply || self.spec.has_fixed_tables() {
+            return Vec::new();
+        }
+        vec![self.spec.reload_action(&names.join(",")).into()]
     }
 
     /// Returns the remedies for a table whose reload failed.
