@@ -72,6 +72,8 @@ pub enum Setup {
     RowFilter,
     RenameRule,
     MaskRule,
+    /// A cast applies to one further table.
+    CastRule,
 
     // The source's schema.
     KeylessTable,
@@ -80,6 +82,8 @@ pub enum Setup {
     /// The table that the rules apply to has a generated key.
     SerialKey,
     Cascade,
+    /// A cascade that the binlog omits and Sterna cannot reproduce.
+    DecimalCascade,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

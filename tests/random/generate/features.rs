@@ -32,7 +32,7 @@ pub const SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::SerialKey, 50, ""),
     (Setup::SmallPartitions, 35, ""),
     (Setup::Spool, 50, "follow|apply !to-sqlite"),
-    (Setup::Cascade, 40, "!from-mariadb|!append !from-mariadb|!row-filter"),
+    (Setup::Cascade, 40, "!from-mariadb|!append"),
     (Setup::View, 40, ""),
     (Setup::RowSecurity, 35, "from-postgres same-engine !stock-source !standby-source"),
     (Setup::RandomTables, 45, "!append !truncate"),
@@ -45,8 +45,16 @@ pub const SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::TargetPublication, 20, "follow|apply|append|truncate to-postgres"),
     (Setup::SourcePublication, 30, "from-postgres"),
     (Setup::DefaultPrivileges, 30, "to-postgres !append !truncate !restore"),
-    (Setup::ExcludedParent, 15, "!from-sqlite !restore"),
-    (Setup::ExternalParent, 15, "from-mariadb|from-mysql9 !excluded-parent"),
+    (Setup::ExcludedParent, 15, "!from-sqlite !restore copy|!from-mariadb|!append"),
+    (Setup::ExternalParent, 15, "from-mariadb|from-mysql9 !excluded-parent copy|!from-mariadb|!append"),
+];
+
+/// Like [`SETUPS`], but drawn after the events from a separate sequence, so that a further row leaves
+/// the rest of each story unchanged.
+#[rustfmt::skip]
+pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
+    (Setup::DecimalCascade, 35, "follow|apply from-mariadb !to-sqlite !append !restore-point"),
+    (Setup::CastRule, 30, "follow|apply same-engine !from-sqlite !append !truncate !random-tables"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.
@@ -94,7 +102,10 @@ pub const RECOVERY_EVENTS: [Event; 9] = [
 
 /// Returns whether every part of a story with these labels has what it requires.
 pub fn are_supported(story: &Story, labels: &Labels) -> bool {
-    let setups = SETUPS.iter().filter(|row| story.has(row.0));
+    let setups = SETUPS
+        .iter()
+        .chain(LATE_SETUPS)
+        .filter(|row| story.has(row.0));
     let events = EVENTS.iter().filter(|row| story.has_event(row.0));
     let mut requirements = setups.map(|row| row.2).chain(events.map(|row| row.2));
     requirements.all(|requirement| satisfies(labels, requirement))

@@ -13,7 +13,7 @@ use test_support::data::random_values::Random;
 use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
 
 use self::common_ddl::{SchemaModel, labeled, random_schema_change};
-use self::features::{EVENTS, RECOVERY_EVENTS, SETUPS, are_supported};
+use self::features::{EVENTS, LATE_SETUPS, RECOVERY_EVENTS, SETUPS, are_supported};
 use self::transactions::{LabeledSql, random_transaction};
 use crate::known_bugs::KnownBug;
 use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
@@ -104,19 +104,27 @@ impl Draft<'_> {
             avoided,
             random,
         };
-        for (setup, percent, _) in SETUPS {
-            if draft.random.below(100) < *percent {
-                draft.story.setup.insert(*setup);
-                if !draft.is_allowed() {
-                    draft.story.setup.remove(setup);
-                }
-            }
-        }
+        draft.add_setups(SETUPS);
         draft.add_events(Stage::Copying, 0..3);
         if mode != Copy {
             draft.add_events(Stage::Following, event_count);
         }
+        let late = Random(seed.wrapping_mul(0xd6e8_feb8_6659_fd93));
+        let main = std::mem::replace(&mut draft.random, late);
+        draft.add_setups(LATE_SETUPS);
+        draft.random = main;
         draft
+    }
+
+    fn add_setups(&mut self, setups: &[(Setup, u64, &str)]) {
+        for (setup, percent, _) in setups {
+            if self.random.below(100) < *percent {
+                self.story.setup.insert(*setup);
+                if !self.is_allowed() {
+                    self.story.setup.remove(setup);
+                }
+            }
+        }
     }
 
     fn is_allowed(&self) -> bool {

@@ -42,7 +42,7 @@ fn references_customer(table: &str, cascades: bool) -> String {
     format!("CONSTRAINT {table}_customer FOREIGN KEY (customer) REFERENCES customer (id){action}")
 }
 
-/// Returns the statements that create the shop's empty tables.
+/// Returns the statements that create the shop's tables and their constant rows.
 pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
     let serial = match kind {
         Kind::Postgres => "SERIAL PRIMARY KEY",
@@ -75,6 +75,13 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
             sql.push("ALTER TABLE visit REPLICA IDENTITY FULL".to_owned());
         }
     }
+    if story.has(Setup::DecimalCascade) {
+        sql.extend(OFFER_TABLES.map(String::from));
+    }
+    if story.has(Setup::CastRule) {
+        sql.push("CREATE TABLE tax (id INTEGER PRIMARY KEY, rate SMALLINT)".to_owned());
+        sql.push("INSERT INTO tax VALUES (1, 25)".to_owned());
+    }
     if story.has(Setup::DeferredTable) {
         let (prefix, suffix) = match kind {
             _ if kind != story.from => ("", ""),
@@ -103,6 +110,21 @@ pub fn basket_write(number: usize) -> [String; 3] {
         format!("INSERT INTO basket VALUES ({number}, 0)"),
         "UPDATE basket SET items = items + 1".to_owned(),
         "DELETE FROM basket WHERE items > 2".to_owned(),
+    ]
+}
+
+const OFFER_TABLES: [&str; 2] = [
+    "CREATE TABLE price (id DECIMAL(6, 1) PRIMARY KEY)",
+    "CREATE TABLE offer (id INTEGER PRIMARY KEY, price DECIMAL(6, 1), \
+     CONSTRAINT offer_price FOREIGN KEY (price) REFERENCES price (id) ON DELETE CASCADE)",
+];
+
+/// Returns the `number`th write to the tables with the decimal cascade.
+pub fn offer_write(number: usize) -> [String; 3] {
+    [
+        format!("INSERT INTO price VALUES ({number}.5)"),
+        format!("INSERT INTO offer VALUES ({number}, {number}.5)"),
+        format!("DELETE FROM price WHERE id < {number} - 1"),
     ]
 }
 

@@ -295,11 +295,10 @@ impl Run<'_> {
         writer.write(6).await
     }
 
-    async fn check_deferred_table(&self) -> Checked {
-        if !self.story.has(Setup::DeferredTable) {
+    async fn check_deferred_table(&self, setup: Setup, sql: &str) -> Checked {
+        if !self.story.has(setup) {
             return Ok(());
         }
-        let sql = "SELECT id, items FROM basket ORDER BY id";
         let [source, target] = self.sites.databases();
         let (source, target) = (query(source, sql).await, query(target, sql).await);
         if source.is_err() || source != target {
@@ -325,7 +324,15 @@ impl Run<'_> {
         while !self.insist(&[verb, "--wait"]).await? {
             self.wait_for_replication().await?;
         }
-        self.check_deferred_table().await?;
+        for (setup, sql) in [
+            (
+                Setup::DeferredTable,
+                "SELECT id, items FROM basket ORDER BY id",
+            ),
+            (Setup::DecimalCascade, "SELECT id FROM offer ORDER BY id"),
+        ] {
+            self.check_deferred_table(setup, sql).await?;
+        }
         self.active = side;
         self.has_ddl_after_switch = false;
         let mut writer = self.application.suspend().await;

@@ -106,6 +106,7 @@ impl<'a> Job<'a> {
                 "--verify=none",
             ),
             (story.has(Setup::SmallPartitions), "--partition-size=16KiB"),
+            (story.has(Setup::CastRule), "--cast=smallint*=bigint"),
             (story.has(Setup::ExcludedParent), "--exclude=dba_region"),
         ];
         let drawn = options.into_iter().filter(|option| option.0);

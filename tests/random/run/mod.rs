@@ -286,6 +286,10 @@ impl Run<'_> {
                 let write = application_model::basket_write(self.bystander_writes);
                 self.sites.database(self.active).exec(&write).await;
             }
+            if self.story.has(Setup::DecimalCascade) {
+                let write = application_model::offer_write(self.bystander_writes);
+                self.sites.database(self.active).exec(&write).await;
+            }
             for bystander in &self.bystanders {
                 let database = self.sites.database(bystander.side);
                 bystander.write(database, self.bystander_writes).await?;

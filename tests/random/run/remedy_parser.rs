@@ -94,6 +94,10 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
     if line.contains("if it was altered or dropped on the target") {
         return None;
     }
+    // A server that has failed over never returns.
+    if line.starts_with("if the previous server is still the primary") {
+        return None;
+    }
     if let Some(tables) = option_value(line, "--reload ") {
         return Some(RemedyAction::Once(vec![format!("--reload={tables}")]));
     }

@@ -42,7 +42,11 @@ impl Comparison {
 
     /// Ignores the application's rows, which its own oracle has checked for an earlier moment.
     fn ignore_application(&mut self) {
-        let tables = [&application_model::TABLES[..], &["coupon", "dba_region"]].concat();
+        let tables = [
+            &application_model::TABLES[..],
+            &["coupon", "dba_region", "price", "offer"],
+        ]
+        .concat();
         self.found
             .rows
             .retain(|line| !tables.iter().any(|table| mentions_object(line, table)));
@@ -207,9 +211,18 @@ impl Run<'_> {
                 .await?;
         }
         // After a switch, a deferred table reaches the inactive side only with the next one.
-        if self.story.has(Setup::DeferredTable) && self.has_switched() {
+        let omits_cascades = self.sites.database(self.active).kind == Kind::Mariadb;
+        for (is_deferred, sql) in [
+            (self.story.has(Setup::DeferredTable), "DELETE FROM basket"),
+            (
+                self.story.has(Setup::DecimalCascade) && omits_cascades,
+                "DELETE FROM offer",
+            ),
+        ] {
             for database in self.sites.databases() {
-                database.exec(&["DELETE FROM basket"]).await;
+                if is_deferred && self.has_switched() {
+                    database.exec(&[sql]).await;
+                }
             }
         }
         let source = self.sites.database(Side::Source);
@@ -251,6 +264,15 @@ impl Run<'_> {
             if bystander.setup == Setup::TargetIndex && self.has_switched() {
                 let _ = bystander.remove(source).await;
             }
+        }
+        if story.has(Setup::CastRule) {
+            let retype = match story.from {
+                Kind::Postgres => "ALTER TABLE tax ALTER rate TYPE SMALLINT",
+                _ => "ALTER TABLE tax MODIFY rate SMALLINT",
+            };
+            // Only the cast's type can hold this value.
+            let probe = "INSERT INTO tax VALUES (2, 5000000000); DELETE FROM tax WHERE id = 2";
+            target.exec(&[probe, retype]).await;
         }
         if !matches!(story.from, Kind::Mariadb | Kind::Mysql9) {
             return;
