@@ -321,6 +321,8 @@ impl<'a> Job<'a> {
         let is_new = |(line, _): &(String, RemedyAction)| !self.tried_remedies.contains(line);
         if remedies.iter().any(is_new) {
             remedies.retain(is_new);
+        } else if remedies.len() > 1 {
+            remedies.retain(|(line, _)| self.tried_remedies.last() != Some(line));
         }
         if remedies.is_empty() || self.tried_remedies.len() >= REMEDIES_MAX {
             return Oracle::Remedies.reject(format!("{code} dead end"), output);

@@ -1,10 +1,13 @@
 //! The verification required for a cutover. Small databases are verified while writes are blocked;
 //! larger ones need a recent full verification.
 
+use std::collections::BTreeSet;
+
 use crate::base::count_formatting::plural;
 use crate::base::error_code::Code;
 use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::base::limits::{CUTOVER_VERIFY_BYTES, CUTOVER_VERIFY_TABLES};
+use crate::base::remedy::{Remedy, RunMode};
 use crate::cdc::StartPosition;
 use crate::cutover::{CutoverOperation, VerificationCoverage, schema_changes};
 use crate::engine::type_name_parser::contains_word;
@@ -41,8 +44,14 @@ impl State {
             return failed("source and target have not been verified".to_owned());
         };
         if let Some(flaw) = verification.cutover_blocker(job) {
-            return failed(format!("the last verification found {flaw}"))
+            let check = failed(format!("the last verification found {flaw}"))
                 .fix("-- if it still finds differences, correct them and verify again");
+            let differences = verification.blocking_differences(job);
+            let names = differences.map(|it| it.object.as_str()).collect();
+            return stream
+                .reload_fix(&names)
+                .into_iter()
+                .fold(check, Check::fix);
         }
         let age_ms = self.now.since(verification.ended_at.unwrap_or_default());
         let minutes = age_ms / 60_000;
@@ -112,8 +121,7 @@ impl State {
 }
 
 impl Job {
-    /// For a verification job, returns the finding that prevents a cutover of `main`. Missing keys
-    /// that the cutover will create do not count, and neither do the target's own additions.
+    /// For a verification job, returns the finding that prevents a cutover of `main`.
     fn cutover_blocker(&self, main: &Job) -> Option<String> {
         let mut rows = DifferenceCounts::default();
         // The cutover itself syncs and verifies these tables.
@@ -127,14 +135,6 @@ impl Job {
                 rows.merge(&verdict.counts);
             }
         }
-        let is_accepted = |change: &&SchemaDifference| {
-            let plan = main.plan.as_deref();
-            plan.is_some_and(|plan| {
-                schema_changes::is_applied_at_cutover(change, plan, &main.spec)
-                    || (plan.strategy.syncs_tables && is_target_addition(change))
-            })
-        };
-        let schema = self.plan.iter().flat_map(|plan| &plan.schema_differences);
         let found = [
             (rows.differing(), "differing row", ""),
             (
@@ -143,7 +143,7 @@ impl Job {
                 " that kept changing and could not be verified",
             ),
             (
-                schema.filter(|change| !is_accepted(change)).count() as u64,
+                self.blocking_differences(main).count() as u64,
                 "schema difference",
                 "",
             ),
@@ -152,6 +152,38 @@ impl Job {
         found
             .next()
             .map(|(count, noun, rest)| plural(count, noun) + rest)
+    }
+
+    /// Returns a verification's schema differences, without the keys that a cutover of `main` will
+    /// create and the target's own additions.
+    fn blocking_differences<'a>(
+        &'a self,
+        main: &'a Job,
+    ) -> impl Iterator<Item = &'a SchemaDifference> {
+        let all = self.plan.iter().flat_map(|plan| &plan.schema_differences);
+        all.filter(move |change| {
+            !main.plan.as_deref().is_some_and(|plan| {
+                schema_changes::is_applied_at_cutover(change, plan, &main.spec)
+                    || (plan.strategy.syncs_tables && is_target_addition(change))
+            })
+        })
+    }
+
+    /// Returns the command that gives the first of these source tables their current definitions.
+    fn reload_fix(&self, names: &BTreeSet<&str>) -> Option<String> {
+        const NAMES_MAX: usize = 20;
+        let tables = (0u32..).map(TableNo).zip(&self.plan.as_ref()?.tables);
+        let tables: Vec<String> = tables
+            // A reload syncs the other tables in place.
+            .filter(|(_, table)| !table.has_filter() && table.is_replaceable(&self.spec))
+            .map(|(no, table)| (no, table.source.full_name()))
+            .filter(|(no, name)| names.contains(name.as_str()) && self.reload_remedy(*no).is_some())
+            .map(|(_, name)| name)
+            .take(NAMES_MAX)
+            .collect();
+        let reload = Remedy::from(self.spec.reload_action(&tables.join(",")))
+            .effect("corrects the definitions, unless you prefer to alter the tables by hand");
+        (!tables.is_empty()).then(|| reload.render(RunMode::Cluster))
     }
 
     /// Returns whether this job is a completed verification of all data that `stream` replicates.
