@@ -35,6 +35,20 @@ async fn assert_all_obstacles_listed(fixture: &CutoverFixture, pair: &DatabasePa
     }
 }
 
+/// Asserts that a definition which prevents the cutover has a remedy, and corrects it by hand.
+async fn assert_reload_is_advised(fixture: &CutoverFixture, pair: &DatabasePair) {
+    pair.target
+        .exec(&["ALTER TABLE t4 ALTER n SET NOT NULL"])
+        .await;
+    fixture.run(&["verify"]).await;
+    let refused = fixture.run(&["cutover", "--yes"]).await;
+    assert_eq!(refused.code, EXIT_ABORTED, "{refused}");
+    assert!(refused.stderr.contains("-t 't4'"), "{refused}");
+    pair.target
+        .exec(&["ALTER TABLE t4 ALTER n DROP NOT NULL"])
+        .await;
+}
+
 async fn check_unlogged_changes() {
     let dir = TestDir::new();
     let engines = [Engine::PostgresPrepared; 2];
@@ -51,6 +65,7 @@ async fn check_unlogged_changes() {
     );
     let fixture = CutoverFixture::start_with(dir, urls, &hold_hook(), &[], &options).await;
     assert_all_obstacles_listed(&fixture, &pair).await;
+    assert_reload_is_advised(&fixture, &pair).await;
     let changes = [
         "DROP TABLE t0",
         "ALTER TABLE t1 ADD CONSTRAINT one_each UNIQUE (n)",

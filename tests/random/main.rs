@@ -293,6 +293,7 @@ fn fixed_bugs_stay_fixed() {
         "sqlite mariadb follow stock-target cutover",
         "sqlite sqlite apply rename-table cutover",
         "sqlite mysql9 copy recreate",
+        "postgres sqlite follow @inspect-midway copying:source-failover",
         "postgres sqlite follow truncate cutover failback",
         "mariadb mariadb follow auto-resync cutover catch-up target-failover catch-up failback",
         "postgres postgres follow keyless-table verify pause repair",

@@ -1,7 +1,8 @@
 //! Ends a job by completion, failure or cancellation, and resumes a failed job.
 
-use crate::base::error_code::Failure;
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis};
+use crate::base::remedy::{Action, Remedy, RunMode};
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::{ResolveUnit, TaskKind};
 use crate::spec::job::BackupChainRole;
@@ -30,7 +31,7 @@ impl State {
                 job.spec
                     .advised_for_plan(failure, has_rows && job.can_resync())
             }
-            None => failure,
+            None => resume_instead_of_resync(failure),
         };
         if let Some(ending) = job.ending {
             // The cleanup itself failed permanently. Report that; the next resume or cancel retries
@@ -140,6 +141,11 @@ impl State {
         }
         if let Some(failure) = job.failure.take() {
             job.queue_reload_for_failure(&failure, phase);
+            if failure.code == Code::SourceOther && job.plan.is_none() {
+                // The new revision makes the workers discard the server that they have pinned.
+                job.servers = None;
+                job.revision += 1;
+            }
         }
         job.withdraw_rewrite_approval();
         job.queue_remaining_reloads();
@@ -169,6 +175,19 @@ impl State {
         self.enter_phase(id, phase);
         self.advance(id);
     }
+}
+
+/// Adapts the remedies to a job without a plan, which has nothing to resync and inspects both
+/// servers again when it resumes.
+fn resume_instead_of_resync(mut failure: Failure) -> Failure {
+    let mut remedies = failure.remedies();
+    if failure.code == Code::SourceOther && remedies.iter().any(Remedy::resyncs) {
+        for remedy in remedies.iter_mut().filter(|remedy| remedy.resyncs()) {
+            remedy.action = Some(Action::Resume);
+        }
+        failure.set_remedies(remedies, RunMode::Cluster);
+    }
+    failure
 }
 
 impl Job {
