@@ -1,6 +1,8 @@
 //! A sync creates the definitions that the target lacks, and keeps those that only the target has.
 
+use serde_json::Value;
 use test_support::oracle::row_diff;
+use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::short_wait;
 use test_support::test_env::{Database, Kind, TestEnv};
@@ -179,4 +181,38 @@ async fn interrupted_append_of_an_added_table_is_synced() {
         .ok()
         .await;
     assert_all(&target, &["sum(id) = 11 FROM bill"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_index_of_a_large_table_waits_for_the_cutover() {
+    const INDEXES: &str = "count(*) FROM pg_indexes WHERE indexname = 'by_payer'";
+    let (_lab, source, target) = databases(Kind::Postgres).await;
+    let rows = "INSERT INTO bill SELECT generate_series(1, 55000)";
+    source
+        .exec(&[
+            BILL,
+            rows,
+            "CREATE INDEX by_payer ON bill (v)",
+            "ANALYZE bill",
+        ])
+        .await;
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    cluster
+        .apply("j", &source.url, &target.url, "[follow]\nmode = \"live\"\n")
+        .await
+        .expect_ok();
+    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    cluster.wait_status("j", "CDC", short_wait(), in_sync).await;
+    target.exec(&["DROP INDEX by_payer"]).await;
+    cluster.sterna(&["resync", "-j", "j"]).ok().await;
+    cluster
+        .wait_status("j", "the resync", short_wait(), in_sync)
+        .await;
+    assert_all(&target, &[&format!("0 = {INDEXES}")]).await;
+    cluster
+        .sterna(&["cutover", "-j", "j", "--yes", "--wait", "--no-reverse"])
+        .ok()
+        .await;
+    assert_all(&target, &[&format!("1 = {INDEXES}")]).await;
+    cluster.sterna(&["complete", "-j", "j", "--yes"]).ok().await;
 }

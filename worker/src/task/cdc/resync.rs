@@ -254,6 +254,26 @@ async fn capture(
     log.watch(&job.uid, &captured, &Vec::from_iter(stale)).await
 }
 
+/// Lists `tables` as altered in the checkpoint, so that a cutover builds their missing indexes.
+pub async fn record_late_indexes(ctx: &TaskContext, tables: &[TableNo]) -> Result<()> {
+    let (mut session, _, checkpoint) = hold_fence(ctx).await?;
+    let Some(mut checkpoint) = checkpoint else {
+        return Err(Error::permanent(
+            Code::TargetOther,
+            "the target has lost the job's checkpoint",
+        ));
+    };
+    for no in tables {
+        checkpoint
+            .altered
+            .entry(*no)
+            .or_insert(ctx.table(*no)?.without_bounds());
+    }
+    session
+        .commit(&[(0, format_checkpoint(&checkpoint)?)])
+        .await
+}
+
 async fn fence_lanes(ctx: &TaskContext, lanes: &[u32]) -> Result<()> {
     for lane in lanes {
         lane_session(ctx, *lane).await?.begin().await?;

@@ -9,14 +9,14 @@ use std::slice::from_ref;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits::BATCH_TABLES_MAX;
-use common::cdc::{DriftMode, StaleCause};
+use common::cdc::{DriftMode, FollowMode, StaleCause};
 use common::plan::{Plan, TablePlan};
 use common::protocol::table_sync::{SyncContext, SyncMode};
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
 use common::schema::{
-    CellForm, ExistingObjects, ObjectStage, PartitionRole, SchemaObject, TableSchema,
+    CellForm, ExistingObjects, Index, ObjectStage, PartitionRole, SchemaObject, TableSchema,
 };
 use common::verify::{SchemaDifference, schema_diff};
 use connector_base::{Error, Result, Role, TargetTableState};
@@ -24,8 +24,11 @@ use connector_base::{Error, Result, Role, TargetTableState};
 use super::{create_foreign_keys, create_indexes, restricted_ddl, table_ddl};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
-use crate::task::cdc::{enum_values_changed, start_position};
+use crate::task::cdc::{enum_values_changed, resync, start_position};
 use crate::task::verify::schema_check;
+
+/// The estimated table size from which an index build would noticeably delay replication.
+const POSTPONED_INDEX_ROWS_MIN: u64 = 50_000;
 
 /// A table with the differences between its planned and its actual target definition.
 type ComparedTable = (TableNo, Vec<SchemaDifference>);
@@ -402,14 +405,14 @@ fn without_primary_key(compared: &[ComparedTable]) -> Vec<TableNo> {
 }
 
 /// Returns the incomplete tables, each with only the planned indexes and foreign keys that the target
-/// lacks and the source still has.
+/// lacks and the source still has. Leaves the indexes that can wait to completion or cutover.
 async fn find_missing_keys(
     ctx: &TaskContext,
     tables: &[TableNo],
     compared: &[ComparedTable],
 ) -> Result<Vec<TablePlan>> {
     let (plan, mut incomplete) = (ctx.plan()?, Vec::new());
-    let postponed = plan.tables_with_postponed_keys();
+    let (postponed, mut late) = (plan.tables_with_postponed_keys(), Vec::new());
     for (no, found) in compared {
         let is_synced = tables.binary_search(no).is_ok();
         let mut table = plan.table(*no).definitions();
@@ -417,6 +420,11 @@ async fn find_missing_keys(
         target
             .indexes
             .retain(|it| is_synced && lacks(found, "index", &it.name));
+        let waiting = target
+            .indexes
+            .extract_if(.., |it| can_wait(ctx, plan.table(*no), it))
+            .count();
+        late.extend((waiting > 0).then_some(*no));
         target
             .foreign_keys
             .retain(|it| !postponed.contains(no) && lacks(found, "foreign_key", &it.name));
@@ -424,6 +432,9 @@ async fn find_missing_keys(
         if !key_names(target).is_empty() {
             incomplete.push(table);
         }
+    }
+    if !late.is_empty() {
+        Box::pin(resync::record_late_indexes(ctx, &late)).await?;
     }
     if incomplete.is_empty() {
         return Ok(incomplete);
@@ -436,6 +447,28 @@ async fn find_missing_keys(
         target.foreign_keys.retain(|it| !dropped.contains(&it.name));
     }
     Ok(incomplete)
+}
+
+/// Returns whether an index is built at the end, like one that the source adds during CDC. Applying
+/// changes needs unique indexes, those of foreign keys, and any of a table without a key.
+fn can_wait(ctx: &TaskContext, table: &TablePlan, index: &Index) -> bool {
+    let (spec, sync) = (&ctx.job.spec, ctx.job.extension.sync.as_ref());
+    let request = sync.and_then(|it| it.request.as_ref());
+    let mut referencing = table
+        .target
+        .foreign_keys
+        .iter()
+        .flat_map(|key| &key.columns);
+    spec.follow == FollowMode::Live
+        && spec.makes_tables()
+        && request.is_none_or(|it| !it.repairs_schema)
+        && table.source.rows_estimate >= POSTPONED_INDEX_ROWS_MIN
+        && !table.change_key().is_empty()
+        && !index.unique
+        && index
+            .columns
+            .first()
+            .is_none_or(|first| !referencing.any(|it| *it == first.name))
 }
 
 fn key_names(table: &TableSchema) -> BTreeSet<String> {
