@@ -9,9 +9,10 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::unmatched_patterns;
 use crate::base::id::JobId;
-use crate::spec::job::{JobSpec, TargetMode, exact_pattern};
+use crate::schema::object_dependencies::is_unselected_table_note;
+use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::table::transition::ReloadEvent;
-use crate::state::{Job, State};
+use crate::state::{Job, PartitionStage, State};
 
 impl State {
     /// Restarts a reload as an adoption if its inspection found that a new table exists on the
@@ -110,15 +111,6 @@ impl Job {
             .map(|name| exact_pattern(name))
             .filter(|it| self.to_reload.contains(it))
             .collect()
-    }
-
-    /// An append never swaps tables, so its reloads are in place from the start.
-    pub(super) fn reload_target_mode(&self) -> TargetMode {
-        if self.spec.shares_tables() {
-            TargetMode::Append
-        } else {
-            TargetMode::RequireEmpty
-        }
     }
 
     /// Splits `patterns` into those whose tables are new and can be added in place, and the others.

@@ -78,10 +78,7 @@ impl State {
     /// With `owner`, revokes only that worker's, so that it can drain.
     pub(crate) fn revoke_cdc_leases(&mut self, id: JobId, owner: Option<WorkerId>) {
         let now = self.now;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let mut released = Vec::new();
         for no in job.index.tasks.iter().collect::<Vec<_>>() {
             let task = &job.tasks[no.0 as usize];

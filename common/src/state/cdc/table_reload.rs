@@ -18,8 +18,7 @@ use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
-use crate::state::table::record::SyncEvent;
-use crate::state::table::transition::{ReloadEvent, TableEvent};
+use crate::state::table::transition::{ReloadEvent, SyncEvent, TableEvent};
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
 };
@@ -101,10 +100,7 @@ impl State {
         let busy = self.reload_of(id).is_some() || self.cutover_owner(id).is_some();
         let number = self.next_job + 1;
         let (uid, now) = (child_job_uid(&self.jobs[&id].uid, number), self.now);
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         if busy
             || job.spec.has_fixed_tables()
             || job.phase != Phase::Following
@@ -126,7 +122,11 @@ impl State {
         }
         let mut spec = JobSpec {
             include,
-            target_mode: job.reload_target_mode(),
+            // An append never swaps tables.
+            target_mode: match job.spec.shares_tables() {
+                true => TargetMode::Append,
+                false => TargetMode::RequireEmpty,
+            },
             follow: FollowMode::Live,
             drift: DriftMode::Stop,
             from: None,
@@ -174,10 +174,7 @@ impl State {
         }
         self.begin_reload(id);
         let busy = self.reload_of(id).is_some();
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         if busy {
             return job.add_follow(CdcStopPoint::Open);
         }
@@ -197,10 +194,7 @@ impl State {
     /// the tables.
     fn catch_up_reload(&mut self, id: JobId) {
         let now = self.now;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let mut suspended = job.apart.aside.values().filter(|_| job.syncs_tables());
         if let Some(suspension) = suspended.next() {
             // A sync has found the table altered, so its copy must not be swapped in.
@@ -237,10 +231,7 @@ impl State {
 
     /// Drops the job's continuous CDC task.
     pub(crate) fn stop_continuous_cdc(&mut self, id: JobId) {
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let endless: Vec<TaskNo> = { job.tasks() }
             .filter(|(_, task)| task.kind.is_endless())
             .map(|(no, _)| no)
@@ -263,10 +254,7 @@ impl State {
         let patterns = reload.spec.include.clone();
         let tables = reload.plan.iter().flat_map(|plan| &plan.tables);
         let found: Vec<String> = tables.map(|table| table.source.full_name()).collect();
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         // Do this before the swap, because a reloaded table may need the name of a dropped one.
         job.mark_dropped_on_source(&patterns, &found);
         let from = job
@@ -308,10 +296,7 @@ impl State {
 
     /// Handles a failed table swap by failing the reload rather than its parent job.
     pub(crate) fn abort_table_swap(&mut self, id: JobId, reload: JobId, failure: Failure) {
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let joins: Vec<TaskNo> = { job.tasks() }
             .filter(|(_, task)| matches!(task.kind, TaskKind::Join(_)))
             .map(|(no, _)| no)

@@ -20,10 +20,7 @@ impl State {
         {
             return;
         }
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let failure = match job.plan {
             Some(_) => {
                 // Until the copy starts, there is nothing to resync.
@@ -72,10 +69,7 @@ impl State {
         if ending != Ending::Failed {
             self.cancel_reverse_jobs(id);
         }
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         if ending == Ending::Cancelled && job.ending == Some(Ending::Cancelled) {
             return;
         }

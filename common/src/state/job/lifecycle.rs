@@ -254,10 +254,7 @@ impl State {
     /// Moves a job to a phase and adds the phase's initial tasks.
     pub(crate) fn enter_phase(&mut self, id: JobId, to: Phase) {
         let now = self.now;
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         let from = std::mem::replace(&mut job.phase, to);
         job.phase_since = now;
         job.stop_log_retention();
@@ -363,10 +360,7 @@ impl State {
         if ending != Ending::Failed && others {
             return;
         }
-        let job = self
-            .jobs
-            .get_mut(&id)
-            .expect("the caller checked that the job exists");
+        let job = self.existing_job(id);
         job.ending = None;
         let phase = match ending {
             Ending::Completed => Phase::Completed,
