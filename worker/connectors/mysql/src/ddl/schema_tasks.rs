@@ -314,7 +314,10 @@ fn validate_table(table: &TableSchema, engine: &str, existing: &[Column]) -> Res
             "target table {} uses storage engine {engine:?}, but InnoDB is required",
             table.name
         );
-        let fix = format!("ALTER TABLE {} ENGINE=InnoDB", quote_ident(&table.name));
+        let fix = format!(
+            "ALTER TABLE {} ENGINE=InnoDB -- on the target",
+            quote_ident(&table.name)
+        );
         let mut error = Error::permanent(Code::NotTransactional, what);
         error.failure.fixes.push(fix);
         return Err(error);
