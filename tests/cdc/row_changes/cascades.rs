@@ -406,3 +406,20 @@ async fn text_keys_that_differ_in_case_receive_their_cascades() {
         .assert_same(&forum.complete(&options).run().await)
         .await;
 }
+
+/// The reinserted post would keep the remarks and tags of the one that the cascade deleted.
+#[tokio::test(flavor = "multi_thread")]
+async fn grandchildren_of_a_reused_key_need_no_verification() {
+    let forum = ForumFixture::new(Kind::Postgres).await;
+    let job = forum
+        .lab
+        .clone(&forum.source, &forum.target, &["--verify", "none"]);
+    let reuse = [
+        "DELETE FROM member WHERE id = 2",
+        "INSERT INTO post (id, author) VALUES (1, 9)",
+    ];
+    let ended = forum
+        .run_with_changes(job, "worker-before-prepare", &reuse)
+        .await;
+    forum.assert_same(&ended).await;
+}

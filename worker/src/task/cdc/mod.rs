@@ -279,7 +279,8 @@ impl<'a> CdcTask<'a> {
             self.in_order.insert(no);
             return Ok(None);
         }
-        if followed.is_ok() && !buffer.has_work() {
+        let continues = !matches!(followed, Ok(StreamExit::Finished) | Err(_));
+        if continues && !buffer.has_work() {
             self.vacated_keys = Some(std::mem::take(&mut buffer.cascades.history));
         }
         let is_spool_replayed =
@@ -302,6 +303,10 @@ impl<'a> CdcTask<'a> {
             .detach_removed_partitions(self.ctx)
             .await?;
         if self.strict() || self.has_reached_stop(&buffer.checkpoint().position) {
+            if !self.strict() {
+                let history = self.vacated_keys.take();
+                buffer.table_editor().resume_replay(self.ctx, history);
+            }
             Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
         }
         self.progress.record_applied(buffer.checkpoint());

@@ -36,7 +36,7 @@ use super::target_session::{self, ApplySession, RowKey};
 pub use super::target_session::{spool_session, take_fence};
 use super::toast_reread::Rereader;
 use super::unique_conflicts::DisplacingApplier;
-use super::{foreign_rows, orphan_row_cleanup, table_errors, text_keys};
+use super::{foreign_rows, table_errors, text_keys};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
@@ -310,6 +310,7 @@ impl<'a> ApplyBuffer<'a> {
     ) -> Result<()> {
         self.rereader.begin_transaction(source, origin)?;
         self.keyless.begin_transaction(origin);
+        self.cascades.order = origin.order;
         Ok(())
     }
 
@@ -710,14 +711,6 @@ impl<'a> ApplyBuffer<'a> {
             }
         }
         self.checkpoints.commit(&mut self.session).await
-    }
-
-    /// Runs and commits any scheduled orphan cleanup. The buffer must be empty.
-    pub async fn clean_up_orphans(&mut self, source: &dyn CdcSource) -> Result<()> {
-        if orphan_row_cleanup::clean_up(&mut self.cascade_writer(), source).await? {
-            self.checkpoints.commit(&mut self.session).await?;
-        }
-        Ok(())
     }
 
     /// Returns the final checkpoint once all changes up to the end position are committed.

@@ -18,7 +18,7 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades, project_row};
 use common::cdc::net_changes::{OwnedRow, iter_changes};
-use common::cdc::{ChangeBatch, ChangeOp, Checkpoint};
+use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, LogOrder};
 use common::plan::{Plan, TablePlan};
 use common::schema::{CanonicalType, TableSchema};
 use common::spec::job::JobSpec;
@@ -26,6 +26,7 @@ use connector_base::api::foreign_key_row_search::columns_at;
 use connector_base::{Error, Result};
 
 use super::keyless_snapshot_filter::KeylessSnapshots;
+use super::reused_keys::ReusedKeys;
 use super::text_keys;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables, RowChange};
@@ -71,6 +72,8 @@ pub struct CascadeTracker {
     pending: PendingCascades,
     /// Tables that the pending actions may change.
     affected: BTreeSet<TableNo>,
+    /// The log position of the current source transaction.
+    pub order: LogOrder,
     pub history: VacatedKeys,
     /// The foreign key numbers and values that `text_keys` checks after the pending actions.
     pub written_text: Vec<(usize, OwnedRow)>,
@@ -83,6 +86,7 @@ pub struct VacatedKeys {
     deferred: HashSet<u64>,
     /// Hashes of the foreign key number and values that a parent gave up during catch-up.
     vacated: HashSet<u64>,
+    pub reused: ReusedKeys,
 }
 
 impl CascadeTracker {
@@ -330,6 +334,7 @@ impl CascadeTracker {
                 && deferred.remove(&deferred.hasher().hash_one((number, &values)))
             {
                 actions.entry((number, action)).or_default().insert(values);
+                self.history.reused.intermediate.insert(key.child);
             }
         }
         actions

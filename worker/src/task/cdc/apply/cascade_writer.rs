@@ -9,6 +9,7 @@ use common::cdc::Checkpoint;
 use common::cdc::foreign_key_cascade::{Cascade, CascadeEffect, PendingCascades, project_row};
 use common::cdc::net_changes::{OwnedRow, TableChanges};
 use common::row::batch::RowBatch;
+use connector_base::api::change_stream_and_applier::is_change_skipped;
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
 use connector_base::{Error, Result};
 
@@ -74,6 +75,9 @@ impl CascadeWriter<'_, '_> {
                 keys.extend(self.tracker.foreign_keys.below(key));
             }
             keys.retain(|key| !self.checkpoint.apart.aside.contains_key(&key.child));
+            keys.retain(|key| {
+                !is_change_skipped(&self.checkpoint.since, key.child, self.tracker.order)
+            });
             for chunk in Vec::from_iter(values).chunks(SEARCH_VALUES_MAX) {
                 for key in &keys {
                     let among = SearchCondition::Values(to_batch(key.columns.len(), chunk));

@@ -68,11 +68,16 @@ pub fn mark_stale(
 }
 
 /// Returns the tables that may have missed cascades during a reload. No action from another table
-/// reached the new copies, and none passed through a table while it was suspended.
+/// reached the new copies, and none passed through a table while it was suspended. A reload also
+/// cannot sync the grandchildren of reused keys.
 pub fn after_reload(cascades: &Cascades, reloaded: &[TableNo]) -> BTreeSet<TableNo> {
     let (reloaded, mut reached) = (BTreeSet::from_iter(reloaded), BTreeSet::new());
+    let children = BTreeSet::from_iter(cascades.keys().iter().map(|key| key.child));
     for key in cascades.keys() {
-        if reloaded.contains(&key.parent) != reloaded.contains(&key.child) {
+        let is_reloaded = reloaded.contains(&key.parent);
+        if is_reloaded != reloaded.contains(&key.child)
+            || (is_reloaded && children.contains(&key.parent))
+        {
             cascades.reach(key.child, &mut reached);
         }
     }

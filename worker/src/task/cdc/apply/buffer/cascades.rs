@@ -3,10 +3,13 @@
 use common::base::id::TableNo;
 use common::cdc::ChangeOp;
 use common::cdc::foreign_key_cascade::PendingCascades;
-use connector_base::{Connector, Result};
+use connector_base::api::change_stream_and_applier::is_change_skipped;
+use connector_base::{CdcSource, Connector, Result};
 
 use super::ApplyBuffer;
-use crate::task::cdc::apply::{cascade_recopy, cascade_tracker, text_keys};
+use crate::task::cdc::apply::{
+    cascade_recopy, cascade_tracker, orphan_row_cleanup, reused_keys, text_keys,
+};
 use crate::task::cdc::row_transform::RowChange;
 
 impl ApplyBuffer<'_> {
@@ -35,6 +38,7 @@ impl ApplyBuffer<'_> {
         let mut actions = self.cascades.triggered_by(no, cause, checked);
         let resumed = self.cascades.take_deferred(no, cause.new.as_ref());
         let (op, text) = (cause.op, self.cascades.text_values(no, image.as_ref()));
+        self.track_change(no, image.as_ref().unwrap_or(cause), &mut actions);
         let added = match image {
             Some(image) => self.add_change(no, image).await,
             None => Ok(()),
@@ -91,6 +95,37 @@ impl ApplyBuffer<'_> {
         let copying = cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
         if let Some(position) = copying.await? {
             self.rereader.record_read_ahead(position);
+        }
+        Ok(())
+    }
+
+    /// Removes the `actions` that a sync has made unnecessary, and records the keys that a replay writes.
+    fn track_change(&mut self, no: TableNo, change: &RowChange, actions: &mut PendingCascades) {
+        let (tracker, pending) = (&mut self.cascades, &self.checkpoints.pending);
+        let (keys, order) = (&tracker.foreign_keys, tracker.order);
+        // A synced child already has these actions, and the log's later changes to it are skipped.
+        actions
+            .retain(|(at, _), _| !is_change_skipped(&pending.since, keys.keys()[*at].child, order));
+        if !self.strict {
+            let (reused, table) = (&mut tracker.history.reused, &self.session.tables[&no]);
+            reused.record(keys, pending, order, table, change);
+        }
+    }
+
+    /// Runs and commits any scheduled orphan cleanup. The buffer must be empty.
+    pub async fn clean_up_orphans(&mut self, source: &dyn CdcSource) -> Result<()> {
+        let (ctx, mut writer) = (self.ctx, self.cascade_writer());
+        let stale = Box::pin(reused_keys::stale_tables(ctx, &mut writer)).await?;
+        if orphan_row_cleanup::clean_up(&mut writer, source).await? || !stale.is_empty() {
+            for (no, suspension) in stale {
+                self.checkpoints
+                    .pending
+                    .apart
+                    .aside
+                    .entry(no)
+                    .or_insert(suspension);
+            }
+            self.checkpoints.commit(&mut self.session).await?;
         }
         Ok(())
     }
