@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::{CascadeEffect, Cascades, project_row};
 use common::cdc::net_changes::OwnedRow;
-use common::cdc::{StaleCause, TableSuspension};
+use common::cdc::{FollowMode, StaleCause, TableSuspension};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::ForeignKey;
@@ -25,7 +25,8 @@ pub async fn clean_up(writer: &mut CascadeWriter<'_, '_>, source: &dyn CdcSource
     let is_ahead = writer.checkpoint.since.values().any(|since| *since > order);
     let tracker = writer.tracker;
     let mut watched = tracker.text_keys.clone();
-    watched.retain(|child, _| !writer.strict || writer.checkpoint.orphaned.contains(child));
+    let expects_cascades = !writer.strict && writer.session.plan.follow == FollowMode::Live;
+    watched.retain(|child, _| expects_cascades || writer.checkpoint.orphaned.contains(child));
     if (writer.checkpoint.orphaned.is_empty() && watched.is_empty()) || is_ahead {
         return Ok(false);
     }

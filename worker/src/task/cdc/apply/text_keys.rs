@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::{Cascade, Cascades, project_row};
 use common::cdc::net_changes::OwnedRow;
 use common::plan::Plan;
@@ -21,10 +20,10 @@ use super::cascade_writer::{CascadeWriter, SEARCH_VALUES_MAX, to_batch};
 
 pub const DETAIL: &str = "a row has no parent with exactly the same text key";
 
-/// Returns the numbers of the keys to watch, by child table. A one-time copy relies on verification.
+/// Returns the numbers of the keys to watch, by child table.
 pub fn watched(plan: &Plan, spec: &JobSpec, cascades: &Cascades) -> BTreeMap<TableNo, Vec<usize>> {
     let mut watched: BTreeMap<TableNo, Vec<usize>> = BTreeMap::new();
-    if plan.follow != FollowMode::Live || plan.source.engine == plan.target.engine {
+    if plan.source.engine == plan.target.engine {
         return watched;
     }
     let untraced = plan.untraced_tables();

@@ -21,6 +21,9 @@ use crate::task::cdc::apply::buffer::ApplyBuffer;
 use crate::task::cdc::apply::missed_cascades;
 use crate::task::inspect::schema_drift;
 
+const DEFERRAL: &str =
+    "after its sync, this table and its descendants are outdated until writes stop";
+
 impl CdcTask<'_> {
     /// Suspends the table that caused a permanent error, so that CDC can continue. Returns the
     /// error if that is not possible, or if it may show another writer on the target.
@@ -77,6 +80,7 @@ impl CdcTask<'_> {
         }
         let detail = match failure.fixes.first() {
             Some(fix) if cause == StaleCause::UnusableEvent => format!("{}; {fix}", failure.what),
+            _ if cause == StaleCause::CascadeConflict => format!("{}; {DEFERRAL}", failure.what),
             _ => failure.what.clone(),
         };
         let position = buffer.checkpoint().position.clone();
