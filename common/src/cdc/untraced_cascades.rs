@@ -25,7 +25,7 @@ impl Plan {
     /// Defers the children of the keys that cannot be reproduced, the `conflicting` tables, and the
     /// descendants of both.
     pub(crate) fn defer_cascades(&mut self, spec: &JobSpec, conflicting: &BTreeSet<TableNo>) {
-        if self.strategy.external_cascades.is_none()
+        if self.strategy.untraced_children.is_none()
             || self.follow == FollowMode::Off
             || self.target.archive.is_some()
         {
@@ -51,7 +51,7 @@ impl Plan {
         }
         for name in self.source_names(reached) {
             self.strategy
-                .inherited_log_gaps
+                .assigned_log_gaps
                 .entry(name)
                 .or_insert(LogGap::Cascades);
         }
@@ -60,7 +60,7 @@ impl Plan {
     /// Returns the tables that a cascade can reach along a path that the job cannot follow.
     pub fn untraced_tables(&self) -> BTreeSet<TableNo> {
         let mut reached = BTreeSet::new();
-        let Some(named) = &self.strategy.external_cascades else {
+        let Some(named) = &self.strategy.untraced_children else {
             return reached;
         };
         let cascades = Cascades::of(&self.tables);

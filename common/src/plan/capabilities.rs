@@ -103,7 +103,7 @@ impl Plan {
             return Vec::new();
         }
         let synced = self.final_sync_tables();
-        let misses_cascades = self.strategy.external_cascades.is_some();
+        let misses_cascades = self.strategy.untraced_children.is_some();
         let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());
         let spools = spec.spool && self.supports_spool(spec);
         let mirrors = spec.cutover.reverse

@@ -39,7 +39,7 @@ impl Plan {
         if self.source.archive.is_some() {
             return None;
         }
-        let inherited = &self.strategy.inherited_log_gaps;
+        let inherited = &self.strategy.assigned_log_gaps;
         match table.log_gap(self.source.engine) {
             None if !inherited.is_empty() => inherited.get(&table.source.full_name()).copied(),
             gap => gap,
@@ -241,7 +241,7 @@ impl Plan {
                     .log_gap(original)
                     .filter(|gap| !matches!(gap, LogGap::Cascades | LogGap::MovingUniqueValues));
                 self.strategy
-                    .inherited_log_gaps
+                    .assigned_log_gaps
                     .extend(gap.map(|gap| (stored, gap)));
             }
         }

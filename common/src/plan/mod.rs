@@ -392,7 +392,7 @@ pub fn build_plan_among(
     notes.extend(shaping.notes);
     notes.extend(mapped.notes);
     let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
-    strategy.external_cascades = unlogged_cascades::take(&mut catalog);
+    strategy.untraced_children = unlogged_cascades::take(&mut catalog);
     strategy.claimed_tables = scope::take_claims(&mut catalog);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);

@@ -51,7 +51,7 @@ pub struct PlanStrategy {
     /// The source names of the tables that are deferred because of cascades or, in reverse replication,
     /// because the forward direction defers them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub inherited_log_gaps: BTreeMap<String, LogGap>,
+    pub assigned_log_gaps: BTreeMap<String, LogGap>,
     /// The source names of the shared tables that had no row matching their filter, or no row at all,
     /// when the job was planned or first tried to add them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
@@ -59,7 +59,7 @@ pub struct PlanStrategy {
     /// The source names of the tables with a cascading foreign key to a table outside the job, or with
     /// inexact text keys. `None` if the source logs cascades, or no table has such an action.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub external_cascades: Option<BTreeSet<String>>,
+    pub untraced_children: Option<BTreeSet<String>>,
     /// The source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
@@ -83,8 +83,8 @@ impl PlanStrategy {
             scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
-            inherited_log_gaps: BTreeMap::new(),
-            external_cascades: None,
+            assigned_log_gaps: BTreeMap::new(),
+            untraced_children: None,
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),
         }

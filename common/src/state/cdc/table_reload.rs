@@ -281,9 +281,9 @@ impl State {
         let children = reload
             .plan
             .as_ref()
-            .and_then(|it| it.strategy.external_cascades.clone());
+            .and_then(|it| it.strategy.untraced_children.clone());
         let job = self.existing_job(id);
-        job.add_external_cascades(children);
+        job.add_untraced_children(children);
         for table in Vec::from_iter(job.tables.unrepaired()) {
             if !job.skips_table(table) {
                 job.tables.record(table, SyncEvent::Replaced);

@@ -128,7 +128,7 @@ impl Job {
             .iter()
             .filter(|(_, cause)| **cause == StaleCause::UniqueConflict);
         for name in plan.source_names(conflicting.map(|(no, _)| *no)) {
-            let gaps = &mut Arc::make_mut(plan).strategy.inherited_log_gaps;
+            let gaps = &mut Arc::make_mut(plan).strategy.assigned_log_gaps;
             gaps.entry(name).or_insert(LogGap::MovingUniqueValues);
         }
     }
@@ -165,7 +165,7 @@ impl Job {
     }
 
     /// Adds to the untraced tables, and decides again which cascades the job reproduces.
-    pub(crate) fn add_external_cascades(&mut self, children: Option<BTreeSet<String>>) {
+    pub(crate) fn add_untraced_children(&mut self, children: Option<BTreeSet<String>>) {
         let conflicting = self.reported_stale(StaleCause::CascadeConflict);
         let (Some(plan), Some(children)) = (&mut self.plan, children) else {
             return;
@@ -173,7 +173,7 @@ impl Job {
         let plan = Arc::make_mut(plan);
         let before = plan.strategy.clone();
         plan.strategy
-            .external_cascades
+            .untraced_children
             .get_or_insert_default()
             .extend(children);
         plan.defer_cascades(&self.spec, &conflicting);
@@ -196,7 +196,7 @@ impl Job {
             [UntracedCascade, ChangedCascade, CascadeConflict].map(|it| self.reported_stale(it));
         if !(untraced.is_empty() && changed.is_empty() && conflicting.is_empty()) {
             let children = self.plan.as_ref().map(|plan| plan.source_names(untraced));
-            self.add_external_cascades(children);
+            self.add_untraced_children(children);
         }
     }
 
@@ -204,7 +204,7 @@ impl Job {
     pub(super) fn record_excluded_parents(&mut self) {
         let plan = self.plan.as_ref();
         let children = plan
-            .filter(|it| it.strategy.external_cascades.is_some())
+            .filter(|it| it.strategy.untraced_children.is_some())
             .map(|plan| {
                 let (excluded, cascades) = (self.excluded(), Cascades::of(&plan.tables));
                 let keys = cascades
@@ -213,6 +213,6 @@ impl Job {
                     .filter(|key| excluded.contains_key(&key.parent));
                 plan.source_names(keys.map(|key| key.child))
             });
-        self.add_external_cascades(children.filter(|it| !it.is_empty()));
+        self.add_untraced_children(children.filter(|it| !it.is_empty()));
     }
 }

@@ -61,10 +61,7 @@ impl<'a> RepairWriter<'a> {
         let (ctx, hasher) = (range.ctx, range.hasher());
         let mut table = range.table.clone();
         // Only reverse replication writes to such a table: the original one.
-        let inherited = ctx
-            .plan()
-            .ok()
-            .map(|plan| &plan.strategy.inherited_log_gaps);
+        let inherited = ctx.plan().ok().map(|plan| &plan.strategy.assigned_log_gaps);
         table.target.non_transactional = inherited
             .and_then(|gaps| gaps.get(&table.source.full_name()))
             == Some(&LogGap::NonTransactional);
