@@ -259,9 +259,18 @@ impl Run<'_> {
         if story.from != story.to {
             return;
         }
-        // The active side's indexes reach the inactive side, at the latest with the next switch.
+        // A sync or switch creates the indexes that the inactive side lacks.
+        let events = self.passed.events.iter();
+        let mut later = events.skip_while(|event| **event != Event::Cutover);
+        let is_mirrored = self.replicates_ddl()
+            && later.any(|event| {
+                matches!(
+                    event,
+                    Event::Resync | Event::SourceFailover | Event::TargetFailover | Event::Failback
+                )
+            });
         for bystander in &self.bystanders {
-            if bystander.setup == Setup::TargetIndex && self.has_switched() {
+            if bystander.setup == Setup::TargetIndex && is_mirrored {
                 let _ = bystander.remove(source).await;
             }
         }
