@@ -50,7 +50,7 @@ impl TablePlan {
 
     /// Returns whether the table's changes can be replayed without the data that its rule hides. A
     /// row outside the filter can have children inside it, and a hash class depends on source values.
-    pub fn is_spoolable(&self, has_unlogged_cascades: bool) -> bool {
+    fn is_spoolable(&self, has_unlogged_cascades: bool) -> bool {
         let needs_classes =
             matches!(self.split, TableSplit::Hashed(_)) && self.change_key().is_empty();
         let needs_source_rows = needs_classes || (has_unlogged_cascades && self.has_filter());
@@ -97,11 +97,8 @@ impl TablePlan {
 }
 
 impl Plan {
-    /// Returns the capabilities of each table, or none unless the job replicates continuously.
+    /// Returns the capabilities of each table of a CDC job.
     pub fn capabilities(&self, spec: &JobSpec) -> Vec<TableCapabilities> {
-        if self.follow != FollowMode::Live {
-            return Vec::new();
-        }
         let synced = self.final_sync_tables();
         let misses_cascades = self.strategy.untraced_children.is_some();
         let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());

@@ -2,14 +2,22 @@
 
 use common::plan::Plan;
 use common::plan::capabilities::TableCapabilities;
-use common::spec::job::JobSpec;
+use common::spec::job::{FollowMode, JobSpec};
 
 /// Maximum number of tables named in one line. The JSON output has all of them.
 const NAMES_SHOWN_MAX: usize = 20;
 
+/// Returns the capabilities of each table, or none unless the job replicates continuously.
+pub fn shown_capabilities(plan: &Plan, spec: &JobSpec) -> Vec<TableCapabilities> {
+    match plan.follow {
+        FollowMode::Live => plan.capabilities(spec),
+        _ => Vec::new(),
+    }
+}
+
 /// Returns one line for each capability that some table lacks.
 pub fn describe_restrictions(plan: &Plan, spec: &JobSpec) -> Vec<String> {
-    let capabilities = plan.capabilities(spec);
+    let capabilities = shown_capabilities(plan, spec);
     let describe = |has: fn(&TableCapabilities) -> bool, restriction: &str| {
         let tables = plan.tables.iter().zip(&capabilities);
         let lacking = tables.filter(|(_, it)| !has(it));

@@ -8,6 +8,7 @@ use common::spec::job::{Endpoint, JobSpec};
 use common::status::API_VERSION;
 use serde_json::{Value, json};
 
+use super::capability_output::shown_capabilities;
 use super::estimate::JobEstimate;
 use super::plan_and_blockers::{PlanReport, source_column_names};
 use super::scope_output::scope_json;
@@ -20,7 +21,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
     let mut tables: Vec<Value> = tables
         .filter_map(|(no, table)| Some(table_json(plan?, no, table, spec)))
         .collect();
-    let capabilities = plan.iter().flat_map(|plan| plan.capabilities(spec));
+    let capabilities = plan.iter().flat_map(|plan| shown_capabilities(plan, spec));
     for (table, capabilities) in tables.iter_mut().zip(capabilities) {
         table["capabilities"] = json!(capabilities);
     }

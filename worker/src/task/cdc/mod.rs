@@ -355,8 +355,8 @@ impl<'a> CdcTask<'a> {
         buffer
             .keyless
             .omit_copied_changes(self.source.followable()?, &mut request);
-        let (head, tables) = (buffer.spool_head.as_ref(), buffer.plans());
-        match spool::replay(self.ctx, head, tables, &request).await? {
+        let (head, plan) = (buffer.spool_head.as_ref(), buffer.job_plan());
+        match spool::replay(self.ctx, head, plan, &request).await? {
             Some((stream, end)) => Ok((stream, Some(end))),
             None => Ok((self.source.followable()?.changes(request).await?, None)),
         }

@@ -15,7 +15,7 @@ use common::base::id::{Millis, TableNo};
 use common::base::limits;
 use common::cdc::net_changes::{InconsistentChange, NetChangeBuilder, NetChanges, TableChanges};
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, Position, StartPosition, UnreplicatedTables};
-use common::plan::TablePlan;
+use common::plan::{Plan, TablePlan};
 use common::schema::TableSchema;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, SPOOL_HEAD_LANE, SourceTransaction,
@@ -236,6 +236,11 @@ impl<'a> ApplyBuffer<'a> {
     /// Returns whether a commit is running in the background.
     pub fn is_committing(&self) -> bool {
         self.committing.is_some()
+    }
+
+    /// Returns the job's plan with the table definitions at the checkpoint.
+    pub fn job_plan(&self) -> &Plan {
+        &self.session.plan
     }
 
     /// Returns the current plans of all tables, in table number order.

@@ -18,7 +18,7 @@ use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use common::cdc::{LogOrder, Position};
-use common::plan::TablePlan;
+use common::plan::Plan;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, SPOOL_HEAD_LANE, StoredCheckpoints,
 };
@@ -45,7 +45,7 @@ fn is_supported(ctx: &TaskContext) -> bool {
 pub async fn replay(
     ctx: &TaskContext,
     head: Option<&String>,
-    tables: &[TablePlan],
+    plan: &Plan,
     request: &StreamRequest,
 ) -> Result<Option<(Box<dyn ChangeStream>, SpoolEnd)>> {
     if !SpoolHead::parse(head)?.is_some_and(|head| head.is_open) {
@@ -57,7 +57,7 @@ pub async fn replay(
         return writer.close_at(&end).await.map(|()| None);
     }
     let changes = writer
-        .open_source(ctx, &*ctx.source()?, tables, request)
+        .open_source(ctx, &*ctx.source()?, plan, request)
         .await?;
     let (mut appending, lease) = (JoinSet::new(), ctx.lease);
     appending.spawn(async move {

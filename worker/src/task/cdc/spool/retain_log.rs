@@ -184,9 +184,7 @@ async fn spool(
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
     writer.announce(&mut *cdc_session).await?;
     drop(cdc_session);
-    let changes = writer
-        .open_source(ctx, source, &plan.tables, &request)
-        .await?;
+    let changes = writer.open_source(ctx, source, &plan, &request).await?;
     let record = |position: &Position| {
         needed.send_replace(Needed {
             position: position.clone(),

@@ -6,8 +6,7 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::Position;
-use common::cdc::foreign_key_cascade::Cascades;
-use common::plan::TablePlan;
+use common::plan::Plan;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS};
 use connector_base::{ChangeStream, Connector, Error, Result, StreamRequest, TargetApplier};
 use serde::{Deserialize, Serialize};
@@ -18,7 +17,6 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
 use crate::task::cdc::stream_reader::BackgroundReader;
-use crate::task::cdc::unlogged_cascades;
 
 const FRAME_BYTES: usize = 1 << 20;
 /// The approximate size of an event apart from its cells.
@@ -131,18 +129,14 @@ impl SpoolWriter {
         &mut self,
         ctx: &TaskContext,
         source: &dyn Connector,
-        tables: &[TablePlan],
+        plan: &Plan,
         request: &StreamRequest,
     ) -> Result<Box<dyn ChangeStream>> {
-        let cascades = if tables.iter().any(TablePlan::has_filter) {
-            Box::pin(unlogged_cascades(ctx, tables)).await?
-        } else {
-            Cascades::default()
-        };
-        for (no, table) in (0..).map(TableNo).zip(tables) {
-            if ctx.plan()?.log_gap(table).is_some() {
+        for (no, capabilities) in (0..).map(TableNo).zip(plan.capabilities(&ctx.job.spec)) {
+            let table = plan.table(no);
+            if plan.is_deferred(no) {
                 self.deferred.insert(no);
-            } else if !table.is_spoolable(cascades.to(no).next().is_some()) {
+            } else if !capabilities.spool {
                 self.unspoolable.insert(no, table.source.full_name());
             } else if table.hides_data() {
                 let table = ReplicatedTable::new(ctx, table.without_bounds(), no)?;
@@ -171,9 +165,7 @@ impl SpoolWriter {
                 ChangeEvent::Rows(batch) if self.deferred.contains(&batch.table) => continue,
                 ChangeEvent::Rows(mut batch) => {
                     if let Some(name) = self.unspoolable.get(&batch.table) {
-                        return Ok(format!(
-                            "a change of {name}, whose replay needs hidden data"
-                        ));
+                        return Ok(format!("a change of {name}, which cannot be spooled"));
                     }
                     if let Some(table) = self.hidden.get_mut(&batch.table) {
                         batch = table.pretransform(&batch)?;
