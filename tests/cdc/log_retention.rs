@@ -188,7 +188,8 @@ async fn a_gap_in_the_spool_stops_the_job() {
 #[tokio::test(flavor = "multi_thread")]
 async fn masked_values_are_not_spooled() {
     const RULE: &str = "table = [{ name = 'person', filter = 'id < 10', column = [\
-        { name = 'note', drop = true }, { name = 'phone', mask = { redact = 'masked' } }] }]";
+        { name = 'note', drop = true }, { name = 'phone', mask = { redact = 'masked' } }] }, \
+        { name = 'tag', filter = 'n == 1', column = [{ name = 'id', trim = 'both' }] }]";
     let (copy, engine) = (FaultHold::new(), Engine::PostgresPrepared);
     let setup = CdcSetup::new(engine, engine)
         .options(RULE)
@@ -200,6 +201,9 @@ async fn masked_values_are_not_spooled() {
                 "ALTER TABLE person ALTER cv SET STORAGE EXTERNAL",
                 "INSERT INTO person SELECT 'secret', n, 'secret', 'old', repeat('x', 9000) \
                  FROM generate_series(1, 3) n",
+                "CREATE TABLE tag (id text PRIMARY KEY, n int, body text)",
+                "ALTER TABLE tag ALTER body SET STORAGE EXTERNAL",
+                "INSERT INTO tag VALUES (' a ', 0, repeat('x', 9000))",
             ]
         });
     let mut fixture = setup.start().await.expect("PostgreSQL is always available");
@@ -226,6 +230,11 @@ async fn masked_values_are_not_spooled() {
             "5 masked visible 9000"
         ]
     );
+
+    // The log omits the body, and the trimmed key does not find the source row.
+    fixture.source.exec(&["UPDATE tag SET n = 1"]).await;
+    let is_whole = "SELECT (length(body) = 9000)::text FROM tag";
+    until_true(&fixture.target, "the row to enter the filter", is_whole).await;
     fixture.cancel().await;
 }
 

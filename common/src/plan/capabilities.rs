@@ -48,6 +48,13 @@ impl TablePlan {
         self.has_filter() || self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
     }
 
+    /// Returns whether a rule changes key values, so that a target key may not find its source row.
+    pub fn changes_key_values(&self) -> bool {
+        let key = self.change_key();
+        let mut columns = self.rule.iter().flat_map(|rule| &rule.columns);
+        columns.any(|it| it.changes_values() && key.iter().any(|name| name == it.name()))
+    }
+
     /// Returns whether the table's changes can be replayed without the data that its rule hides. A
     /// row outside the filter can have children inside it, and a hash class depends on source values.
     fn is_spoolable(&self, has_unlogged_cascades: bool) -> bool {

@@ -330,7 +330,7 @@ impl ReplicatedTable {
         transform.key(row, &Vec::from_iter(logged)).map(Some)
     }
 
-    fn full_rows_required(&self, why: &str) -> Failure {
+    pub fn full_rows_required(&self, why: &str) -> Failure {
         let what = format!("a change of table {} {why}", self.plan.source.full_name());
         Failure::new(Code::LogUnusable, what).fix(replica_identity_full_sql(&self.plan.source))
     }

@@ -198,7 +198,15 @@ impl Rereader {
             {
                 error.failure.table = Some(table.plan.source.full_name());
             }
-            let rows = table.transform_rows(fetched?)?;
+            let fetched = fetched?;
+            // Otherwise a missing row was deleted, or has another key, which a later change shows.
+            if fetched.rows() < chunk.len() && table.plan.changes_key_values() {
+                let why = "omits TOAST values, and its masked or trimmed key finds no source row";
+                let mut failure = table.full_rows_required(why);
+                failure.table = Some(table.plan.source.full_name());
+                return Err(Error::refused(failure));
+            }
+            let rows = table.transform_rows(fetched)?;
             count = if rows.is_full() {
                 (count / 2).max(1)
             } else {
