@@ -213,3 +213,26 @@ async fn inserts_may_omit_versioning_columns_on_another_engine() {
     let is_current = target.query_bool("SELECT bool_and(s < e) FROM a").await;
     assert_eq!(is_current, Ok(true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deferred_table_needs_no_replica_identity_on_another_engine() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb, Engine::PostgresPrepared], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&["CREATE TABLE a ENGINE = MyISAM SELECT 1 AS n"])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    target.exec(&["UPDATE a SET n = 2"]).await;
+    fixture.switch("reverse").await;
+    assert_eq!(
+        query_strings(source, "SELECT CAST(n AS char) FROM a").await,
+        ["2"]
+    );
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -369,6 +369,11 @@ async fn plan_reverse_replication(
     old: &CutoverEndpoint,
     new: &CutoverEndpoint,
 ) -> Result<Plan> {
+    // The real job first gives its tables without a key a replica identity.
+    let stream = &JobSpec {
+        set_replica_identity: true,
+        ..stream.clone()
+    };
     let (source, target) = (&*new.connector, &*old.connector);
     let mut seen = source_and_target::inspect_both(source, target, stream).await?;
     if let Some(failure) = seen.target_conflict.take() {
