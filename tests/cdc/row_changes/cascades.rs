@@ -389,14 +389,16 @@ async fn children_of_keys_that_cannot_be_reproduced_are_deferred() {
 /// The copy finds one inexact key and CDC the other, so that no verification is needed.
 #[tokio::test(flavor = "multi_thread")]
 async fn text_keys_that_differ_in_case_receive_their_cascades() {
-    let forum = ForumFixture::new(Kind::Sqlite).await;
+    let forum = ForumFixture::new(Kind::Postgres).await;
     let (source, target, options) = (&forum.source, &forum.target, ["--verify", "none"]);
     source.exec(&["INSERT INTO visit VALUES ('M2', 7)"]).await;
     forum
         .lab
         .follow_until_synced(source, target, &options)
         .await;
-    source.exec(&["INSERT INTO vote VALUES (1, 'A', 7)"]).await;
+    source
+        .exec(&["INSERT INTO vote VALUES (1, 'A', 7), (3, 'A', 7)"])
+        .await;
     forum
         .lab
         .follow_until_synced(source, target, &options)
@@ -405,6 +407,8 @@ async fn text_keys_that_differ_in_case_receive_their_cascades() {
     forum
         .assert_same(&forum.complete(&options).run().await)
         .await;
+    let key = "SELECT convalidated FROM pg_constraint WHERE conrelid = 'vote'::regclass AND contype = 'f'";
+    assert_eq!(target.query_bool(key).await, Ok(false));
 }
 
 /// The reinserted post would keep the remarks and tags of the one that the cascade deleted.

@@ -78,6 +78,9 @@ impl CdcTask<'_> {
         if !ctx.plan()?.syncs_when_stale(&ctx.job.spec, &table) {
             return Err(error);
         }
+        if cause == StaleCause::UntracedCascade {
+            Box::pin(drop_violated_keys(ctx, &mut buffer, &table)).await?;
+        }
         let detail = match failure.fixes.first() {
             Some(fix) if cause == StaleCause::UnusableEvent => format!("{}; {fix}", failure.what),
             _ if cause == StaleCause::CascadeConflict => format!("{}; {DEFERRAL}", failure.what),
@@ -88,6 +91,29 @@ impl CdcTask<'_> {
             .commit_ddl(&position, stale(ctx, &[no], cause, &detail))
             .await
     }
+}
+
+/// Drops the cascading keys of a table that is about to receive a row without a parent. They are
+/// created again after the final sync, which reports such rows.
+async fn drop_violated_keys(
+    ctx: &TaskContext,
+    buffer: &mut ApplyBuffer<'_>,
+    table: &TablePlan,
+) -> Result<()> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if plan.target.engine.facts().keys.are_checked && spec.makes_tables() && spec.migrates_objects()
+    {
+        let mut unlinked = table.without_bounds();
+        unlinked
+            .target
+            .foreign_keys
+            .retain(|key| cascading_clause(key).is_none());
+        buffer
+            .table_editor()
+            .try_alter(ctx, table, &unlinked)
+            .await?;
+    }
+    Ok(())
 }
 
 fn may_miss_cascades(plan: &Plan, buffer: &ApplyBuffer<'_>, no: TableNo) -> bool {
