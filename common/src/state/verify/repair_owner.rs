@@ -128,7 +128,7 @@ impl RepairOwner {
                     ("may differ only because the job lags", verify.as_str())
                 }
                 Some(_) => (
-                    "cannot be rewritten during CDC",
+                    "has unknown ownership or a type cast, so its repair needs a key and continuous CDC",
                     "remove the table's ranges from the plan, and repair it once the job has ended",
                 ),
             };

@@ -189,6 +189,11 @@ impl<'a> RepairWriter<'a> {
             let fix = "if a row outside the job's scope has this key or unique value, change the \
                  value on the source; then resume the job or repeat the repair";
             error.failure.fixes = vec![fix.to_owned()];
+        } else if error.failure.code == Code::ReplayMismatch
+            && !self.ctx.job.spec.purpose.is_migration()
+        {
+            let fix = "another target row may have this unique value: verify again, and repair without --only";
+            error.failure.fixes = vec![fix.to_owned()];
         }
         error
     }
