@@ -245,12 +245,9 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         );
     }
     let to_drop = job.to_drop();
-    let detached = detach_dropped_partitions::partitions_to_detach(
-        &job.spec,
-        plan.target.engine,
-        &plan.tables,
-        &job.apart,
-    );
+    let (spec, engine) = (&job.spec, plan.target.engine);
+    let detached =
+        detach_dropped_partitions::partitions_to_detach(spec, engine, &plan.tables, &job.apart);
     for (no, entry) in &job.apart.aside {
         let Some(table) = plan.tables.get(no.0 as usize) else {
             continue;

@@ -131,10 +131,15 @@ pub fn parse_remedy(line: &str) -> Option<RemedyAction> {
         }
         _ => {}
     }
+    parse_rerun(line)
+}
+
+/// Parses a remedy that repeats the command, possibly with further options.
+fn parse_rerun(line: &str) -> Option<RemedyAction> {
     if let Some(accepted) = option_value(line, "--accept ") {
         let mut more = vec![format!("--accept={accepted}")];
         if line.contains("--target-mode recreate") {
-            more.extend(options(&["--target-mode=recreate"]));
+            more.push("--target-mode=recreate".to_owned());
         }
         return Some(RemedyAction::With(more));
     }
