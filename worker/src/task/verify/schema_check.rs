@@ -306,14 +306,17 @@ pub async fn find_lost_checks(
     if checkpoint.resynced.is_none()
         || plan.tables.iter().all(|it| it.target.checks.is_empty())
         || !is_same_dialect(plan)
-        || !(spec.makes_tables() || spec.adopt)
+        || !(spec.makes_tables() || spec.adopt || spec.mirrors_schema())
     {
         return Ok(lost);
     }
     let target = ctx.target()?;
     let stored = TargetTables::read(&*target, spec).await?;
     for table in &plan.tables {
-        let Some(found) = stored.find(table) else {
+        let Some(found) = stored
+            .find(table)
+            .filter(|_| !table.is_exempt_from_mirroring(spec))
+        else {
             continue;
         };
         for check in &table.target.checks {
