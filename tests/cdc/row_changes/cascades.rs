@@ -427,3 +427,29 @@ async fn grandchildren_of_a_reused_key_need_no_verification() {
         .await;
     forum.assert_same(&ended).await;
 }
+
+/// The second key changes after the replay's end, but before orphan cleanup reads the source.
+#[tokio::test(flavor = "multi_thread")]
+async fn children_of_a_filtered_parent_survive_its_key_change() {
+    let forum = ForumFixture::new(Kind::Sqlite).await;
+    let rules =
+        "table=[{ name = 'member', filter = 'id == 1' }, { name = 'post', filter = 'id > 0' }]";
+    let holds = ["worker-before-prepare", "follow-before-apply"].map(|at| (at, FaultHold::new()));
+    let faults = Vec::from_iter(holds.iter().map(|(at, hold)| hold.at_each(at)));
+    let job = forum.complete(&["-t", "{member,post}", "--set", rules]);
+    let mut job = job
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &faults.join(","))
+        .spawn();
+    for (id, (at, hold)) in (10..).zip(holds) {
+        job.wait_output(at, short_wait()).await;
+        forum
+            .source
+            .exec(&[format!("UPDATE member SET id = -id WHERE id = {id}")])
+            .await;
+        hold.release();
+    }
+    job.finish(short_wait()).await.expect_ok();
+    let posts = "SELECT count(*) = 200 FROM post";
+    assert_eq!(forum.target.query_bool(posts).await, Ok(true));
+}

@@ -57,6 +57,7 @@ impl TableEditor<'_, '_> {
         if let Some(history) = history {
             self.cascades.history = history;
         } else {
+            self.cascades.history.is_incomplete = !pending.orphaned.is_empty();
             let (children, detail) = (pending.orphaned.clone(), "the replay was interrupted");
             missed_cascades::mark_stale(plan, &ctx.job.spec, pending, children, detail);
         }

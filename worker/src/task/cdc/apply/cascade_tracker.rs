@@ -86,6 +86,8 @@ pub struct VacatedKeys {
     deferred: HashSet<u64>,
     /// Hashes of the foreign key number and values that a parent gave up during catch-up.
     vacated: HashSet<u64>,
+    /// Whether `deferred` lacks some deletes.
+    pub is_incomplete: bool,
     pub reused: ReusedKeys,
 }
 
@@ -125,6 +127,13 @@ impl CascadeTracker {
     pub fn was_vacated(&self, number: usize, values: &OwnedRow) -> bool {
         let vacated = &self.history.vacated;
         vacated.contains(&vacated.hasher().hash_one((&number, values)))
+    }
+
+    /// Returns whether the replay may have left the delete of this parent to orphan cleanup.
+    pub fn may_be_deleted(&self, number: usize, values: &OwnedRow) -> bool {
+        let deferred = &self.history.deferred;
+        self.history.is_incomplete
+            || deferred.contains(&deferred.hasher().hash_one((number, values)))
     }
 
     pub fn has_pending(&self) -> bool {
@@ -318,6 +327,10 @@ impl CascadeTracker {
                 .take(TRACKED_VALUES_MAX.saturating_sub(deferred.len()))
             {
                 deferred.insert(deferred.hasher().hash_one((*number, values)));
+            }
+            if deferred.len() >= TRACKED_VALUES_MAX {
+                self.history.is_incomplete = true;
+                self.history.reused.overflowed.insert(child);
             }
             false
         });

@@ -98,6 +98,10 @@ async fn clean_up_foreign_key(
         let retained = source_orphans(source, parent, child, &key.key, values).await?;
         let before = found.len();
         found.retain(|row| !retained.contains(&project_row(row, &key.columns)));
+        if updates && parent.has_filter() && !writer.strict {
+            // A parent outside the filter may only have changed its key since the target's position.
+            found.retain(|row| tracker.may_be_deleted(number, &project_row(row, &key.columns)));
+        }
         // The next search returns the retained rows again.
         search.limit = search.limit.max((before - found.len()) * 2);
         deleted |= *action == CascadeEffect::Deleted && !found.is_empty();

@@ -34,7 +34,8 @@ pub struct ReusedKeys {
     children: HashMap<u64, u64>,
     /// The foreign keys that occur in `parents`, by child table.
     keys: BTreeMap<TableNo, BTreeSet<usize>>,
-    overflowed: BTreeSet<TableNo>,
+    /// The child tables of parents that were too many to remember.
+    pub overflowed: BTreeSet<TableNo>,
     /// The tables in which a cascade has run for a reused value, and may have hit newer rows.
     pub intermediate: BTreeSet<TableNo>,
 }
@@ -127,7 +128,7 @@ pub async fn stale_tables(
     writer: &mut CascadeWriter<'_, '_>,
 ) -> Result<Vec<(TableNo, TableSuspension)>> {
     let (cascades, reused) = (&writer.tracker.foreign_keys, &writer.tracker.history.reused);
-    if reused.keys.is_empty() && reused.intermediate.is_empty() {
+    if reused.keys.is_empty() && reused.intermediate.is_empty() && reused.overflowed.is_empty() {
         return Ok(Vec::new());
     }
     let (plan, sync) = (&writer.session.plan, ctx.job.extension.sync.as_ref());
