@@ -210,7 +210,13 @@ impl Owner {
         loop {
             sleep(POLL_INTERVAL).await;
             let uid = self.status.uid.clone();
-            let found = client.repair_owners(repair, &uid.0).await?;
+            let found = client.repair_owners(repair, &uid.0).await;
+            let found = found.map_err(|mut failure| {
+                failure
+                    .what
+                    .push_str("; the job has accepted the repair, and may have changed rows");
+                failure.fix("start the job again if it has stopped; it then finishes the repair")
+            })?;
             let Some(status) = found.into_iter().find(|it| it.uid == uid) else {
                 let what = format!(
                     "job {} no longer replicates to this target",
