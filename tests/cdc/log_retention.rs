@@ -235,6 +235,9 @@ async fn masked_values_are_not_spooled() {
     fixture.source.exec(&["UPDATE tag SET n = 1"]).await;
     let is_whole = "SELECT (length(body) = 9000)::text FROM tag";
     until_true(&fixture.target, "the row to enter the filter", is_whole).await;
+    fixture.source.exec(&["UPDATE tag SET id = ' b '"]).await;
+    let has_moved = format!("{is_whole} WHERE id = 'b'");
+    until_true(&fixture.target, "the key to change", &has_moved).await;
     fixture.cancel().await;
 }
 

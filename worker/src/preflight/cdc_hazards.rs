@@ -107,10 +107,6 @@ fn filter_reads_long_values(table: &TablePlan) -> bool {
             )
         })
     };
-    if table.changes_key_values() {
-        // A row that enters the filter cannot be read again by its key.
-        return (0..table.source.columns.len()).any(may_be_long);
-    }
     !table.filters_by_key()
         && Expression::compile(filter, &table.source)
             .is_ok_and(|filter| filter.uses().any(may_be_long))
@@ -129,7 +125,7 @@ async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Ch
         .full_row_logging_sql(&tables)
         .await
         .ok()?;
-    let found = format!("the filter needs a column that can hold TOAST values in {names}");
+    let found = format!("the filter reads a column that can hold TOAST values in {names}");
     let check = Check::warning(
         "filtered-values",
         CheckScope::Source,

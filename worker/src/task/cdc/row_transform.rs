@@ -220,6 +220,11 @@ impl ReplicatedTable {
         Ok(shaped)
     }
 
+    /// Returns whether rows of `batch` may be read again, which their target keys do not allow.
+    pub fn needs_source_keys(&self, batch: &ChangeBatch) -> bool {
+        !batch.unchanged.is_empty() && !self.is_pretransformed && self.plan.changes_key_values()
+    }
+
     /// Records whether the next batches come from the spool.
     pub fn set_spooled(&mut self, is_spooled: bool) {
         self.is_pretransformed = is_spooled && self.plan.hides_data();
@@ -330,7 +335,7 @@ impl ReplicatedTable {
         transform.key(row, &Vec::from_iter(logged)).map(Some)
     }
 
-    pub fn full_rows_required(&self, why: &str) -> Failure {
+    fn full_rows_required(&self, why: &str) -> Failure {
         let what = format!("a change of table {} {why}", self.plan.source.full_name());
         Failure::new(Code::LogUnusable, what).fix(replica_identity_full_sql(&self.plan.source))
     }
@@ -353,6 +358,20 @@ impl ReplicatedTable {
             .iter()
             .map(|index| cell(index).into_vec())
             .collect()
+    }
+
+    /// Derives the source key from a target `key`, and appends it to `keys`.
+    pub fn push_source_key(&self, key: &[Vec<u8>], keys: &mut RowBatch) -> Result<()> {
+        if self.plan.changes_key_values() {
+            let mut failure =
+                self.full_rows_required("omits values, and its source key is unknown");
+            failure.table = Some(self.plan.source.full_name());
+            return Err(Error::refused(failure));
+        }
+        for (cell, index) in key.iter().zip(&self.key) {
+            keys.push(&self.source_value(*index, cell)?);
+        }
+        Ok(())
     }
 
     /// Returns the source value of a key value at `index`, for reading its row again.

@@ -342,6 +342,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
         let checked = !batch.unchecked;
+        self.rereader.keep_source_keys(table, &batch);
         let causes = self.cascades.unfiltered_changes(table, &batch)?;
         let images = self
             .keyless
@@ -367,6 +368,9 @@ impl<'a> ApplyBuffer<'a> {
         }
         if self.bytes >= limits::APPLY_BUFFER_BYTES {
             self.flush().await?;
+            if self.deferred.is_empty() {
+                self.rereader.forget_source_keys();
+            }
         }
         Ok(())
     }
@@ -668,6 +672,7 @@ impl<'a> ApplyBuffer<'a> {
                 .await?;
         }
         self.rereader.release_passed_snapshot();
+        self.rereader.forget_source_keys();
         let lanes = self.checkpoints.pending_lanes()?;
         let checkpoint = self.checkpoints.pending.clone();
         let applier = Arc::clone(&self.session.applier).lock_owned().await;

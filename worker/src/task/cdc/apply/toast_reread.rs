@@ -11,14 +11,15 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits;
-use common::cdc::LogOrder;
-use common::cdc::net_changes::{NetChanges, RowPatch};
+use common::cdc::net_changes::{NetChanges, RowPatch, iter_changes};
+use common::cdc::{ChangeBatch, LogOrder};
 use common::row::batch::RowBatch;
 use connector_base::api::change_stream_and_applier::SourceTransaction;
 use connector_base::{CdcSource, Connector, Error, FetchRequest, LookupSnapshot, Result};
 use tokio::time::{Instant, sleep};
 
 use super::target_session::{ApplySession, RowKey};
+use crate::task::cdc::row_transform::ReplicatedTable;
 
 /// Number of rows in the first fetch. Later fetches adapt to the row size.
 const INITIAL_FETCH_ROWS: usize = 16;
@@ -35,6 +36,8 @@ struct OmittedValues {
 /// Re-reads rows from the source and tracks whether the target is ahead of the log as a result.
 #[derive(Default)]
 pub struct Rereader {
+    /// The source keys of the buffered partial rows, by their masked or trimmed keys.
+    source_keys: BTreeMap<TableNo, BTreeMap<RowKey, RowKey>>,
     /// False during catch-up after the initial copy.
     strict: bool,
     /// Whether the target matches the source as it was just before the current transaction.
@@ -137,6 +140,40 @@ impl Rereader {
         }
     }
 
+    /// Keeps the source keys of the partial rows in `batch`, if the table's rule changes them.
+    pub fn keep_source_keys(&mut self, table: &ReplicatedTable, batch: &ChangeBatch) {
+        let Some(transform) = table
+            .transform
+            .as_ref()
+            .filter(|_| table.needs_source_keys(batch))
+        else {
+            return;
+        };
+        let keys = self.source_keys.entry(table.no).or_default();
+        for (_, _, new, unchanged) in iter_changes(batch) {
+            let Some(row) = new.filter(|_| !unchanged.is_empty()) else {
+                continue;
+            };
+            let source_cell = |index: &usize| {
+                let mut cells = (0u32..).zip(&row);
+                let (_, cell) =
+                    cells.find(|(at, _)| transform.place_of(*at) == Some(*index as u32))?;
+                cell.as_deref().map(<[u8]>::to_vec)
+            };
+            let source: Option<RowKey> = table.key.iter().map(source_cell).collect();
+            if transform.selects(&row).unwrap_or(false)
+                && let (Ok(shaped), Some(source)) = (transform.key(&row, &table.key), source)
+            {
+                keys.insert(table.key_of(&shaped), source);
+            }
+        }
+    }
+
+    /// Frees the kept source keys, once no change is buffered.
+    pub fn forget_source_keys(&mut self) {
+        self.source_keys.clear();
+    }
+
     /// Switches to a snapshot returned by [`Self::open_snapshot`].
     pub fn switch_snapshot(&mut self, snapshot: LookupSnapshot) {
         self.snapshot = Some(snapshot);
@@ -189,8 +226,12 @@ impl Rereader {
                 no,
                 keys: RowBatch::new(table.key.len()),
             };
-            for (cell, index) in chunk.iter().flatten().zip(table.key.iter().cycle()) {
-                request.keys.push(&table.source_value(*index, cell)?);
+            for key in chunk {
+                if let Some(cells) = self.source_keys.get(&no).and_then(|keys| keys.get(key)) {
+                    cells.iter().for_each(|cell| request.keys.push(cell));
+                    continue;
+                }
+                table.push_source_key(key, &mut request.keys)?;
             }
             let mut fetched = snapshot.fetch(request).await;
             if let Err(error) = &mut fetched
@@ -198,15 +239,7 @@ impl Rereader {
             {
                 error.failure.table = Some(table.plan.source.full_name());
             }
-            let fetched = fetched?;
-            // Otherwise a missing row was deleted, or has another key, which a later change shows.
-            if fetched.rows() < chunk.len() && table.plan.changes_key_values() {
-                let why = "omits TOAST values, and its masked or trimmed key finds no source row";
-                let mut failure = table.full_rows_required(why);
-                failure.table = Some(table.plan.source.full_name());
-                return Err(Error::refused(failure));
-            }
-            let rows = table.transform_rows(fetched)?;
+            let rows = table.transform_rows(fetched?)?;
             count = if rows.is_full() {
                 (count / 2).max(1)
             } else {

@@ -168,6 +168,12 @@ impl SpoolWriter {
                         return Ok(format!("a change of {name}, which cannot be spooled"));
                     }
                     if let Some(table) = self.hidden.get_mut(&batch.table) {
+                        if table.needs_source_keys(&batch) {
+                            let name = table.plan.source.full_name();
+                            return Ok(format!(
+                                "a partial row of {name}, whose source key is hidden"
+                            ));
+                        }
                         batch = table.pretransform(&batch)?;
                     }
                     self.frame_bytes += batch.rows.bytes();
