@@ -261,6 +261,11 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
         ),
         None => "cannot estimate the write downtime: replication is not running".to_owned(),
     });
+    if cutover.checks.iter().any(|it| it.name == "deferred-tables") {
+        lines.push(
+            "this total uses the planned sizes; deferred-tables has the current ones".to_owned(),
+        );
+    }
     let command = cutover.to.switch_command();
     lines.push(if has_blockers(cutover) {
         format!(

@@ -18,9 +18,21 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
 use crate::task::verify::schema_check;
 
+/// Runs the checks that need the replication job's plan.
+pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+    let mut checks = Box::pin(check_new_side(ctx, step)).await?;
+    // Otherwise the coordinator's check remains, which has the planned sizes.
+    if step.dry_run
+        && let Ok(current) = Box::pin(check_final_sync(ctx, step)).await
+    {
+        checks.extend(current);
+    }
+    Ok(checks)
+}
+
 /// Checks for schema changes that the new side lacks, and whether it accepts the objects, owners and
 /// privileges that it is about to get.
-pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let mut checks = Vec::new();
     if plan.surveyed {
@@ -64,6 +76,26 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
         checks.extend(migration.compare().await?);
     }
     Ok(checks)
+}
+
+/// States the cost of the final sync for the current sizes of its tables.
+async fn check_final_sync(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+    let mut tables = ctx.plan()?.final_sync_tables();
+    tables.retain(|no| !step.dropped.contains(no));
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
+    let current = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), it)));
+    let mut plan = ctx.plan()?.clone();
+    for table in plan.tables.iter_mut().map(|it| &mut it.source) {
+        // Planning corrects statistics that are too low.
+        if let Some(now) = current.get(&table.full_name()) {
+            table.rows_estimate = table.rows_estimate.max(now.rows_estimate);
+            table.bytes_estimate = table.bytes_estimate.max(now.bytes_estimate);
+        }
+    }
+    Ok(plan.check_final_sync(&ctx.job.spec, &tables))
 }
 
 /// Names the added or altered tables that will have row-level security only on the new side. Nothing
