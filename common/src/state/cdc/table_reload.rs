@@ -58,6 +58,7 @@ impl State {
         if job.spec.shares_tables() && !job.split_added(&tables).1.is_empty() {
             return Err(Rejected::Refused(Job::shared_table_failure()));
         }
+        refuse_exempt_tables(job, &tables)?;
         if job.intent == Intent::Cancel || job.ending.is_some() {
             return refused("the job is ending".to_owned());
         }
@@ -407,6 +408,29 @@ impl State {
         }
         self.advance(parent);
     }
+}
+
+/// Refuses a reload whose swap would fail, and so leave its tables suspended.
+fn refuse_exempt_tables(job: &Job, patterns: &[String]) -> Result<(), Rejected> {
+    let Some(plan) = job.plan.as_ref().filter(|_| job.syncs_tables()) else {
+        return Ok(());
+    };
+    let names = job.planned_tables_matching(patterns);
+    let mut exempt = plan
+        .tables
+        .iter()
+        .filter(|it| it.is_exempt_from_mirroring(&job.spec));
+    let Some(table) = exempt.find(|it| names.contains(&it.source.full_name())) else {
+        return Ok(());
+    };
+    let what = format!(
+        "table {} has a rule or a history, so it cannot be reloaded after a cutover",
+        table.source.full_name()
+    );
+    let fix = "make the same change on the inactive side, and resume the job";
+    Err(Rejected::Refused(
+        Failure::new(Code::WrongState, what).fix(fix),
+    ))
 }
 
 impl Job {

@@ -364,6 +364,13 @@ fn drift_error_with_remedies(
         );
     }
     let mut error = drift_error(ctx, drift, &drift.why);
+    let mut tables = affected.iter().filter_map(|(no, _)| buffer.plan(*no));
+    if tables.any(|it| it.is_exempt_from_mirroring(&ctx.job.spec)) {
+        // Status and failback quote only this text.
+        let remedy = "; DDL of this table is not mirrored, so make the same change on the inactive \
+             side before you resume";
+        error.failure.what.push_str(remedy);
+    }
     if let [(no, Some(present))] = affected
         && let Some(before) = buffer.plan(*no).filter(|_| !buffer.copy_may_be_ahead(*no))
         && replan_table(ctx, buffer, before, present)
