@@ -88,6 +88,12 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
             table.source.full_name()
         )
     }));
+    if let Some(plan) = job.plan.as_ref().filter(|_| !job.authority.is_source()) {
+        let names = plan.source_names(job.final_sync_tables());
+        notes.extend(names.iter().map(|name| {
+            format!("{name}: the source's copy may lack changes since the cutover; only a failback syncs it")
+        }));
+    }
     let unstable = job
         .unstable_tables()
         .iter()

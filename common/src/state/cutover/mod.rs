@@ -211,8 +211,8 @@ impl State {
     /// because neither the new side nor reverse replication covers them.
     fn schema_change_during_cutover(&self, id: JobId) -> Option<Failure> {
         let is_same = self.has_same_tables(id)?;
-        let what = "tables were created, dropped or altered since the cutover began and are not \
-             being replicated; `sterna status` lists them";
+        let what = "tables were created, dropped, altered or found stale since the cutover began; \
+             `sterna status` lists those that the job has not yet synced or reloaded";
         (!is_same).then(|| Failure::new(Code::CutoverAborted, what))
     }
 
