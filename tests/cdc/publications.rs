@@ -510,3 +510,27 @@ async fn a_briefly_unlogged_table_is_synced() {
     running.kill().await;
     assert_eq!(shop.server.sql("copy", "SELECT max(id) FROM note"), "9");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_briefly_unlogged_partition_is_synced_into_another_engine() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "brief").await;
+    let target = lab.database(Kind::Sqlite, "brief_copy").await;
+    let tables = [
+        "CREATE TABLE visit (id int PRIMARY KEY) PARTITION BY RANGE (id)",
+        "CREATE TABLE rest PARTITION OF visit DEFAULT",
+    ];
+    source.exec(&tables).await;
+    lab.follow_until_synced(&source, &target, &[]).await;
+    let load = "TRUNCATE visit; ALTER TABLE rest SET UNLOGGED; INSERT INTO visit VALUES (1); \
+        ALTER TABLE rest SET LOGGED";
+    source.exec(&[load]).await;
+    let mut running = lab.follow(&source, &target, &[]).spawn();
+    until("the sync", short_wait(), || async {
+        let found = target.query_bool("SELECT count(*) = 1 FROM visit").await;
+        (found == Ok(true)).then_some(())
+    })
+    .await;
+    running.kill().await;
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+}

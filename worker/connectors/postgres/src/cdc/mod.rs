@@ -503,6 +503,7 @@ impl PgChangeStream {
             return Ok(());
         }
         let mut roots = BTreeSet::new();
+        let xid = self.transaction.as_ref().map_or(0, |open| open.origin.xid);
         for oid in oids
             .iter()
             .filter(|oid| !self.is_skipped(**oid))
@@ -514,6 +515,7 @@ impl PgChangeStream {
                     roots.insert((table.no, table.column_count()));
                 }
                 Some(RelationMapping::Table(table)) => {
+                    self.poller.record_truncate(table.no, xid);
                     self.batcher.truncate(table.no, table.column_count())
                 }
                 _ => {}
@@ -545,6 +547,7 @@ impl PgChangeStream {
                 }));
                 return Ok(());
             }
+            self.poller.record_truncate(no, xid);
             self.batcher.truncate(no, columns);
         }
         Ok(())

@@ -69,6 +69,8 @@ pub struct SchemaPoller {
     finds_row_changes: bool,
     /// The LSN before which polls have found no change.
     polled_lsn: u64,
+    /// The transaction of the last TRUNCATE that the stream has delivered for each table.
+    truncated_by: BTreeMap<TableNo, u64>,
 }
 
 struct PendingSchemaChanges {
@@ -87,6 +89,7 @@ struct DetectedTableChange {
     reason: &'static str,
     /// True if the definition is known to be unchanged, so that a table sync suffices.
     only_lost_rows: bool,
+    rewrites: Vec<RewrittenRelation>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -95,6 +98,9 @@ struct SchemaPollRow {
     objects: String,
     tables: Vec<PolledTable>,
 }
+
+/// The name of a relation and the transaction that left it empty, as far as they are known.
+type RewrittenRelation = (Option<String>, Option<u32>);
 
 /// The poll result for a table that may have changed.
 #[derive(Debug, Deserialize)]
@@ -112,7 +118,7 @@ struct PolledTable {
     /// True if the table may have been truncated on a server that does not publish TRUNCATE.
     may_have_new_file: bool,
     /// See [`query::rewritten_relations`].
-    rewrites: Option<Vec<Option<String>>>,
+    rewrites: Option<Vec<RewrittenRelation>>,
     /// False if different rows may have shared a value of the planned change key.
     has_key: bool,
     /// True if a column was added after another was dropped. Like the next field, which reports a
@@ -163,6 +169,7 @@ impl SchemaPoller {
             pending: None,
             finds_row_changes: false,
             polled_lsn: 0,
+            truncated_by: BTreeMap::new(),
         }
     }
 
@@ -197,6 +204,26 @@ impl SchemaPoller {
         }
     }
 
+    pub fn record_truncate(&mut self, table: TableNo, xid: u64) {
+        self.truncated_by.insert(table, xid);
+        self.dismiss_truncations();
+    }
+
+    /// Forgets the pending rewrites that the stream has shown to be a TRUNCATE.
+    fn dismiss_truncations(&mut self) {
+        let Some(pending) = &mut self.pending else {
+            return;
+        };
+        pending.changes.retain(|change| {
+            let xid = self.truncated_by.get(&change.no).copied();
+            let mut rewrites = change.rewrites.iter();
+            !change.only_lost_rows || xid.is_none() || rewrites.any(|it| it.1.map(u64::from) != xid)
+        });
+        if let Some(pending) = self.pending.take_if(|it| it.changes.is_empty()) {
+            self.state = pending.state;
+        }
+    }
+
     /// Returns the minimum interval between polls.
     pub fn interval(&self) -> Duration {
         if self.finds_row_changes {
@@ -219,12 +246,21 @@ impl SchemaPoller {
         let followed = followed.filter(|(no, _)| !self.suspended.contains(&TableNo(*no)));
         let session = catalog.session().await?;
         let version = session.server.version_num;
-        let mut rewrites = "NULL::json".to_owned();
+        // Other publications list every table, but not the partitions that are read through one.
+        let rewrites = match &self.publication {
+            PolledPublication::External(_) => query::rewritten_relations(),
+            _ if plans.iter().any(includes_partitions) => {
+                format!(
+                    "CASE WHEN t.whole THEN {} END",
+                    query::rewritten_relations()
+                )
+            }
+            _ => "NULL::json".to_owned(),
+        };
         let published = match &self.publication {
             PolledPublication::Unpolled => "true".to_owned(),
             PolledPublication::Own(name) => query::in_own_publication(name, version),
             PolledPublication::External(name) => {
-                rewrites = query::rewritten_relations();
                 query::in_external_publication(ExternalPublication::new(name, session), version)
             }
         };
@@ -301,6 +337,7 @@ impl SchemaPoller {
                     statement,
                     reason: why,
                     only_lost_rows,
+                    rewrites: seen.rewrites.take().unwrap_or_default(),
                 }));
                 known.partitions.extend(seen.now.map(|now| (seen.no, now)));
             }
@@ -320,6 +357,7 @@ impl SchemaPoller {
                 state: known,
                 changes: detected,
             });
+            self.dismiss_truncations();
         }
         self.next_poll = Instant::now()
             + self
@@ -382,7 +420,7 @@ impl SchemaPoller {
             parts.retain(|part| seen.insert(*part));
             parts.join(", ")
         };
-        // Only incremental backups use the time, and they have their own publication.
+        // Only incremental backups use the time, and their publication lists every relation.
         let evidence = if found.changes.iter().all(|change| change.only_lost_rows) {
             DdlEvidence::Statement {
                 at: Millis::default(),
@@ -544,7 +582,7 @@ async fn detect_unlogged_period(
 ) -> Result<ChangeVerdict> {
     let oldest = snapshot.split(':').next().unwrap_or_default();
     let oldest = oldest.parse::<u64>().unwrap_or_default() & 0xffff_ffff;
-    for name in seen.rewrites.iter().flatten() {
+    for (name, _) in seen.rewrites.iter().flatten() {
         if let Some(name) = name {
             let sql = format!(
                 "SELECT 1::text FROM (SELECT age(xmin) FROM ONLY {name} LIMIT {SAMPLED_ROWS}) \

@@ -62,16 +62,20 @@ pub fn in_external_publication(
 }
 
 /// Returns an SQL expression for the relations of table `t` that may have been unlogged since the
-/// previous poll: a JSON array of their names, with null for those that the role cannot read.
+/// previous poll: a JSON array with each one's name, if the role can read it, and the transaction that
+/// rewrote it, if its indexes were then built empty.
 ///
 /// The server refuses SET UNLOGGED only for a relation that a publication lists. SET LOGGED leaves no
 /// trace but new files for the relation and its indexes. TRUNCATE, which is published, does the same,
 /// but numbers them consecutively, whereas a rewrite uses the next number for a transient row type.
 pub fn rewritten_relations() -> String {
     format!(
-        "(SELECT json_object_agg(r.no, r.names) FROM (SELECT h.no, json_agg(CASE WHEN \
+        "(SELECT json_object_agg(r.no, r.names) FROM (SELECT h.no, json_agg(json_build_array(CASE WHEN \
          has_table_privilege(h.oid, 'SELECT') AND has_schema_privilege(c.relnamespace, 'USAGE') THEN \
-         h.oid::regclass::text END) AS names FROM w, h JOIN pg_class c ON c.oid = h.oid WHERE \
+         h.oid::regclass::text END, CASE WHEN (SELECT max(x.reltuples) FROM pg_index i JOIN pg_class x \
+         ON x.oid = i.indexrelid WHERE i.indrelid = h.oid AND i.indisvalid AND i.indisunique AND \
+         i.indpred IS NULL) <= 0 THEN h.changed_by::text::int8 END)) \
+         AS names FROM w, h JOIN pg_class c ON c.oid = h.oid WHERE \
          h.relkind = 'r' AND h.relfilenode <> h.oid AND {} AND NOT EXISTS (SELECT FROM \
          pg_publication_rel p WHERE p.prrelid = h.oid AND NOT {}) AND NOT EXISTS (SELECT FROM \
          pg_class x WHERE x.oid = ANY (c.reltoastrelid || ARRAY(SELECT i.indexrelid FROM pg_index i \
