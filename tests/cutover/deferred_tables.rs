@@ -24,6 +24,28 @@ async fn write_round(side: &Database, round: u32) {
     }
 }
 
+/// DDL must cost the original tables neither their history nor their storage engine.
+async fn alter_after_cutover(fixture: &CutoverFixture, source: &Database, target: &Database) {
+    let add = "ALTER TABLE c ADD extra int";
+    let add = ["SET system_versioning_alter_history = KEEP", add];
+    target.exec(&add).await;
+    fixture
+        .until("the stop", |status| status.to_string().contains("ST2015"))
+        .await;
+    assert_eq!(fixture.run(&["reload", "-t", "c"]).await.code, 7);
+    source.exec(&add).await;
+    fixture.run(&["resume"]).await.expect_ok();
+    target.exec(&["ALTER TABLE a MODIFY n bigint"]).await;
+    let engine = "SELECT engine FROM information_schema.tables JOIN information_schema.columns \
+        USING (table_schema, table_name) WHERE table_schema = DATABASE() AND table_name = 'a' AND \
+        data_type = 'bigint'";
+    let reloaded = until("the reload", secs(60), || async {
+        query_strings(source, engine).await.pop()
+    });
+    assert_eq!(reloaded.await, "Aria");
+    fixture.until_ready("reverse").await;
+}
+
 async fn check_round_trip(engine: Engine, definitions: &[&str]) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
@@ -40,18 +62,7 @@ async fn check_round_trip(engine: Engine, definitions: &[&str]) {
             old.exec(&["REFRESH MATERIALIZED VIEW total"]).await;
         }
         if old.kind == Kind::Mariadb && verb == "reverse" {
-            old.exec(&["ALTER TABLE a MODIFY n bigint"]).await;
-            let engine = "SELECT engine FROM information_schema.tables JOIN \
-                information_schema.columns USING (table_schema, table_name) WHERE table_schema = \
-                DATABASE() AND table_name = 'a' AND data_type = 'bigint'";
-            let reloaded = until("the reload", secs(60), || async {
-                query_strings(source, engine).await.pop()
-            });
-            assert_eq!(reloaded.await, "Aria");
-            until("the end of the reload", secs(60), || async {
-                (fixture.run(&[verb, "--dry-run"]).await.code == 0).then_some(())
-            })
-            .await;
+            Box::pin(alter_after_cutover(&fixture, source, target)).await;
         }
         if verb == "cutover" {
             fixture.run(&["verify"]).await.expect_ok();
