@@ -367,31 +367,42 @@ async fn wait_for_writer(path: &Path, work: &WriteBlockRequest) -> Result<()> {
     locked
 }
 
-/// Checks that the write lock can be acquired within `LONG_TRANSACTION_MS`.
-async fn check_long_transactions(path: &Path, work: &WriteBlockRequest) -> Result<Check> {
-    let name = "write-stop-transactions";
-    let mut session = open_session(path, work).await?;
-    let locked = session.begin_write(LONG_TRANSACTION_MS).await;
+/// Returns whether one transaction holds the write lock for all of `wait_ms`. SQLite does not queue
+/// waiters, so a series of short transactions, such as the job's own, can also make the wait fail.
+async fn has_long_transaction(session: &mut SqliteSession, wait_ms: u64) -> Result<bool> {
+    // Other connections' commits change the version. Without WAL, a writer can block reading it.
+    let sql = "PRAGMA data_version";
+    let before = session.query_i64(sql, args([])).await.ok();
+    let locked = session.begin_write(wait_ms).await;
     // Nothing was written, so a failed rollback is harmless.
     let _ = session.rollback().await;
-    session.close().await;
     match locked {
-        Ok(()) => Ok(Check::passed(
-            name,
-            work.end,
-            "no long-running transaction holds the write lock",
-        )),
+        Ok(()) => Ok(false),
         Err(error) if error.class == ErrorClass::Transient => {
-            let found = format!(
-                "another process has held the write lock for more than {} s",
-                LONG_TRANSACTION_MS / 1_000
-            );
-            let check = Check::failed(name, work.end, Code::OpenTransaction, found);
-            Ok(check
-                .means("during a cutover, writes would stay blocked until that transaction ends"))
+            let after = session.query_i64(sql, args([])).await.ok();
+            Ok(after.is_none() || after == before)
         }
         Err(error) => Err(error),
     }
+}
+
+/// Checks that no transaction holds the write lock for `LONG_TRANSACTION_MS`.
+async fn check_long_transactions(path: &Path, work: &WriteBlockRequest) -> Result<Check> {
+    let name = "write-stop-transactions";
+    let mut session = open_session(path, work).await?;
+    let is_held = has_long_transaction(&mut session, LONG_TRANSACTION_MS).await;
+    session.close().await;
+    if !is_held? {
+        let found = "no long-running transaction holds the write lock";
+        return Ok(Check::passed(name, work.end, found));
+    }
+    let found = format!(
+        "a transaction has held the write lock for more than {} s",
+        LONG_TRANSACTION_MS / 1_000
+    );
+    Ok(Check::failed(name, work.end, Code::OpenTransaction, found)
+        .means("during a cutover, writes would stay blocked until that transaction ends")
+        .fix("-- wait until the transaction has ended, then run the same command again"))
 }
 
 async fn read_sequences(path: &Path, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
@@ -652,5 +663,35 @@ impl WriteBlocker for SqliteConnector {
                 "SQLite does not record which process wrote to a database".to_owned(),
             )
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn consecutive_transactions_are_not_a_long_transaction() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("busy.db");
+        let writer = rusqlite::Connection::open(&path).unwrap();
+        let setup = "PRAGMA journal_mode = WAL; PRAGMA synchronous = OFF; CREATE TABLE t (n)";
+        writer.execute_batch(setup).unwrap();
+        writer.busy_timeout(Duration::ZERO).unwrap();
+        let opened = SqliteSession::open(&path, Role::Target, OpenMode::Write, 2).await;
+        let mut session = opened.unwrap();
+
+        writer.execute_batch("BEGIN IMMEDIATE").unwrap();
+        assert!(has_long_transaction(&mut session, 0).await.unwrap());
+
+        let mut probe = Box::pin(has_long_transaction(&mut session, 500));
+        loop {
+            if let Ok(is_long) = tokio::time::timeout(Duration::from_millis(20), &mut probe).await {
+                assert!(!is_long.unwrap());
+                break;
+            }
+            // This fails if the probe gets the lock between two transactions.
+            let _ = writer.execute_batch("INSERT INTO t VALUES (1); COMMIT; BEGIN IMMEDIATE");
+        }
     }
 }
