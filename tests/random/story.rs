@@ -84,6 +84,8 @@ pub enum Setup {
     Cascade,
     /// A cascade that the binlog omits and Sterna cannot reproduce.
     DecimalCascade,
+    /// An index that each `Repair` drops on the inactive side and restores with `--schema`.
+    LostIndex,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

@@ -78,6 +78,9 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
     if story.has(Setup::DecimalCascade) {
         sql.extend(OFFER_TABLES.map(String::from));
     }
+    if story.has(Setup::LostIndex) {
+        sql.push("CREATE INDEX journal_number ON journal (number)".to_owned());
+    }
     if story.has(Setup::CastRule) {
         sql.push("CREATE TABLE tax (id INTEGER PRIMARY KEY, rate SMALLINT)".to_owned());
         sql.push("INSERT INTO tax VALUES (1, 25)".to_owned());
@@ -93,6 +96,25 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
         ));
     }
     sql
+}
+
+/// Returns the statements that count and drop the index of [`Setup::LostIndex`].
+pub fn lost_index_sql(kind: Kind) -> [&'static str; 2] {
+    match kind {
+        Kind::Postgres => [
+            "SELECT COUNT(*) FROM pg_indexes WHERE indexname = 'journal_number'",
+            "DROP INDEX journal_number",
+        ],
+        Kind::Mariadb | Kind::Mysql9 => [
+            "SELECT COUNT(*) FROM information_schema.statistics \
+             WHERE table_schema = DATABASE() AND index_name = 'journal_number'",
+            "DROP INDEX journal_number ON journal",
+        ],
+        Kind::Sqlite => [
+            "SELECT COUNT(*) FROM sqlite_schema WHERE name = 'journal_number'",
+            "DROP INDEX journal_number",
+        ],
+    }
 }
 
 /// Returns the storage engine clause of the deferred table on a MySQL or MariaDB source.

@@ -10,6 +10,7 @@ use super::Run;
 use super::job::{HANG_TIMEOUT, error_code, run_command};
 use super::remedy_parser::{parse_remedies, parse_remedy};
 use crate::oracle::application::last_transaction;
+use crate::oracle::application_model::lost_index_sql;
 use crate::oracle::{Checked, Oracle, query};
 use crate::site::Side;
 use crate::story::{Deployment, Event, Mode, Setup};
@@ -48,13 +49,21 @@ impl Run<'_> {
                     Some(output) if error_code(&output.stderr) == Some("ST6001") => {
                         Oracle::Dumps.reject("ST6001", output.to_string())
                     }
+                    _ if event == Event::Repair && self.repairs_schema() => {
+                        self.plan_repair().await?;
+                        Box::pin(self.drop_index_and_repair()).await.map(|()| true)
+                    }
                     _ => Ok(event == Event::Verify && verified.is_some_and(|it| it.code == 0)),
                 };
             }
             Event::Verify => self.damage_and_verify().await?,
             Event::Repair => {
                 self.damage_and_verify().await?;
-                self.repair().await?;
+                if self.repairs_schema() {
+                    Box::pin(self.drop_index_and_repair()).await?;
+                } else {
+                    self.repair().await?;
+                }
             }
             Event::Adopt => self.adopt().await?,
             Event::SourceFailover => Box::pin(self.fail_over(Side::Source)).await?,
@@ -229,19 +238,56 @@ impl Run<'_> {
         query(self.sites.database(Side::Target), &sql).await != Ok(vec![vec![1]])
     }
 
-    /// Runs the pending repair plan. If later events have outdated it, `verify` writes a new one.
+    /// Returns whether a `Repair` includes the schema. Reverse replication creates indexes only if it
+    /// replicates schema changes, which a column that only the target has prevents.
+    fn repairs_schema(&self) -> bool {
+        self.story.has(Setup::LostIndex)
+            && self.replicates_ddl()
+            && !(self.has_switched() && self.story.has(Setup::TargetColumn))
+    }
+
+    async fn lacks_index(&self) -> bool {
+        let inactive = self.sites.database(self.active.other());
+        let [count, _] = lost_index_sql(inactive.kind);
+        query(inactive, count).await != Ok(vec![vec![1]])
+    }
+
+    async fn drop_index_and_repair(&mut self) -> Checked {
+        // A failover since the verification may already have lost the index.
+        if !self.lacks_index().await {
+            let inactive = self.sites.database(self.active.other());
+            let [_, drop_index] = lost_index_sql(inactive.kind);
+            inactive.exec(&[drop_index]).await;
+        }
+        self.needs_repair = false;
+        self.run_repair_plan(true).await
+    }
+
+    /// Runs the pending repair plan, if any.
     pub(super) async fn repair(&mut self) -> Checked {
         if !std::mem::take(&mut self.needs_repair) {
             return Ok(());
         }
+        self.run_repair_plan(false).await
+    }
+
+    /// Runs `repair.json`. If later events have outdated it, `verify` writes a new plan.
+    async fn run_repair_plan(&mut self, with_schema: bool) -> Checked {
+        let mut args = vec!["repair", "--plan", "repair.json"];
+        args.extend(with_schema.then_some("--schema"));
         let mut output = String::new();
         for _ in 0..3 {
-            let repair = self.job.command(&["repair", "--plan", "repair.json"]);
+            let repair = self.job.command(&args);
             // The repair meets the backlog of a job that resumes after a pause or a kill.
             let (repaired, caught_up) =
                 tokio::join!(Box::pin(run_command(repair)), Box::pin(self.catch_up()));
-            output = caught_up.and(repaired)?.to_string();
-            if !self.is_damaged().await {
+            let repaired = caught_up.and(repaired)?;
+            output = repaired.to_string();
+            let lacks_index = with_schema && self.lacks_index().await;
+            if lacks_index && repaired.code == 0 {
+                return Oracle::Dumps.reject("index not restored", output);
+            }
+            if !lacks_index && !self.is_damaged().await {
                 return self.check_bystanders().await;
             }
             self.catch_up().await?;
