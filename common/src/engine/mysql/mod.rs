@@ -301,10 +301,11 @@ impl Dialect for MysqlDialect {
     }
 
     /// The server prints CHARACTER SET before COLLATE only for some column declarations, so it is
-    /// ignored.
+    /// ignored. So is the default option of Aria, which a table keeps when it is converted to InnoDB.
     fn needless_words(&self, words: &[&str]) -> usize {
         match words {
             ["CHARACTER", "SET", _, "COLLATE", ..] => 3,
+            ["PAGE_CHECKSUM=1", ..] => 1,
             _ => 0,
         }
     }

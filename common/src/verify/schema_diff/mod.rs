@@ -380,6 +380,7 @@ mod tests {
         same(|t| t.indexes[0].name = "another".to_owned());
         same(|t| t.native_ddl = t.native_ddl.as_ref().map(|ddl| ddl.replace('\n', " ")));
         same(|t| t.rows_estimate = 7);
+        same(|t| t.native_options.push_str(" PAGE_CHECKSUM=1"));
     }
 
     #[test]
