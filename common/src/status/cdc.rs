@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ResyncProgress;
-use crate::base::error_code::Failure;
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
 use crate::cdc::{ChangeCounts, DriftMode, FollowProgress, LogState, detach_dropped_partitions};
@@ -320,6 +320,10 @@ fn add_failed_reload_notes(job: &Job, plan: &Plan, notes: &mut Vec<String>) {
 /// Returns the step that must precede another reload. Tables that were reloaded together share one
 /// failure, so a step that names `table` is preferred.
 fn reload_advice(table: &str, failure: &Failure) -> String {
+    if failure.code == Code::TargetActive {
+        // A reload without the override would stop at the same safeguard.
+        return format!("fix the cause ({})", failure.fixes.join("; "));
+    }
     let remedies = failure.remedies().into_iter();
     let steps = remedies.filter(|it| it.action.is_none()).map(|it| it.step);
     match steps.min_by_key(|step| !step.contains(table)) {

@@ -290,6 +290,9 @@ impl Run<'_> {
             if !lacks_index && !self.is_damaged().await {
                 return self.check_bystanders().await;
             }
+            if repaired.stderr.contains("its reload failed") {
+                Box::pin(self.job.recover(&repaired, self.sites.databases())).await?;
+            }
             self.catch_up().await?;
             self.plan_repair().await?;
         }

@@ -358,7 +358,10 @@ impl<'a> Job<'a> {
                 self.options.extend(options);
                 self.kill().await;
             }
-            RemedyAction::Once(options) => self.next_options = options,
+            RemedyAction::Once(options) => {
+                self.next_options = options;
+                self.kill().await;
+            }
             RemedyAction::Adopt => {
                 self.next_options = strings(&["--cancel"]);
                 self.start();

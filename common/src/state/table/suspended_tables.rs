@@ -345,7 +345,7 @@ impl Job {
     }
 
     /// Returns the remedies for a table whose reload failed.
-    fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
+    pub(super) fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
         let again = Remedy::from(self.retry_reload_action(table));
         let mut fixes = match why.code {
             // The table was altered repeatedly, and the original remedies refer to the internal

@@ -243,7 +243,13 @@ impl Job {
                 .get(no)
                 .filter(|it| it.stale_cause().is_none())
             {
-                return refuse(format!("table {name} is not being replicated: {}", it.why));
+                let what = format!("table {name} is not being replicated: {}", it.why);
+                let mut failure = Failure::new(Code::WrongState, what);
+                if let Some(why) = self.not_reloaded.get(name) {
+                    failure.what += &format!("; its reload failed: {}", why.what);
+                    failure.add_remedies(self.failed_reload_remedies(name, why));
+                }
+                return Err(failure.fix("to repair the others, remove this table from the plan"));
             }
             tables.insert(*no);
         }
