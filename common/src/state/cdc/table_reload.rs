@@ -18,7 +18,8 @@ use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, exact_pattern};
-use crate::state::table::transition::{ReloadEvent, SyncEvent, TableEvent};
+use crate::state::table::record::SyncEvent;
+use crate::state::table::transition::{ReloadEvent, TableEvent};
 use crate::state::{
     Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
 };
@@ -477,6 +478,9 @@ impl Job {
                 continue;
             }
             is_new = true;
+            if plan.strategy.syncs_tables && known.is_some_and(|it| columns_differ(it, &table)) {
+                self.tables.record(*no, SyncEvent::Redefined);
+            }
             let plan = Arc::make_mut(plan);
             match plan.tables.get_mut(no.0 as usize) {
                 Some(known) => *known = table,
@@ -492,6 +496,15 @@ impl Job {
             self.reindex();
         }
     }
+}
+
+/// Returns whether the target's columns differ in name, type or nullability.
+fn columns_differ(before: &TablePlan, after: &TablePlan) -> bool {
+    let [before, after] = [before, after].map(|table| {
+        let columns = table.target.columns.iter();
+        columns.map(|it| (&it.name, &it.native_type, it.nullable))
+    });
+    !before.eq(after)
 }
 
 /// Derives the UID of a child job deterministically, so that every coordinator gets the same one.

@@ -30,6 +30,10 @@ pub(crate) struct TableRecord {
     /// Whether the table was suspended when the repairs of a resync ended, until it is reloaded.
     #[serde(skip_serializing_if = "Not::not")]
     pub is_unrepaired: bool,
+    /// Whether the job has changed the target's columns since planning. The checkpoint lists such a
+    /// table as altered, unless the target has lost the change.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_redefined: bool,
 }
 
 /// What a sync has done with one table, or with all.
@@ -50,6 +54,8 @@ pub(crate) enum SyncEvent {
     Skipped,
     /// A reload or another resync makes up for [`SyncEvent::Skipped`].
     Replaced,
+    /// A reload or a replicated statement has changed the target's columns.
+    Redefined,
     Ended,
 }
 

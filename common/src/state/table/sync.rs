@@ -394,9 +394,14 @@ impl Job {
                     identity,
                     servers,
                     checkpoint,
-                    outdated,
+                    mut outdated,
                 },
             ) => {
+                // The catalog cannot tell a lost schema change from a user's change of the target.
+                let redefined = self.tables.having(|it| it.is_redefined.then_some(()));
+                outdated.extend(redefined.map(|(no, ())| no).filter(|no| {
+                    !checkpoint.altered.contains_key(no) && !checkpoint.apart.aside.contains_key(no)
+                }));
                 let position = checkpoint.position.clone();
                 self.failover.restart_at(position.clone());
                 self.record_start_position(StartPosition { position, identity }, None);

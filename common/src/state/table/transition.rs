@@ -97,6 +97,7 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
         }
         SyncEvent::Skipped => record.is_unrepaired = true,
         SyncEvent::Replaced => record.is_unrepaired = false,
+        SyncEvent::Redefined => record.is_redefined = true,
         SyncEvent::Ended => (record.syncing, record.equal_parts) = (None, None),
     }
     record
