@@ -293,6 +293,14 @@ impl<'a> Job<'a> {
         }
     }
 
+    async fn cancel_stopped_job(&mut self) -> Checked {
+        self.next_options = strings(&["--cancel"]);
+        self.start();
+        self.wait_for(&[]).await?;
+        self.process = None;
+        Ok(())
+    }
+
     /// Follows one of the remedies that a failed command printed.
     pub async fn recover(&mut self, failed: &CommandOutput, databases: Databases<'_>) -> Checked {
         let code = error_code(&failed.stderr).unwrap_or("unexpected exit");
@@ -300,6 +308,15 @@ impl<'a> Job<'a> {
         // Sterna's verification has found wrong rows, which a repair would hide from the oracles.
         if code == "ST6001" && !self.has_undetectable_changes() {
             return Oracle::Dumps.reject(code, output);
+        }
+        // A source failover before the first row needs a new job, which loses no work.
+        if code == "ST2014"
+            && output.contains("Failed · 0 of ")
+            && output.contains("to keep their definitions, cancel the job and start it again")
+            && self.stops.len() < REMEDIES_MAX
+        {
+            self.stops.push(format!("{code} new job"));
+            return self.cancel_stopped_job().await;
         }
         self.follow_remedy(code, parse_remedies(&output), &output, databases)
             .await
@@ -363,10 +380,7 @@ impl<'a> Job<'a> {
                 self.kill().await;
             }
             RemedyAction::Adopt => {
-                self.next_options = strings(&["--cancel"]);
-                self.start();
-                self.wait_for(&[]).await?;
-                self.process = None;
+                self.cancel_stopped_job().await?;
                 self.adopt_on_next_start();
             }
             RemedyAction::NoReverse => self.has_reverse = false,
