@@ -187,8 +187,12 @@ async fn virtual_tables_are_synced_into_a_file() {
         .expect("available");
     let (source, target) = (&pair.source, &pair.target);
     source
-        .exec(&["CREATE VIRTUAL TABLE found USING fts5(body)", "CREATE TABLE page (body text PRIMARY KEY NOT NULL)",
-            "CREATE TRIGGER indexes AFTER INSERT ON page BEGIN INSERT INTO found VALUES (new.body); END"])
+        .exec(&[
+            "CREATE VIRTUAL TABLE found USING fts5(body)",
+            "CREATE TABLE page (body text PRIMARY KEY NOT NULL)",
+            "CREATE TRIGGER indexes AFTER INSERT ON page \
+             BEGIN INSERT INTO found VALUES (new.body); END",
+        ])
         .await;
     let stop = "stop = { exec = ['true'] }\n";
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, stop, &[]).await;
@@ -236,6 +240,12 @@ async fn a_deferred_table_needs_no_replica_identity_on_another_engine() {
         .exec(&["CREATE TABLE a ENGINE = MyISAM SELECT 1 AS n"])
         .await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    source
+        .exec(&["INSERT INTO a SELECT 0 FROM seq_1_to_5000"])
+        .await;
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    assert!(dry_run.stdout.contains("downtime-estimate"), "{dry_run}");
+    source.exec(&["DELETE FROM a WHERE n = 0"]).await;
     fixture.switch("cutover").await;
     target.exec(&["UPDATE a SET n = 2"]).await;
     fixture.switch("reverse").await;

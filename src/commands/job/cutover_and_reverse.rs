@@ -254,18 +254,18 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
                 .map(|fix| format!("                {fix}")),
         );
     }
+    let is_outdated = cutover
+        .checks
+        .iter()
+        .any(|it| it.name == "downtime-estimate");
     lines.push(match cutover.estimated_stop_ms {
+        Some(_) if is_outdated => "estimated write downtime: see deferred-tables above".to_owned(),
         Some(ms) => format!(
             "estimated write downtime: {}",
             cdc_status::format_seconds(ms)
         ),
         None => "cannot estimate the write downtime: replication is not running".to_owned(),
     });
-    if cutover.checks.iter().any(|it| it.name == "deferred-tables") {
-        lines.push(
-            "this total uses the planned sizes; deferred-tables has the current ones".to_owned(),
-        );
-    }
     let command = cutover.to.switch_command();
     lines.push(if has_blockers(cutover) {
         format!(

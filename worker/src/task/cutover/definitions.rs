@@ -78,24 +78,45 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     Ok(checks)
 }
 
-/// States the cost of the final sync for the current sizes of its tables.
-async fn check_final_sync(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+/// States the cost of the final sync for the current sizes of its tables, and warns if they have
+/// outgrown the planned sizes, from which the coordinator estimates the total downtime.
+async fn check_final_sync(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+    // Each takes about half a second.
+    const GROWTH_ROWS_MAX: u64 = 2_500;
+    const GROWTH_BYTES_MAX: u64 = 5_000_000;
     let mut tables = ctx.plan()?.final_sync_tables();
     tables.retain(|no| !step.dropped.contains(no));
     if tables.is_empty() {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
     let current = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), it)));
-    let mut plan = ctx.plan()?.clone();
-    for table in plan.tables.iter_mut().map(|it| &mut it.source) {
+    let (mut plan, mut new_rows, mut new_bytes) = (ctx.plan()?.clone(), 0, 0);
+    for no in &tables {
+        let table = &mut plan.tables[no.0 as usize].source;
         // Planning corrects statistics that are too low.
         if let Some(now) = current.get(&table.full_name()) {
+            new_rows += now.rows_estimate.saturating_sub(table.rows_estimate);
+            new_bytes += now.bytes_estimate.saturating_sub(table.bytes_estimate);
             table.rows_estimate = table.rows_estimate.max(now.rows_estimate);
             table.bytes_estimate = table.bytes_estimate.max(now.bytes_estimate);
         }
     }
-    Ok(plan.check_final_sync(&ctx.job.spec, &tables))
+    let mut checks = Vec::from_iter(plan.check_final_sync(&ctx.job.spec, &tables));
+    if new_rows > GROWTH_ROWS_MAX || new_bytes > GROWTH_BYTES_MAX {
+        let found = "the tables that are synced when writes stop have grown since planning";
+        checks.push(
+            Check::warning(
+                "downtime-estimate",
+                CheckScope::Both,
+                Code::CheckFound,
+                found,
+            )
+            .means("the job's estimate of the total downtime is too low")
+            .fix("-- plan with the figures of deferred-tables"),
+        );
+    }
+    Ok(checks)
 }
 
 /// Names the added or altered tables that will have row-level security only on the new side. Nothing
