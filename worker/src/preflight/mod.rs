@@ -20,6 +20,7 @@ mod overwritten_tables;
 pub mod plan_preview;
 pub(crate) mod row_ownership;
 pub mod same_database;
+mod sync_pause;
 pub(crate) mod table_limit;
 pub(crate) mod target_exposure;
 mod text_encoding;
@@ -143,6 +144,7 @@ fn checks_planned_rows(spec: &JobSpec, source: &Inspection, tables: &[TableSchem
     row_ownership::is_required(spec)
         || change_ownership::is_required(spec)
         || cdc_hazards::is_required(spec)
+        || tables.iter().any(|table| sync_pause::applies(spec, table))
         || deferred_tables::is_required(
             spec,
             source.facts.engine,
@@ -178,6 +180,7 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
+        .chain(sync_pause::check(spec, catalog))
         .chain(deferred_tables::check(spec, catalog))
         .collect()
 }

@@ -31,6 +31,7 @@ use connector_base::{Result, Role};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+pub(crate) use self::cdc::DisplacingApplier;
 use self::cdc::spool::retain_log;
 use self::cdc::{resync, source_failover, start_position, table_swap};
 use self::cleanup::{reconcile, release_cdc_resources, resolve_transactions};

@@ -1,0 +1,72 @@
+//! Warns about tables whose sync would hold back the changes of all tables for minutes.
+
+use common::base::error_code::Code;
+use common::cdc::FollowMode;
+use common::plan::build_plan;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::{Catalog, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+
+use crate::task::DisplacingApplier;
+
+/// About two minutes at the rate that the estimate of a final sync assumes.
+const LARGE_TABLE_BYTES: u64 = 1 << 30;
+
+pub fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
+    table.bytes_estimate > LARGE_TABLE_BYTES
+        && spec.follow == FollowMode::Live
+        && spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && spec.reverse.is_none()
+}
+
+pub fn check(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    if !catalog.tables.iter().any(|it| applies(spec, &it.schema)) {
+        return None;
+    }
+    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let (mut large, mut unsplit) = (Vec::new(), Vec::new());
+    for table in &plan.tables {
+        if applies(spec, &table.source) && plan.syncs_when_stale(spec, table) {
+            large.push(table.source.full_name());
+            if table.change_key().is_empty() || !DisplacingApplier::resolves_all_conflicts(table) {
+                unsplit.push(table.source.full_name());
+            }
+        }
+    }
+    warning(&large, &unsplit)
+}
+
+fn warning(large: &[String], unsplit: &[String]) -> Option<Check> {
+    large.first()?;
+    let mut found = format!(
+        "a table sync could take minutes for {}",
+        format_name_list(large)
+    );
+    if !unsplit.is_empty() {
+        found.push_str("; one task would read all of ");
+        found.push_str(&format_name_list(unsplit));
+    }
+    let check = Check::warning("sync-pause", CheckScope::Source, Code::LogUnusable, found);
+    let impact =
+        "if such a table is repaired or becomes stale, the changes of all tables wait meanwhile";
+    let fix = "-- prefer `sterna reload` to a large repair: other tables replicate while it copies";
+    Some(check.means(impact).fix(fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tables_that_one_task_reads_are_named_again() {
+        assert!(warning(&[], &[]).is_none());
+        let large = ["orders", "hits"].map(String::from);
+        let check = warning(&large, &large[1..]).expect("a warning");
+        assert_eq!(
+            large.map(|name| check.found.matches(name.as_str()).count()),
+            [1, 2]
+        );
+    }
+}
