@@ -42,6 +42,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
 use self::apply::cascade_tracker::VacatedKeys;
+pub(super) use self::apply::cascade_tracker::unfiltered_changes;
 pub(super) use self::apply::missed_cascades::explain_difference;
 pub(super) use self::apply::target_session::lane_session;
 pub use self::apply::unique_conflicts::DisplacingApplier;

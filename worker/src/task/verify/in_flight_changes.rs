@@ -28,7 +28,7 @@ use tokio::time::timeout;
 use super::range_hashing::RangeReader;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
-use crate::task::cdc::{spool, unlogged_cascades};
+use crate::task::cdc::{spool, unfiltered_changes, unlogged_cascades};
 
 /// The process-wide cache of scanned changes. Its lock also serializes scans, because a source may
 /// allow only one reader of a job's change log.
@@ -388,6 +388,12 @@ impl ModifiedRows {
         mut visit: impl FnMut(u128, &mut HashSet<u128>),
     ) -> Result<PendingCascades> {
         let mut due = PendingCascades::new();
+        // A row outside the filter can have children inside it.
+        for (cause, _) in unfiltered_changes(cascades, &self.table, batch)? {
+            if let Some(old) = cause.old.as_ref().filter(|_| !batch.unchecked) {
+                cascades.follow(batch.table, (old, cause.new.as_ref()), &mut due);
+            }
+        }
         for image in self
             .table
             .row_changes(batch, &mut ChangeCounts::default())?

@@ -25,8 +25,8 @@ use connector_base::{CdcSource, Connector, Error, LookupSnapshot, Result};
 
 use super::alter_and_swap_tables::TableEditor;
 use super::background_commit::BackgroundCommit;
-use super::cascade_tracker::CascadeTracker;
 pub use super::cascade_tracker::unlogged_cascades;
+use super::cascade_tracker::{CascadeTracker, unfiltered_changes};
 use super::cascade_writer::CascadeWriter;
 use super::checkpoint::Checkpointer;
 pub use super::checkpoint::open_for_spooling;
@@ -343,7 +343,7 @@ impl<'a> ApplyBuffer<'a> {
         let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
         let checked = !batch.unchecked;
         self.rereader.keep_source_keys(table, &batch);
-        let causes = self.cascades.unfiltered_changes(table, &batch)?;
+        let causes = unfiltered_changes(&self.cascades.foreign_keys, table, &batch)?;
         let images = self
             .keyless
             .remove_copied_rows(source, &table.plan, batch, &mut pending.truncated)

@@ -180,45 +180,6 @@ impl CascadeTracker {
         actions
     }
 
-    /// Returns the changes of a filtered parent table as its foreign keys see them, each with whether
-    /// the filter keeps it. A row that leaves the filter triggers no action, but an excluded one can.
-    pub fn unfiltered_changes(
-        &self,
-        table: &ReplicatedTable,
-        batch: &ChangeBatch,
-    ) -> Result<Vec<(RowChange, bool)>> {
-        let keys = self.foreign_keys.to(table.no);
-        let columns = Vec::from_iter(keys.flat_map(|(_, key)| key.referenced.iter().copied()));
-        let Some(transform) = table
-            .transform
-            .as_ref()
-            .filter(|it| it.filters() && !columns.is_empty() && !table.is_pretransformed)
-        else {
-            return Ok(Vec::new());
-        };
-        let mut changes = Vec::new();
-        for (op, old, new, _) in iter_changes(batch) {
-            let mut is_kept = op == ChangeOp::Truncate;
-            for row in old.iter().chain(&new) {
-                is_kept |= transform.selects(row).map_err(Error::refused)?;
-            }
-            // No child on the target references a value that the target cannot store.
-            let [old, new] = [old, new].map(|row| transform.key(&row?, &columns).ok());
-            let (unchanged, unknown) = (Vec::new(), Vec::new());
-            changes.push((
-                RowChange {
-                    op,
-                    old,
-                    new,
-                    unchanged,
-                    unknown,
-                },
-                is_kept,
-            ));
-        }
-        Ok(changes)
-    }
-
     /// Returns whether the pending actions must run before this change is buffered.
     pub fn must_run_before(
         &self,
@@ -352,6 +313,45 @@ impl CascadeTracker {
         }
         actions
     }
+}
+
+/// Returns the changes of a filtered parent table as its foreign keys see them, each with whether
+/// the filter keeps it. A row that leaves the filter triggers no action, but an excluded one can.
+pub fn unfiltered_changes(
+    cascades: &Cascades,
+    table: &ReplicatedTable,
+    batch: &ChangeBatch,
+) -> Result<Vec<(RowChange, bool)>> {
+    let keys = cascades.to(table.no);
+    let columns = Vec::from_iter(keys.flat_map(|(_, key)| key.referenced.iter().copied()));
+    let Some(transform) = table
+        .transform
+        .as_ref()
+        .filter(|it| it.filters() && !columns.is_empty() && !table.is_pretransformed)
+    else {
+        return Ok(Vec::new());
+    };
+    let mut changes = Vec::new();
+    for (op, old, new, _) in iter_changes(batch) {
+        let mut is_kept = op == ChangeOp::Truncate;
+        for row in old.iter().chain(&new) {
+            is_kept |= transform.selects(row).map_err(Error::refused)?;
+        }
+        // No child on the target references a value that the target cannot store.
+        let [old, new] = [old, new].map(|row| transform.key(&row?, &columns).ok());
+        let (unchanged, unknown) = (Vec::new(), Vec::new());
+        changes.push((
+            RowChange {
+                op,
+                old,
+                new,
+                unchanged,
+                unknown,
+            },
+            is_kept,
+        ));
+    }
+    Ok(changes)
 }
 
 /// Returns the error for an action that cannot be replayed because an archive cannot search rows.
