@@ -113,6 +113,10 @@ fn choose_start_action(
         // Scheduled backups of different kinds share a state directory and must not block each other.
         _ if known.is_some_and(|known| known.chain != spec.chain) => StartAction::Replace,
         _ if failure.is_some_and(|failure| spec.is_lost_backup(failure)) => StartAction::Replace,
+        // An adoption that found no tables must not outlast its `--resync`.
+        _ if untouched && failure.is_some_and(|it| it.code == Code::TargetMissing) => {
+            StartAction::Replace
+        }
         _ if !same && (untouched || compares) => StartAction::Replace,
         _ if spoiled && (starts_over || compares) => StartAction::Replace,
         _ if needs_new_tables || (unfilled && spec.is_destructive()) => StartAction::Replace,

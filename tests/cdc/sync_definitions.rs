@@ -216,3 +216,13 @@ async fn lost_index_of_a_large_table_waits_for_the_cutover() {
     assert_all(&target, &[&format!("1 = {INDEXES}")]).await;
     cluster.sterna(&["complete", "-j", "j", "--yes"]).ok().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_target_is_copied_after_its_adoption_was_refused() {
+    let (lab, source, target) = databases(Kind::Postgres).await;
+    source.exec(&[BILL, "INSERT INTO bill VALUES (1, 1)"]).await;
+    let refused = lab.follow(&source, &target, &["--resync"]).run().await;
+    assert!(refused.stderr.contains("ST3007"), "{refused}");
+    lab.follow(&source, &target, &["--complete"]).ok().await;
+    assert_all(&target, &["count(*) = 1 FROM bill"]).await;
+}

@@ -251,6 +251,10 @@ async fn find_target_conflict(
     Ok(
         if spec.adopt && occupied.iter().any(|it| *it != TargetTableState::Absent) {
             None
+        } else if spec.adopt {
+            let fix = "check the target's URL; to copy the tables there, run again as `sterna clone` \
+                 without --resync (`follow.adopt` in the job file)";
+            missing_tables_failure(&names, &occupied).map(|failure| failure.fix(fix))
         } else if spec.has_rows() {
             missing_tables_failure(&names, &occupied)
         } else {
