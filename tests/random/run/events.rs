@@ -206,7 +206,8 @@ impl Run<'_> {
         self.catch_up().await?;
         let target = self.sites.database(Side::Target).clone();
         let mut damage = vec!["UPDATE orders SET amount = 99 WHERE id = 1"];
-        if self.story.has(Setup::KeylessTable) {
+        // During CDC, `repair` refuses a table that has no key and unknown ownership.
+        if self.story.has(Setup::KeylessTable) && !self.story.has(Setup::Append) {
             damage.push("DELETE FROM visit WHERE page = -1");
         }
         target.exec(&damage).await;
