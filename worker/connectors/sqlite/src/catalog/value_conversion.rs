@@ -96,12 +96,13 @@ pub fn write_canonical(
             out.extend_from_slice(float_text(real).as_bytes());
         }
         // With numeric affinity, SQLite stores numeric text as a number, so converting back to text
-        // loses nothing.
-        (T::Text { .. }, SqliteValueRef::Int(int)) if affinity.is_numeric() => {
+        // loses nothing. A column that was planned as TEXT holds a number only if it already existed
+        // with another type, as in reverse replication.
+        (T::Text { .. }, SqliteValueRef::Int(int)) if affinity != Affinity::None => {
             write_int(int, out);
         }
         (T::Text { .. }, SqliteValueRef::Real(real))
-            if affinity.is_numeric() && real.is_finite() =>
+            if affinity != Affinity::None && real.is_finite() =>
         {
             out.extend_from_slice(float_text(real).as_bytes());
         }
@@ -368,6 +369,10 @@ mod tests {
         assert!(decimal(SqliteValueRef::Text(b"12,5")).is_err());
         assert!(decimal(SqliteValueRef::Real(f64::NEG_INFINITY)).is_err());
         assert!(canonical_text("INTEGER", SqliteValueRef::Real(1.5)).is_err());
+        assert_eq!(
+            canonical_text("TEXT", SqliteValueRef::Int(7)),
+            Ok("7".into())
+        );
         assert!(canonical_text("TEXT", SqliteValueRef::Text(b"\xff")).is_err());
         assert!(canonical_text("BLOB", SqliteValueRef::Text(b"text")).is_err());
         assert_eq!(
