@@ -242,7 +242,10 @@ impl Run<'_> {
     /// Returns whether a `Repair` includes the schema. Reverse replication creates indexes only if it
     /// replicates schema changes, which a column that only the target has prevents.
     fn repairs_schema(&self) -> bool {
+        let compares_only_rows =
+            self.story.keeps_target_tables() && self.story.from != self.story.to;
         self.story.has(Setup::LostIndex)
+            && !compares_only_rows
             && self.replicates_ddl()
             && !(self.has_switched() && self.story.has(Setup::TargetColumn))
     }
