@@ -4,6 +4,7 @@
 //! `recreate` are refused if they would remove rows that the filter excludes.
 
 use common::base::error_code::{Code, ErrorClass};
+use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::scope::{RowScope, record_claim};
 use common::plan::{Plan, build_plan};
@@ -31,11 +32,35 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
     let result = if spec.shares_tables() {
         let claimed = claim_rows(target, spec, &plan, catalog).await;
-        claimed.map(|check| (spec.has_filters() || may_lose_snapshot(&plan)).then_some(check))
+        claimed.map(|mut check| {
+            let unrepairable = unrepairable_tables(spec, catalog);
+            if let Some(names) = &unrepairable {
+                check
+                    .found
+                    .push_str("; without a key, `repair` during CDC is refused for ");
+                check.found.push_str(names);
+            }
+            (spec.has_filters() || may_lose_snapshot(&plan) || unrepairable.is_some())
+                .then_some(check)
+        })
     } else {
         check_overwrite(target, spec, &plan).await
     };
     result.unwrap_or_else(|error| Some(check_not_run(NAME, CheckScope::Target, error)))
+}
+
+/// Names the keyless tables of unknown ownership in a live job. `catalog` must have the job's claims.
+fn unrepairable_tables(spec: &JobSpec, catalog: &Catalog) -> Option<String> {
+    if spec.follow != FollowMode::Live || spec.auto_resync {
+        return None;
+    }
+    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let tables = plan
+        .tables
+        .iter()
+        .filter(|it| plan.is_shared(it) && it.change_key().is_empty());
+    let names = Vec::from_iter(tables.map(|it| it.source.full_name()));
+    (!names.is_empty()).then(|| format_name_list(&names))
 }
 
 /// Returns whether DDL can end the snapshot, after which changed rows must be replaced.
