@@ -270,6 +270,13 @@ impl Plan {
             it.kind != "foreign_key" || it.found.is_some() || !postponed.contains(&it.object)
         });
         let deferred = followed.source_names(followed.deferred_tables());
+        let synced = followed.source_names(followed.final_sync_tables());
+        for name in synced.difference(&deferred) {
+            self.notes.push(format!(
+                "table {name}: rows can differ until writes stop, because the change log omits some \
+                 cascades to it; this does not prevent a cutover"
+            ));
+        }
         for table in self
             .tables
             .extract_if(.., |it| deferred.contains(&it.source.full_name()))

@@ -43,7 +43,7 @@ impl State {
         let Some(verification) = self.last_full_verification(id) else {
             return failed("source and target have not been verified".to_owned());
         };
-        if let Some(flaw) = verification.cutover_blocker(job) {
+        if let Some(flaw) = verification.cutover_blocker(self, job) {
             let check = failed(format!("the last verification found {flaw}"))
                 .fix("-- if it still finds differences, correct them and verify again");
             let differences = verification.blocking_differences(job);
@@ -93,9 +93,11 @@ impl State {
             return VerificationCoverage::Meanwhile;
         }
         let verification = self.last_full_verification(id);
-        match verification
-            .filter(|verification| verification.cutover_blocker(&self.jobs[&id]).is_none())
-        {
+        match verification.filter(|verification| {
+            verification
+                .cutover_blocker(self, &self.jobs[&id])
+                .is_none()
+        }) {
             Some(verification) => {
                 VerificationCoverage::Before(self.now.since(verification.submitted_at))
             }
@@ -122,11 +124,12 @@ impl State {
 
 impl Job {
     /// For a verification job, returns the finding that prevents a cutover of `main`.
-    fn cutover_blocker(&self, main: &Job) -> Option<String> {
+    fn cutover_blocker(&self, state: &State, main: &Job) -> Option<String> {
         let mut rows = DifferenceCounts::default();
-        // The cutover itself syncs and verifies these tables.
-        let synced = main.plan.as_ref().filter(|_| main.authority.is_source());
-        let synced = synced
+        // The switch that ends the verified direction syncs and verifies these tables itself.
+        let stream = state.jobs.values().find(|job| self.fully_verifies(job));
+        let synced = stream
+            .and_then(|job| job.plan.as_ref())
             .map(|plan| plan.source_names(plan.final_sync_tables()))
             .unwrap_or_default();
         for (at, verdict) in self.verdicts.iter().enumerate() {
