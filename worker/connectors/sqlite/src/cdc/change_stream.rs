@@ -77,6 +77,7 @@ impl SqliteChangeStream {
             request,
             captures,
             is_utf16,
+            start_id: position.id,
             position,
             job_no: 0,
             columns_checked: false,
@@ -206,6 +207,8 @@ struct ChangeTablePoller {
     /// Capture settings by table number. `None` for a table that is excluded from CDC.
     captures: Vec<Option<TableCapture>>,
     is_utf16: bool,
+    /// The change ID after which the stream has started.
+    start_id: u64,
     position: SqlitePosition,
     /// The job's number in the change table.
     job_no: i64,
@@ -424,6 +427,13 @@ impl ChangeTablePoller {
         Ok(None)
     }
 
+    /// Returns whether the target may have rows that were read after the position: by the copy, or by
+    /// a table sync before this stream started. Incremental backups have no such syncs.
+    fn may_overlap_copy(&self) -> bool {
+        self.position.replay.is_some()
+            || (self.position.id == self.start_id && self.request.kept_from.is_none())
+    }
+
     async fn emit_changes(
         &mut self,
         session: &mut SqliteSession,
@@ -436,7 +446,7 @@ impl ChangeTablePoller {
             after: self.position.id,
             upto,
             is_utf16: self.is_utf16,
-            overlaps_copy: self.position.replay.is_some(),
+            overlaps_copy: self.may_overlap_copy(),
         };
         let touched = changed_tables(session, &span).await?;
         let at = Millis(

@@ -41,8 +41,8 @@ pub struct ChangeIdRange {
     pub upto: u64,
     /// Whether the database's text encoding is UTF-16.
     pub is_utf16: bool,
-    /// Whether the range overlaps the copy, so that the target may hold any row that existed during
-    /// it.
+    /// Whether the range may overlap the copy or a table sync, so that the target may hold any row
+    /// that existed during it.
     pub overlaps_copy: bool,
 }
 

@@ -136,6 +136,21 @@ async fn large_transaction_is_applied_atomically_and_purged_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replay_deletes_a_short_lived_row_that_a_sync_has_copied() {
+    let (_keep, from, to) = temp_paths();
+    run_script(&from, TABLES).await;
+    let pair = initial_copy(&from, &to, async |_| ()).await;
+    run_script(&from, "INSERT INTO parent VALUES (100);").await;
+    pair.catch_up(1, false).await.expect("replayed");
+    for path in [&from, &to] {
+        run_script(path, "INSERT INTO parent VALUES (101);").await;
+    }
+    run_script(&from, "DELETE FROM parent WHERE id = 101;").await;
+    pair.catch_up(2, false).await.expect("replayed");
+    assert_equal(&from, &to, &pair.case.plan.tables).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn second_applier_fences_the_first_and_missing_row_is_reported() {
     let (_keep, from, to) = temp_paths();
     run_script(&from, TABLES).await;
