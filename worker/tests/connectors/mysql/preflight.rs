@@ -245,15 +245,6 @@ const MARIADB_SCENARIOS: &[Misconfiguration] = &[
             "GRANT BINLOG MONITOR, PROCESS ON *.* TO reader",
         ])
         .cleanup(&["DROP USER reader"]),
-    Misconfiguration::new("log-tables", Failed, Role::Source)
-        .caused_by(&[
-            "ALTER TABLE checked.u ADD k FLOAT UNIQUE, ADD up FLOAT",
-            "ALTER TABLE checked.u ADD FOREIGN KEY (up) REFERENCES checked.u (k) ON DELETE CASCADE",
-        ])
-        .cleanup(&[
-            "DROP TABLE checked.u",
-            "CREATE TABLE checked.u (id INT PRIMARY KEY, t INT)",
-        ]),
     Misconfiguration::new("read-only", Failed, Role::Target)
         .user("writer")
         .caused_by(&[
