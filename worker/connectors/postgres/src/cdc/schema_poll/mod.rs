@@ -574,7 +574,7 @@ async fn detect_attached_rows(
 }
 
 /// Returns a change if the table may have been unlogged since the poll that took `snapshot`. SET
-/// LOGGED writes every row anew, so one older row shows that the rewrite was VACUUM FULL or CLUSTER.
+/// LOGGED rewrites every row, so one older row shows that the rewrite was VACUUM FULL or CLUSTER.
 async fn detect_unlogged_period(
     catalog: &mut StreamCatalog,
     seen: &PolledTable,
