@@ -109,8 +109,6 @@ async fn keyless_cast_and_myisam_tables_are_rewritten_in_place() {
             "UPDATE account SET mark = 1",
         ])
         .await;
-        // Only an InnoDB write makes the job recheck; otherwise it reports the changed MyISAM table.
-        bank.db.exec(&["INSERT INTO third VALUES (1)"]).await;
         let day = format!("day = '203{step}-01-01'");
         bank.db
             .exec(&[format!("UPDATE account SET {day} WHERE id % 10 = 0")])

@@ -84,8 +84,9 @@ impl State {
             }
         };
         if is_new {
+            let may_miss_writes = opened.mark.is_none() || job.has_copied_untracked_table();
             let snapshot = &mut job.snapshot;
-            snapshot.needs_recheck |= opened.mark.is_none() || opened.mark != snapshot.mark;
+            snapshot.needs_recheck |= may_miss_writes || opened.mark != snapshot.mark;
             snapshot.mark.clone_from(&opened.mark);
             snapshot.taken_at = now;
             snapshot.step = SnapshotStep::Importing;
@@ -100,6 +101,15 @@ impl State {
 }
 
 impl Job {
+    /// Returns whether the target may have rows of a table that the source's write counters omit.
+    fn has_copied_untracked_table(&self) -> bool {
+        let is_untracked = self.plan.iter().any(|plan| {
+            let source = plan.source.engine.dialect();
+            plan.tables.iter().any(|table| !source.marks(&table.source))
+        });
+        is_untracked && self.syncs_tables() && self.snapshot.mark.is_some()
+    }
+
     /// Returns the number of additional reads that each holder can serve, or `None` if any worker
     /// can read the source.
     pub(crate) fn snapshot_capacity(&self) -> Option<BTreeMap<WorkerId, u32>> {
