@@ -12,7 +12,7 @@ use crate::cdc::TableSuspension;
 use crate::cdc::foreign_key_cascade::MissedCascades;
 use crate::plan::TablePlan;
 use crate::plan::naming::shell_word;
-use crate::schema::TableSchema;
+use crate::schema::{TableSchema, table_hierarchy};
 use crate::spec::job::{DriftMode, JobSpec, exact_pattern};
 use crate::state::{Job, Phase};
 
@@ -99,10 +99,21 @@ impl Job {
         let mut tables = self.plan.iter().flat_map(|plan| &plan.tables);
         if self.apart.newcomers.contains(key) || tables.any(|table| table.source.full_name() == key)
         {
-            self.spec.reload_action(key)
+            self.spec
+                .reload_action(&self.with_suspended_parents(key).join(","))
         } else {
             self.spec.reload_pattern_action(key)
         }
+    }
+
+    /// Returns `table` and its suspended ancestors. A table partition with a new definition does not
+    /// fit the old copy of its parent.
+    fn with_suspended_parents(&self, table: &str) -> Vec<String> {
+        let suspended = self.suspended_tables().map(|(table, _)| &table.source);
+        let mut parents = self.plan.as_ref().map_or_else(BTreeMap::new, |plan| {
+            table_hierarchy::partition_parent_names(plan.source.engine, suspended)
+        });
+        std::iter::successors(Some(table.to_owned()), |name| parents.remove(name)).collect()
     }
 
     /// Returns the failure for a reload of a table that may contain rows from other sources.
@@ -352,6 +363,8 @@ impl Job {
             // reload job.
             Code::SchemaDrift => vec![again],
             _ if self.spec.shares_tables() => Vec::new(),
+            // The same safeguard would refuse another plain reload.
+            Code::TargetActive => why.remedies(),
             _ => {
                 let mut fixes = why.remedies();
                 fixes.retain(|fix| fix.kind() != StepKind::ExcludeTable);
