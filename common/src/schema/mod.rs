@@ -4,6 +4,8 @@
 pub mod access_changes;
 pub mod access_control;
 pub mod access_limits;
+pub mod difference;
+pub mod history;
 pub mod log_gap;
 pub mod object_dependencies;
 mod omission;

@@ -9,12 +9,14 @@ use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
+use common::schema::history::{SchemaHistory, SchemaTrace};
 use common::schema::server_identity::ServerInstance;
 use common::spec::job::JobSpec;
 
 use super::change_stream_and_applier::{
     CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction, StreamRequest,
 };
+use super::connector_trait::Inspection;
 use super::endpoint_role_and_diagnostics::CdcResource;
 use super::error::{Error, Result};
 use super::row_reader::{ReadRequest, SourceReader};
@@ -127,6 +129,41 @@ pub trait CdcSource: Send + Sync {
     async fn log_position(&self, text: &str) -> Result<StartPosition>;
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>>;
+
+    /// Like [`CdcSource::changes`], for plans that may be ahead of the start position. The stream
+    /// omits the schema changes that `history` includes, and projects earlier rows onto the plans.
+    async fn projected_changes(
+        &self,
+        request: StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<Box<dyn ChangeStream>> {
+        let _ = history;
+        self.changes(request).await
+    }
+
+    /// Traces the tables of `request`, except suspended ones, from their plans to the current
+    /// catalog, which it also returns. A table that is being altered meanwhile may be left to the
+    /// next call. Returns `None` if the source has no evidence other than names.
+    async fn trace_schema(
+        &self,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+        spec: &JobSpec,
+    ) -> Result<Option<(SchemaTrace, Inspection)>> {
+        let _ = (request, history, spec);
+        Ok(None)
+    }
+
+    /// Returns the first history of each table that `history` lacks and that still has its planned
+    /// definition. Unlike a trace, it reads neither the whole catalog nor the change log.
+    async fn identify_tables(
+        &self,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<SchemaHistory> {
+        let _ = (request, history);
+        Ok(SchemaHistory::new())
+    }
 
     /// Returns whether the transaction's changes are visible in `snapshot`. See
     /// [`SourceReader::snapshot`].

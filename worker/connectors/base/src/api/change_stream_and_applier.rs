@@ -19,6 +19,7 @@ use common::schema::{Column, Index, TableSchema};
 use common::spec::job::JobSpec;
 
 use super::foreign_key_row_search::RowSearch;
+use super::table_alteration::SchemaAlteration;
 use crate::{Error, LeaseCheck, Result};
 
 /// A request to start retaining the source's change log for a job's tables.
@@ -239,6 +240,9 @@ pub const ROUTE_LANE: u32 = 0xfffd;
 /// The reserved lane number whose row stores the number of the task that sealed the last table sync.
 pub const SEALED_SYNC_LANE: u32 = 0xfffc;
 
+/// The reserved lane number whose row stores the schema history at the checkpoint.
+pub const SCHEMA_HISTORY_LANE: u32 = 0xfffb;
+
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 
@@ -434,6 +438,26 @@ pub trait TargetApplier: Send {
     /// updates changed defaults, and drops changed indexes and foreign keys without creating new
     /// ones. Idempotent; runs outside a transaction.
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()>;
+
+    /// Returns the statements that [`TargetApplier::alter_tables`] would run now. Modifies nothing.
+    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
+        let _ = alteration;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target cannot alter tables in place",
+        ))
+    }
+
+    /// Alters tables in place, and keeps what only the target has. Skips the changes that the target
+    /// already has, so it is idempotent unless a name is both freed and taken. Creates no secondary
+    /// index or foreign key. Runs outside a transaction.
+    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
+        let _ = alteration;
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target cannot alter tables in place",
+        ))
+    }
 
     /// Swaps reloaded staging tables in for the live tables. Readers see the old table until the
     /// swap; afterwards, foreign keys and views refer to the new one.

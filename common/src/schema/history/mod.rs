@@ -1,0 +1,95 @@
+//! The schema history: the identities of source tables, and the layouts that their rows have at
+//! each position of the change log.
+//!
+//! A table's plan may be ahead of the position that a reader has reached. A change stream then
+//! projects the rows of earlier layouts onto the plan, so that its consumer sees one layout.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::difference::{Backfill, ColumnOrigins};
+use super::{Column, SchemaObject, TableRef, TableSchema};
+use crate::base::id::{Millis, TableNo};
+use crate::base::log_position::LogOrder;
+
+/// Identifies a column within its table, across renames. It is never reused.
+pub type ColumnId = u32;
+
+/// The history of each table that has been traced since it was copied.
+pub type SchemaHistory = BTreeMap<TableNo, TableHistory>;
+
+/// The history of one table up to its planned definition. Only the source's connector writes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TableHistory {
+    /// The planned definition includes every schema change up to this position.
+    pub traced_to: LogOrder,
+    /// The server's identifier of the table, if it has one that survives a rename.
+    pub table_id: Option<u64>,
+    /// The identifier of each column of the planned definition, by name.
+    pub column_ids: BTreeMap<String, ColumnId>,
+    /// The names of the columns' user-defined types, by the server's identifier.
+    pub type_names: BTreeMap<u32, String>,
+    /// The known earlier layouts that a reader may still meet, oldest first.
+    pub layouts: Vec<Layout>,
+    /// The values of the columns that an earlier layout lacks.
+    pub backfills: BTreeMap<ColumnId, Backfill>,
+    /// Further evidence, in the connector's own format.
+    pub native: String,
+}
+
+/// The name and the columns that a table had in a part of the change log.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Layout {
+    /// No row after this position has the layout.
+    pub until: LogOrder,
+    pub name: TableRef,
+    pub columns: Vec<(ColumnId, Column)>,
+}
+
+impl Layout {
+    pub fn new(until: LogOrder, name: TableRef, columns: Vec<(ColumnId, Column)>) -> Layout {
+        Layout {
+            until,
+            name,
+            columns,
+        }
+    }
+}
+
+/// What happened to one table between its planned and its current definition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TableTrace {
+    /// The current definition as inspected, under its current name; `None` if the table was dropped.
+    pub definition: Option<TableSchema>,
+    pub origins: ColumnOrigins,
+    /// Why the change log, the origins and the dropped partitions may not explain the current rows.
+    pub unlogged_rows: Option<String>,
+    /// The table partitions whose rows were dropped with them, where partitions are not tables.
+    pub dropped_partitions: Vec<String>,
+    /// The history to store if the definition is adopted.
+    pub history: TableHistory,
+    /// The position and commit time of each change, if the change log shows them all.
+    pub changed_at: Vec<(LogOrder, Millis)>,
+    /// The statements, or a description of the changes, for messages.
+    pub statement: String,
+}
+
+/// The schema changes up to the end of the change log. It needs no further access to the source, so
+/// it can be stored and applied later.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SchemaTrace {
+    /// The tables that may differ from their plans, or whose rows changed without being logged.
+    pub changed: BTreeMap<TableNo, TableTrace>,
+    /// The first or updated histories of other tables.
+    pub unchanged: SchemaHistory,
+    /// The source's types, sequences and other objects, as inspected with the definitions.
+    pub objects: Vec<SchemaObject>,
+}
