@@ -5,6 +5,7 @@ pub mod capabilities;
 mod converted_columns;
 pub mod data_loss;
 mod deferred_tables;
+pub mod definition_policy;
 mod generated_columns;
 pub mod hash_split;
 pub mod mapping;

@@ -63,6 +63,10 @@ pub struct PlanStrategy {
     /// The source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
+    /// Whether the job created a target table, for the tables of which the target mode implies the
+    /// opposite.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub created_tables: BTreeMap<TableNo, bool>,
 }
 
 impl PlanStrategy {
@@ -87,6 +91,7 @@ impl PlanStrategy {
             untraced_children: None,
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),
+            created_tables: BTreeMap::new(),
         }
     }
 

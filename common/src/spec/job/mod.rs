@@ -510,10 +510,21 @@ impl JobSpec {
         { self.reverse.as_ref() }.is_some_and(|reverse| reverse.mirrors_schema)
     }
 
+    /// Returns whether the job is reverse replication that applies the changes of tables in another
+    /// dialect. Unlike mirroring, it leaves views, routines and privileges alone.
+    pub fn translates_schema(&self) -> bool {
+        self.reverse.is_some() && !self.mirrors_schema() && self.drift == DriftMode::Apply
+    }
+
+    /// Returns whether the job is reverse replication that creates and alters tables.
+    pub fn reverses_ddl(&self) -> bool {
+        self.mirrors_schema() || self.translates_schema()
+    }
+
     /// Returns whether the job is reverse replication of a fixed list of tables, which it never
     /// alters or reloads.
     pub fn has_fixed_tables(&self) -> bool {
-        self.reverse.is_some() && !self.mirrors_schema()
+        self.reverse.is_some() && !self.reverses_ddl()
     }
 
     /// Returns whether the job creates indexes, keys and other objects on its target.
