@@ -6,6 +6,7 @@ pub mod foreign_key_cascade;
 pub mod lineage;
 pub mod net_changes;
 pub mod refresh_planned_objects;
+pub mod row_projection;
 mod stale_table;
 mod untraced_cascades;
 

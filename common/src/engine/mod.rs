@@ -18,6 +18,7 @@ pub mod server_url;
 pub mod split_syntax;
 pub(crate) mod sql_dialect;
 mod sqlite;
+pub(crate) mod table_definitions;
 pub mod type_name_parser;
 pub mod url_encoding;
 pub mod value_storage;
@@ -63,6 +64,15 @@ impl Engine {
             Engine::Sqlite => &sqlite::sql_dialect::SqliteSql,
             Engine::Mysql => &mysql::sql_dialect::MysqlSql,
             Engine::Postgres => &postgres::sql_dialect::PostgresSql,
+        }
+    }
+
+    /// Returns the engine's rules for comparing table definitions.
+    pub(crate) fn table_definitions(self) -> &'static dyn table_definitions::TableDefinitions {
+        match self {
+            Engine::Sqlite => &sqlite::table_definitions::SqliteDefinitions,
+            Engine::Mysql => &mysql::table_definitions::MysqlDefinitions,
+            Engine::Postgres => &postgres::table_definitions::PostgresDefinitions,
         }
     }
 

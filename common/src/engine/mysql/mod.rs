@@ -7,6 +7,7 @@ mod object_syntax;
 mod predicate_syntax;
 mod split_syntax;
 pub mod sql_dialect;
+pub mod table_definitions;
 mod target_table_mapping;
 mod types;
 mod url_option_translation;

@@ -9,6 +9,7 @@ mod predicate_syntax;
 mod schema_rename;
 mod split_syntax;
 pub mod sql_dialect;
+pub mod table_definitions;
 mod table_hierarchy;
 mod target_table_mapping;
 mod types;

@@ -6,6 +6,7 @@ mod predicate_syntax;
 mod random_defaults;
 mod split_syntax;
 pub mod sql_dialect;
+pub mod table_definitions;
 mod target_table_mapping;
 mod types;
 

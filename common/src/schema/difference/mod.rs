@@ -1,8 +1,12 @@
 //! The typed difference between two definitions of one table.
 
+mod comparison;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::comparison::{origins_by_name, widens, with_renamed_references};
 
 /// The value that an added column has in the rows that existed before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,6 +61,8 @@ pub enum TableChange {
     AutoIncrement(String),
     /// A column's generation expression.
     Generation(String),
+    /// Any other attribute of a column, such as its storage, compression or visibility.
+    ColumnOptions(String),
     /// The comment of a column, or of the table.
     Comment(Option<String>),
     /// The relative order of the kept columns.
@@ -66,6 +72,7 @@ pub enum TableChange {
     DropCheck(super::CheckConstraint),
     AddIndex(String),
     DropIndex(String),
+    /// A secondary index or the index of the primary key.
     RenameIndex {
         from: String,
         to: String,
@@ -76,12 +83,71 @@ pub enum TableChange {
     Partitioning,
     /// The storage engine, persistence or another table option.
     Options,
+    /// A property that the engine cannot alter, such as PostgreSQL's partition key, or one that decides
+    /// whether the change log covers the table.
+    Structure,
+}
+
+impl TableChange {
+    /// Returns what the change needs by itself. Rows that changed without being logged also need a sync.
+    pub fn action(&self) -> ChangeAction {
+        match self {
+            Self::PrimaryKey | Self::Structure => ChangeAction::Rebuild,
+            Self::AddColumn {
+                backfill: Backfill::Unknown,
+                ..
+            }
+            | Self::ChangeType(_)
+            | Self::Generation(_) => ChangeAction::AlterAndSync,
+            Self::RenameTable
+            | Self::AddColumn { .. }
+            | Self::DropColumn(_)
+            | Self::RenameColumn { .. }
+            | Self::WidenType(_)
+            | Self::SetNotNull(_)
+            | Self::DropNotNull(_)
+            | Self::Default(_)
+            | Self::AutoIncrement(_)
+            | Self::ColumnOptions(_)
+            | Self::Comment(_)
+            | Self::ColumnOrder
+            | Self::AddCheck(_)
+            | Self::DropCheck(_)
+            | Self::DropIndex(_)
+            | Self::RenameIndex { .. }
+            | Self::DropForeignKey(_)
+            | Self::Partitioning
+            | Self::Options => ChangeAction::Alter,
+            Self::AddIndex(_) | Self::AddForeignKey(_) => ChangeAction::Ignore,
+        }
+    }
+
+    /// Returns whether the change adds a condition on each row, which earlier rows may violate.
+    pub fn may_reject_rows(&self) -> bool {
+        matches!(self, Self::SetNotNull(_) | Self::AddCheck(_))
+    }
+
+    /// Returns whether the change affects the names, order or types of a row's cells, or its key.
+    pub fn changes_layout(&self) -> bool {
+        matches!(
+            self,
+            Self::AddColumn { .. }
+                | Self::DropColumn(_)
+                | Self::RenameColumn { .. }
+                | Self::WidenType(_)
+                | Self::ChangeType(_)
+                | Self::Generation(_)
+                | Self::ColumnOrder
+                | Self::PrimaryKey
+        )
+    }
 }
 
 /// What a copy of the table needs after a change, in ascending order of cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum ChangeAction {
+    /// Replication needs no statement. New indexes and foreign keys wait for the end of the job.
     Ignore,
     Alter,
     AlterAndSync,
@@ -94,4 +160,29 @@ pub enum ChangeAction {
 #[non_exhaustive]
 pub struct TableDifference {
     pub changes: Vec<TableChange>,
+}
+
+impl TableDifference {
+    pub fn is_empty(&self) -> bool {
+        self.changes.is_empty()
+    }
+
+    /// Returns the most expensive action that a change needs.
+    pub fn action(&self) -> ChangeAction {
+        let actions = self.changes.iter().map(TableChange::action);
+        actions.max().unwrap_or(ChangeAction::Ignore)
+    }
+
+    /// See [`TableChange::changes_layout`].
+    pub fn changes_layout(&self) -> bool {
+        self.changes.iter().any(TableChange::changes_layout)
+    }
+}
+
+impl FromIterator<TableChange> for TableDifference {
+    fn from_iter<I: IntoIterator<Item = TableChange>>(changes: I) -> Self {
+        Self {
+            changes: Vec::from_iter(changes),
+        }
+    }
 }
