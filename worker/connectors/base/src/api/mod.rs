@@ -16,5 +16,6 @@ pub mod native_value_conversion;
 pub mod object_editor;
 pub(crate) mod row_reader;
 pub mod snapshot;
+pub mod table_alteration;
 pub(crate) mod target;
 pub mod write_block;

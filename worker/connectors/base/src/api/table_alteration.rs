@@ -1,8 +1,8 @@
 //! A request to change target tables in place.
 
 use common::plan::TablePlan;
-use common::schema::SchemaObject;
 use common::schema::difference::TableDifference;
+use common::schema::{SchemaObject, TableRef};
 use serde::{Deserialize, Serialize};
 
 /// The changes of one target table.
@@ -16,11 +16,20 @@ pub struct TableAlteration {
     pub difference: TableDifference,
     /// The table partitions to drop with their rows. The rows of all others must be kept.
     pub dropped_partitions: Vec<String>,
+    /// Whether a table sync follows. Only then may a conversion change values, or a column with an
+    /// unknown backfill stay empty. Otherwise such a column gets its default, which must be constant.
+    pub is_synced: bool,
 }
 
 impl TableAlteration {
     pub fn new(before: TablePlan, after: TablePlan, difference: TableDifference) -> Self {
-        Self { before, after, difference, dropped_partitions: Vec::new() }
+        Self {
+            before,
+            after,
+            difference,
+            dropped_partitions: Vec::new(),
+            is_synced: false,
+        }
     }
 }
 
@@ -32,4 +41,9 @@ pub struct SchemaAlteration {
     /// The planned objects for the target, among them the types, sequences and functions that the
     /// new definitions need.
     pub objects: Vec<SchemaObject>,
+    /// `Some` if the caller recreates triggers, policies and the named views afterwards, so that
+    /// those that do not fit the new definitions may be dropped.
+    pub recreated: Option<Vec<String>>,
+    /// The job's copies of dropped tables. One whose name a renamed table needs gets another name.
+    pub leftovers: Vec<TableRef>,
 }
