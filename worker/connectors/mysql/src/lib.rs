@@ -321,6 +321,10 @@ impl TargetConnector for MysqlConnector {
         occupancy::table_states(&mut session, &names).await
     }
 
+    async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
+        ddl::target_only::run_task(&self.host, &work, live).await
+    }
+
     async fn definitions(&self) -> Result<Vec<TableSchema>> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         let database = inspection::current_database(&mut session, &self.host.database).await?;

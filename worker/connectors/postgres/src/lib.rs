@@ -321,6 +321,11 @@ impl TargetConnector for Postgres {
         occupancy::table_states(&mut session, &names).await
     }
 
+    async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
+        let mut session = ddl::open_session(&self.host, &work).await?;
+        ddl::target_only::run_task(&mut session, &work, live).await
+    }
+
     async fn definitions(&self) -> Result<Vec<TableSchema>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         let schema = &self.host.schema;

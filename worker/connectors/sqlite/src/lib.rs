@@ -460,6 +460,10 @@ impl TargetConnector for SqliteConnector {
         Ok(found)
     }
 
+    async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
+        ddl::target_only::ensure_replaceable(&self.definitions().await?, &work.tables, live)
+    }
+
     async fn definitions(&self) -> Result<Vec<TableSchema>> {
         let mut session = self.open(Role::Target, OpenMode::Read).await?;
         let tables = inspection::read_tables(&mut session).await?;

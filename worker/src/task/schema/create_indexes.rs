@@ -13,7 +13,7 @@ use common::protocol::task::TaskKind;
 use common::schema::{SchemaObject, TableSchema};
 use connector_base::{Error, Result};
 
-use super::table_ddl;
+use super::{table_ddl, target_only};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -47,6 +47,10 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<()> {
             Err(schema_drift::explain_table_error(ctx, &ctx.table(*table)?, error, false).await)
         }
         (Err(error), TaskKind::Index { table }) => Err(add_reload_remedy(ctx, *table, error)),
+        (Ok(()), _) if matches!(kind.first_member(), TaskKind::Index { .. }) => {
+            let tables = table_ddl::member_tables(ctx, kind)?;
+            Box::pin(target_only::keep(ctx, kind, &tables)).await
+        }
         (result, _) => result,
     }
 }

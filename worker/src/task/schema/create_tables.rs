@@ -10,7 +10,7 @@ use common::schema::CellForm;
 use common::schema::log_gap::LogGap;
 use connector_base::{Error, Result};
 
-use super::{restricted_ddl, saved_access};
+use super::{restricted_ddl, saved_access, target_only};
 use crate::preflight::access_control::AccessMigration;
 use crate::preflight::{self, overwrite_after_cutover, row_ownership};
 use crate::runtime::progress_meter::WaitOn;
@@ -49,6 +49,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     }
     let result = restricted_ddl::run(ctx, TaskKind::Create, tables, objects).await;
     let result = result.map_err(|error| add_remedies(ctx, error))?;
+    Box::pin(target_only::keep(ctx, &TaskKind::Create, &plan.tables)).await?;
     Box::pin(saved_access::record_initial(ctx)).await?;
     if plan.target.archive.is_some() {
         Box::pin(back_up_accounts(ctx)).await?;

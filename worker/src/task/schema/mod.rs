@@ -11,3 +11,4 @@ mod restricted_ddl;
 pub(super) mod saved_access;
 pub(super) mod sync_definitions;
 mod table_ddl;
+mod target_only;

@@ -109,6 +109,14 @@ pub trait TargetConnector: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Prepares the staging tables of `work` to replace their `live` tables without losing what only
+    /// the target has. For a create task, it only fails if that is impossible; for an index task, it
+    /// builds such indexes and constraints. The swap repeats both. Idempotent.
+    async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
+        let _ = (work, live);
+        Ok(())
+    }
+
     /// Creates a writer for one partition's transaction, without modifying the target.
     async fn writer(&self, txn: TxnId, table: TablePlan) -> Result<Box<dyn TargetWriter>>;
 

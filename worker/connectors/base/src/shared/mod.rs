@@ -13,4 +13,5 @@ pub mod preflight;
 pub mod read;
 pub mod recovery;
 pub mod row_spool;
+pub mod target_only;
 pub mod tls;

@@ -10,13 +10,14 @@ use common::schema::TableSchema;
 use common::spec::job::ReloadSpec;
 use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::shared::fault_injection;
+use connector_base::shared::target_only::Replacement;
 use connector_base::{Error, Result, TableSwap};
 
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::MysqlSession;
 use crate::cutover;
 use crate::ddl::leased_session::MysqlDdlSession;
-use crate::ddl::sql_builder;
+use crate::ddl::{sql_builder, target_only};
 use crate::error::INVALID_FK_REFERENCE;
 
 /// Suffix of the database that holds replaced tables until they are dropped. They cannot share a
@@ -40,6 +41,16 @@ pub async fn swap_tables(
     plans: &[TablePlan],
     guard: Option<&dyn SwapGuard>,
 ) -> Result<()> {
+    // A refusal must precede the removal of any write block.
+    for swap in tables {
+        if let Some(table) = Replacement::of_swap(plans, swap)
+            && storage_engine(&mut ddl.session, database, &swap.beside)
+                .await?
+                .is_some()
+        {
+            target_only::complete_staging_table(ddl, database, table).await?;
+        }
+    }
     let mut moves = Vec::new();
     for (index, swap) in tables.iter().enumerate() {
         let create = sql_builder::create_database_sql(&old_database_name(database, swap));

@@ -130,7 +130,7 @@ fn literal_to_hex(value: &str) -> Option<String> {
     Some(digits[..end.unwrap_or(digits.len())].to_ascii_lowercase())
 }
 
-fn is_index(item: &str) -> bool {
+pub fn is_index(item: &str) -> bool {
     [
         "KEY ",
         "UNIQUE KEY ",
@@ -142,7 +142,7 @@ fn is_index(item: &str) -> bool {
     .any(|start| item.starts_with(start))
 }
 
-fn is_foreign_key(item: &str) -> bool {
+pub fn is_foreign_key(item: &str) -> bool {
     item.starts_with("FOREIGN KEY ")
         || (item.starts_with("CONSTRAINT ") && {
             let (_, rest) = split_identifier(item).unwrap_or_default();
@@ -216,7 +216,7 @@ fn parse_foreign_key(item: &str) -> Option<ForeignKey> {
 }
 
 /// Returns the first backtick-quoted identifier in `item` and the text after it.
-fn split_identifier(item: &str) -> Option<(String, &str)> {
+pub fn split_identifier(item: &str) -> Option<(String, &str)> {
     let mut tokens = Engine::Mysql.syntax().tokens(item);
     let name = tokens.find(|token| token.kind == TokenKind::QuotedIdentifier && token.is_closed)?;
     Some((name.value(), &item[name.end()..]))

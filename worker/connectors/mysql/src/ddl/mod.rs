@@ -11,3 +11,4 @@ pub(crate) mod schema_tasks;
 pub(crate) mod sql_builder;
 pub(crate) mod sync_access;
 pub(crate) mod table_lookup;
+pub(crate) mod target_only;

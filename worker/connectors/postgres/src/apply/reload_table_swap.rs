@@ -17,6 +17,7 @@ use common::plan::TablePlan;
 use common::schema::{PartitionRole, TableSchema};
 use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::shared::fault_injection;
+use connector_base::shared::target_only::Replacement;
 use connector_base::{Error, Result, TableSwap};
 
 use crate::catalog::default_privileges::DEFAULT_GRANTEES_QUERY;
@@ -27,7 +28,7 @@ use crate::connection::session::PgSession;
 use crate::ddl::reload_staging_tables::{
     BOUNDS_CONSTRAINT, attach_statement, inheritance_parents, sequence_ownership_statements,
 };
-use crate::ddl::{DdlSession, query_first_column, rename_replaced_types, sql_builder};
+use crate::ddl::{DdlSession, query_first_column, rename_replaced_types, sql_builder, target_only};
 use crate::error::INVALID_REFERENCE_SQLSTATES;
 
 /// Name suffix of the schema that holds replaced tables until they are dropped.
@@ -90,6 +91,7 @@ pub async fn swap_tables(
             }
         }
     }
+    let kept = detach_target_only(ddl, &pending, plans).await?;
     let mut post_swap = PostSwapStatements::default();
     let copied = pending
         .iter()
@@ -119,8 +121,44 @@ pub async fn swap_tables(
         }
     }
     run_post_swap_statements(ddl, &post_swap).await?;
+    for (table, item, restore) in kept {
+        let restored = ddl.execute(&restore).await;
+        restored.map_err(|failed| table.rejection(&item, failed.error))?;
+    }
     ddl.execute("COMMIT").await?;
     Ok(())
+}
+
+/// Completes the staging tables, and returns the target-only items to restore after the swap, each
+/// with its description and statement.
+async fn detach_target_only<'a>(
+    ddl: &mut DdlSession,
+    swaps: &[&'a TableSwap],
+    plans: &'a [TablePlan],
+) -> Result<Vec<(Replacement<'a>, String, String)>> {
+    let mut kept = Vec::new();
+    for &swap in swaps {
+        let Some(table) = Replacement::of_swap(plans, swap) else {
+            continue;
+        };
+        target_only::ensure_replaceable(ddl, table).await?;
+        target_only::complete_staging_table(ddl, table).await?;
+        let mut obsolete = Vec::from_iter(swap.left.iter());
+        obsolete.retain(|it| {
+            swaps
+                .iter()
+                .all(|new| new.table.target.place() != it.place())
+        });
+        let obsolete = sql_builder::oid_array(obsolete, &ddl.schema);
+        // Make the server print schema-qualified names.
+        ddl.execute("SET LOCAL search_path = pg_catalog").await?;
+        for (item, restore) in target_only::detach(ddl, table, &obsolete).await? {
+            kept.push((table, item, restore));
+        }
+        let reset = format!("SET LOCAL search_path = {}", ident(&ddl.schema));
+        ddl.execute(&reset).await?;
+    }
+    Ok(kept)
 }
 
 /// Restores dependent objects, partition attachments and foreign keys after all tables have moved.
@@ -639,8 +677,9 @@ fn privileges_query(old: &str, name: &str) -> String {
 const GRANTEE: &str = "CASE a.grantee WHEN 0 THEN 'PUBLIC' ELSE quote_ident(pg_get_userbyid(a.grantee)) END, \
      CASE WHEN a.is_grantable THEN ' WITH GRANT OPTION' END";
 
-/// Returns the query that generates statements to restore the old table's views, triggers and
-/// policies on the new table, and the privileges on the columns that `new` still has.
+/// Returns the query that generates statements to restore the old table's views, triggers, policies,
+/// rules, extended statistics and NOT VALID checks on the new table, and the privileges on the
+/// columns that `new` still has.
 fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
     let options = options_sql("v.reloptions", "");
     format!(
@@ -649,12 +688,22 @@ fn dependent_objects_query(old: &str, name: &str, new: &str) -> String {
          v.relkind = 'v' AND v.oid IN (SELECT r.ev_class FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
          WHERE d.classid = 'pg_rewrite'::regclass AND d.refobjid = {old}) UNION ALL SELECT \
          pg_get_triggerdef(oid) FROM pg_trigger WHERE tgrelid = {old} AND NOT tgisinternal AND tgparentid = 0 \
+         UNION ALL SELECT rtrim(pg_get_ruledef(oid), ';') FROM pg_rewrite WHERE ev_class = {old} \
+         UNION ALL SELECT format('ALTER TABLE %s %s %s %I', {table}, CASE e.mode WHEN 'D' THEN 'DISABLE' WHEN 'A' \
+         THEN 'ENABLE ALWAYS' ELSE 'ENABLE REPLICA' END, e.kind, e.name) FROM (SELECT 'RULE', rulename, ev_enabled \
+         FROM pg_rewrite WHERE ev_class = {old} UNION ALL SELECT 'TRIGGER', tgname, tgenabled FROM pg_trigger \
+         WHERE tgrelid = {old} AND NOT tgisinternal AND tgparentid = 0) e(kind, name, mode) WHERE e.mode <> 'O' \
+         UNION ALL SELECT format('DROP STATISTICS %s.%I; %s', stxnamespace::regnamespace, stxname, \
+         pg_get_statisticsobjdef(oid)) FROM pg_statistic_ext WHERE stxrelid = {old} \
+         UNION ALL SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s', {table}, conname, pg_get_constraintdef(oid)) \
+         FROM pg_constraint WHERE conrelid = {old} AND contype = 'c' AND NOT convalidated AND conislocal AND \
+         conname NOT IN (SELECT conname FROM pg_constraint WHERE conrelid = to_regclass({new})) \
          UNION ALL SELECT {CREATE_POLICY} FROM pg_policy p JOIN pg_class c ON c.oid = p.polrelid WHERE c.oid = {old} \
-         UNION ALL SELECT format('GRANT %s (%I) ON %s TO %s%s', a.privilege_type, t.attname, {}, {GRANTEE}) FROM \
-         pg_attribute t JOIN pg_attribute n ON n.attrelid = to_regclass({}) AND n.attname = t.attname, \
+         UNION ALL SELECT format('GRANT %s (%I) ON %s TO %s%s', a.privilege_type, t.attname, {table}, {GRANTEE}) FROM \
+         pg_attribute t JOIN pg_attribute n ON n.attrelid = to_regclass({new}) AND n.attname = t.attname, \
          aclexplode(t.attacl) a WHERE t.attrelid = {old}",
-        quote_literal(name),
-        quote_literal(new)
+        table = quote_literal(name),
+        new = quote_literal(new)
     )
 }
 

@@ -20,6 +20,7 @@ pub(crate) mod sequence_advance;
 mod sequences_after_copy;
 pub(crate) mod sql_builder;
 pub(crate) mod sync_access;
+pub(crate) mod target_only;
 pub(crate) mod truncate;
 
 use std::collections::BTreeSet;

@@ -164,7 +164,8 @@ fn rewrite_for_staging(text: &str, schema: &str, table: &str) -> String {
     moved.join(";\n")
 }
 
-fn rewrite_statement(statement: &str, schema: &str, table: &str) -> String {
+/// Makes a statement refer to `table`, which is the SQL name of a table in the staging `schema`.
+pub fn rewrite_statement(statement: &str, schema: &str, table: &str) -> String {
     if let Some(rest) = statement.strip_prefix("ALTER INDEX ") {
         let end = name_end(rest);
         return format!(

@@ -303,7 +303,7 @@ impl TargetApplier for SqliteApplier {
                     }
                 }
             }
-            reload_table_swap::swap_tables(&mut self.session, tables).await
+            reload_table_swap::swap_tables(&mut self.session, tables, &self.work.tables).await
         };
         match exchanged.await {
             Ok(()) => self.commit_transaction().await,

@@ -7,10 +7,12 @@ use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::{Engine, TableSchema};
 use common::spec::job::ReloadSpec;
+use connector_base::shared::target_only::Replacement;
 use connector_base::{Error, Result, TableSwap};
 
+use crate::catalog::inspection;
 use crate::connection::session::{SqliteSession, args, cell, quote};
-use crate::ddl::schema_tasks;
+use crate::ddl::{schema_tasks, target_only};
 
 /// Redirects the plans in `tables` to the staging tables of `reload`.
 pub fn use_staging_tables(tables: &mut [TablePlan], reload: &ReloadSpec) {
@@ -46,8 +48,13 @@ pub async fn is_pending(session: &mut SqliteSession, swap: &TableSwap) -> Result
     Ok(session.query_i64(sql, args([name])).await? == Some(1))
 }
 
-/// Swaps the tables within the open transaction.
-pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> Result<()> {
+/// Swaps the tables within the open transaction. `plans` lists all tables of the job.
+pub async fn swap_tables(
+    session: &mut SqliteSession,
+    tables: &[TableSwap],
+    plans: &[TablePlan],
+) -> Result<()> {
+    let stored = inspection::read_tables(session).await?;
     // Without this pragma, a rename also rewrites references in foreign keys, views and triggers.
     session
         .query("PRAGMA legacy_alter_table = ON", args([]))
@@ -82,6 +89,12 @@ pub async fn swap_tables(session: &mut SqliteSession, tables: &[TableSwap]) -> R
             };
             free_index_name(session, &index, left).await?;
             session.run(&sql, args([])).await?;
+        }
+        if let Some(replaced) = Replacement::of_swap(plans, swap) {
+            for (index, sql) in target_only::find_indexes(&stored, replaced)? {
+                let created = session.run(&sql, args([])).await;
+                created.map_err(|error| replaced.rejection(&format!("index {index}"), error))?;
+            }
         }
         schema_tasks::analyze_table(session, name).await?;
         for trigger in triggers {

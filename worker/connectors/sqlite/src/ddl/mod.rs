@@ -4,3 +4,4 @@ pub(crate) mod column_and_key_clauses;
 mod foreign_key_removal;
 pub(crate) mod object_editor;
 pub(crate) mod schema_tasks;
+pub(crate) mod target_only;
