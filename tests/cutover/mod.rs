@@ -7,6 +7,7 @@ mod deferred_tables;
 mod django_tenants;
 pub(crate) mod engine_pairs;
 pub(crate) mod fixture;
+mod migration_histories;
 mod new_partitions;
 mod proxy_hooks;
 mod recovery;
