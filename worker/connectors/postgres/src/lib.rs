@@ -29,6 +29,7 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
 use common::schema::access_limits::AccessLimits;
+use common::schema::history::{SchemaHistory, SchemaTrace};
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -520,7 +521,33 @@ impl CdcSource for Postgres {
     }
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
-        source_operations::open_change_stream(&self.host, request).await
+        self.projected_changes(request, &SchemaHistory::new()).await
+    }
+
+    async fn projected_changes(
+        &self,
+        request: StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<Box<dyn ChangeStream>> {
+        Box::pin(cdc::open_stream(&self.host, request, history)).await
+    }
+
+    async fn trace_schema(
+        &self,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+        spec: &JobSpec,
+    ) -> Result<Option<(SchemaTrace, Inspection)>> {
+        let traced = cdc::schema_trace::trace_schema(&self.host, request, history, spec);
+        traced.await.map(Some)
+    }
+
+    async fn identify_tables(
+        &self,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<SchemaHistory> {
+        cdc::schema_trace::identify_tables(&self.host, request, history).await
     }
 
     fn rewind(&self, position: &Position, order: LogOrder) -> Option<Position> {

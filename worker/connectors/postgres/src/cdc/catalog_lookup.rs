@@ -2,20 +2,27 @@
 //! They use a separate SQL session, which reconnects after a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use connector_base::{Result, Role};
+use common::base::error_code::Code;
+use common::base::limits;
+use connector_base::{Error, Result, Role, SourceTransaction};
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 
 use super::decode::generated_columns::GeneratedColumnRow;
 use super::decode::pgoutput::RelationColumn;
 use super::decode::tuple_decoder::ColumnTypeRow;
+use super::position;
 use crate::catalog::table_queries::query_as;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::Feature;
 use crate::connection::version::float_text::FloatColumns;
 
 /// The lowest OID of a user-defined object.
-const FIRST_USER_OID: u32 = 16_384;
+pub const FIRST_USER_OID: u32 = 16_384;
+/// Interval between checks whether a logged commit has become visible.
+const VISIBILITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A reconnecting session for the change stream's catalog lookups.
 pub struct StreamCatalog {
@@ -78,8 +85,9 @@ impl StreamCatalog {
              typtype, typbasetype, typname, typnamespace FROM pg_type WHERE oid = v.type UNION ALL \
              SELECT u.oid, u.typtype, u.typbasetype, u.typname, u.typnamespace FROM d JOIN pg_type \
              u ON u.oid = d.typbasetype WHERE d.typtype = 'd') SELECT typname FROM d WHERE typtype \
-             <> 'd' AND typnamespace = 'pg_catalog'::regnamespace) AS base FROM (VALUES {}) v(at, \
-             type, modifier) ORDER BY v.at",
+             <> 'd' AND typnamespace = 'pg_catalog'::regnamespace) AS base, t.typlen AS length, \
+             t.typcategory AS category FROM (VALUES {}) v(at, type, modifier) LEFT JOIN pg_type t ON \
+             t.oid = v.type ORDER BY v.at",
             list.join(", ")
         );
         let types: Vec<ColumnTypeRow> = query_as(self.session().await?, &sql).await?;
@@ -138,6 +146,37 @@ impl StreamCatalog {
              {oid}::oid)"
         );
         Ok(self.session().await?.scalar(&sql).await?)
+    }
+
+    /// Returns whether the relation may have been renamed or its columns altered since `snapshot`.
+    /// Waits if the transaction may have done so itself, because a commit reaches the WAL before other
+    /// sessions see it.
+    pub async fn may_be_altered(
+        &mut self,
+        oid: u32,
+        snapshot: &str,
+        origin: &SourceTransaction,
+    ) -> Result<bool> {
+        let sql = format!(
+            "SELECT pg_current_snapshot()::text, bool_or(age(r.made) BETWEEN 0 AND {})::text, \
+             bool_or(age(r.ended) <= age('{}'::xid))::text FROM (SELECT xmin, xmax FROM pg_attribute \
+             WHERE attrelid = {oid}::oid UNION ALL SELECT xmin, xmax FROM pg_class WHERE oid = \
+             {oid}::oid) r(made, ended)",
+            position::snapshot_age_sql(snapshot),
+            origin.xid
+        );
+        let deadline = Instant::now() + Duration::from_millis(limits::BEGIN_DEADLINE_MS);
+        while Instant::now() < deadline {
+            let row = self.session().await?.row(&sql).await?.unwrap_or_default();
+            let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+            if cell(2) != "true" || position::snapshot_contains(origin, &cell(0))? {
+                return Ok(cell(1) != "false");
+            }
+            sleep(VISIBILITY_POLL_INTERVAL).await;
+        }
+        let what = "a schema change is in the WAL but not yet visible; the source may be waiting for a \
+             synchronous standby";
+        Err(Error::transient(Code::SourceFailed, what))
     }
 
     /// Returns the OIDs of a partitioned table's leaf partitions.

@@ -12,8 +12,11 @@ pub(crate) mod failover_slots;
 pub(crate) mod output_plugin;
 pub(crate) mod position;
 pub(crate) mod prerequisites;
+mod relation_mapping;
 pub(crate) mod replica_identity;
+mod schema_history;
 mod schema_poll;
+pub(crate) mod schema_trace;
 pub(crate) mod slot_and_publication;
 mod slot_receiver;
 pub(crate) mod source_operations;
@@ -31,7 +34,8 @@ use common::base::id::{Millis, TableNo};
 use common::base::limits;
 use common::cdc::{ChangeBatch, LogOrder, Position};
 use common::plan::TablePlan;
-use common::schema::{CellForm, PartitionRole};
+use common::schema::CellForm;
+use common::schema::history::SchemaHistory;
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, DdlEvidence, SKIP_ALL_CHANGES, SchemaChangeEvent, is_change_skipped,
 };
@@ -41,14 +45,15 @@ use tokio::time::Instant;
 
 use self::catalog_lookup::{RelationName, StreamCatalog};
 use self::decode::batching::PgChangeBatcher;
-use self::decode::generated_columns::{GeneratedColumnRow, GeneratedColumns};
-use self::decode::pgoutput::{self, PgOutputMessage, RelationMessage};
-use self::decode::tuple_decoder::{RelationMismatch, TupleDecoder};
+use self::decode::generated_columns::GeneratedColumns;
+use self::decode::pgoutput::{self, PgOutputMessage};
+use self::decode::tuple_decoder::TupleDecoder;
 use self::position::SlotIdentity;
+use self::relation_mapping::LayoutEvidence;
 pub use self::replica_identity::add_to_publication;
-use self::schema_poll::{PolledPublication, SchemaPoller, includes_partitions};
+use self::schema_poll::SchemaPoller;
 use self::slot_receiver::{ReplicationStart, SlotReceiver};
-use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::session::PgEndpoint;
 
 /// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
 const PG_EPOCH_MS: i64 = 946_684_800_000;
@@ -65,6 +70,7 @@ pub struct PgChangeStream {
     receiver: SlotReceiver,
     catalog: StreamCatalog,
     poller: SchemaPoller,
+    layouts: LayoutEvidence,
     tables: Vec<TablePlan>,
     /// The index of each table in `tables`.
     table_indexes: BTreeMap<RelationName, usize>,
@@ -107,6 +113,7 @@ enum RelationMapping {
         table: Option<TableNo>,
         name: String,
         statement: String,
+        effect: DdlEffect,
     },
     Unsupported(Error),
     /// The relation has since been dropped, or is published only for other subscribers.
@@ -124,10 +131,11 @@ struct StreamedTransaction {
 }
 
 /// Verifies the server, replication slot and publication, and starts streaming after the requested
-/// position. Implements `CdcSource::changes`.
+/// position. Implements `CdcSource::projected_changes`.
 pub async fn open_stream(
     host: &PgEndpoint,
     request: StreamRequest,
+    history: &SchemaHistory,
 ) -> Result<Box<dyn ChangeStream>> {
     let expected = SlotIdentity::parse(&request.identity)?;
     let mut session = catalog_lookup::open_catalog_session(host).await?;
@@ -139,10 +147,14 @@ pub async fn open_stream(
     let LogOrder(_, after) = request.after.order;
     slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
     let names = followed_table_names(host, &request);
-    let publication = verify_publication(&mut session, &expected, &request, &names).await?;
-    let mut poller =
-        SchemaPoller::new(host, publication, &request.after).skip_suspended(&request.since);
-    let native = |plan: &TablePlan| plan.form == CellForm::Native;
+    let mut poller = SchemaPoller::for_request(host, &request, history)?;
+    let unpolled = if poller.polls_publication() {
+        &[][..]
+    } else {
+        &names[..]
+    };
+    slot_and_publication::check_publication(&mut session, expected.publication_name(), unpolled)
+        .await?;
     let start = ReplicationStart {
         host,
         identity: &expected,
@@ -153,11 +165,7 @@ pub async fn open_stream(
     let receiver = SlotReceiver::open(start, &mut session).await?;
     let is_standby = session.server.in_recovery;
     let mut catalog = StreamCatalog::new(host, session);
-    let money_digits = if request.tables.iter().all(native) {
-        2
-    } else {
-        catalog.money_digits().await?
-    };
+    let money_digits = money_digits(&mut catalog, &request.tables).await?;
     let job_table_oids = match external {
         Some(_) => Some(catalog.table_oids(&names).await?),
         None => None,
@@ -166,6 +174,7 @@ pub async fn open_stream(
     Ok(Box::new(PgChangeStream {
         receiver,
         catalog,
+        layouts: LayoutEvidence::new(&poller.versions),
         poller,
         table_indexes: index_by_name(host, &request.tables),
         tables: request.tables,
@@ -192,6 +201,14 @@ pub async fn open_stream(
     }))
 }
 
+/// Returns the scale of `money`, which only the canonical form needs.
+async fn money_digits(catalog: &mut StreamCatalog, plans: &[TablePlan]) -> Result<u8> {
+    if plans.iter().all(|plan| plan.form == CellForm::Native) {
+        return Ok(2);
+    }
+    catalog.money_digits().await
+}
+
 /// Returns the quoted names of the logged tables that are not suspended.
 fn followed_table_names(host: &PgEndpoint, request: &StreamRequest) -> Vec<String> {
     let numbered = (0u32..).map(TableNo).zip(&request.tables);
@@ -203,24 +220,6 @@ fn followed_table_names(host: &PgEndpoint, request: &StreamRequest) -> Vec<Strin
         crate::connection::quote::qualified(schema, &plan.source.name)
     });
     names.collect()
-}
-
-/// Checks the publication's options, and that it includes the tables `names` unless schema polling
-/// checks that.
-async fn verify_publication(
-    session: &mut PgSession,
-    identity: &SlotIdentity,
-    request: &StreamRequest,
-    names: &[String],
-) -> Result<PolledPublication> {
-    let is_own = identity.slot == slot_and_publication::slot_name(&request.job);
-    let (publication, names) = match identity.publication.clone() {
-        Some(name) => (PolledPublication::External(name), &[][..]),
-        None if is_own => (PolledPublication::Own(identity.slot.clone()), &[][..]),
-        None => (PolledPublication::Unpolled, names),
-    };
-    slot_and_publication::check_publication(session, identity.publication_name(), names).await?;
-    Ok(publication)
 }
 
 fn unix_time(pg_micros: i64) -> Millis {
@@ -373,6 +372,7 @@ impl PgChangeStream {
         let Some(open) = self.transaction.take() else {
             return Ok(());
         };
+        self.layouts.record_commit(open.origin.xid as u32);
         let batches = self.batcher.finish();
         self.emit_batches(batches).await?;
         self.advance_to(end);
@@ -392,8 +392,12 @@ impl PgChangeStream {
             // A Relation message is sent only once, so it must be processed even in a skipped
             // transaction.
             PgOutputMessage::Relation(relation) => {
-                let known = self.resolve_relation(&relation).await?;
+                let known = Box::pin(self.resolve_relation(&relation)).await?;
                 self.relations.insert(relation.oid, known);
+                return Ok(());
+            }
+            PgOutputMessage::Type(oid, logged) => {
+                self.layouts.types.insert(oid, logged);
                 return Ok(());
             }
             PgOutputMessage::Other => return Ok(()),
@@ -463,6 +467,7 @@ impl PgChangeStream {
                 table,
                 name,
                 statement,
+                effect,
             }) => self.ready.push_back(ChangeEvent::Drift(SchemaChangeEvent {
                 evidence: DdlEvidence::Transaction {
                     at: self.committed_at,
@@ -470,7 +475,7 @@ impl PgChangeStream {
                 position: self.poller.position(self.position),
                 tables: table.iter().copied().collect(),
                 new: Vec::new(),
-                effect: DdlEffect::Columns,
+                effect: *effect,
                 added: None,
                 name: name.clone(),
                 statement: statement.clone(),
@@ -553,85 +558,6 @@ impl PgChangeStream {
         Ok(())
     }
 
-    /// Maps a Relation message to a job table, and checks its columns against the plan.
-    async fn resolve_relation(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
-        let mut is_part = false;
-        let logged_name = RelationName {
-            schema: relation.schema.clone(),
-            name: relation.name.clone(),
-        };
-        let mut at = self.table_indexes.get(&logged_name).copied();
-        if at.is_none() {
-            let above = self.catalog.partition_ancestors(relation.oid).await?;
-            at = self.find_planned_root(&above);
-            is_part = at.is_some();
-        }
-        let Some((at, plan)) = at.and_then(|at| Some((at, self.tables.get(at)?))) else {
-            return self.resolve_unplanned(relation).await;
-        };
-        // A DBA's publication may include a deferred table.
-        if !prerequisites::is_logged(&plan.source) {
-            return Ok(RelationMapping::Skipped);
-        }
-        let (no, name) = (TableNo(at as u32), plan.source.full_name());
-        if let Some(open) = self.transaction.as_ref().filter(|_| !self.keeps_history) {
-            let omitted = self.poller.omitted_change(
-                &mut self.catalog,
-                &self.tables,
-                no,
-                open.origin.order.1,
-            );
-            if let Some(statement) = omitted.await? {
-                return Ok(RelationMapping::Drifted {
-                    table: Some(no),
-                    name,
-                    statement,
-                });
-            }
-        }
-        let mut generated = Vec::new();
-        if relation.columns.len() != plan.source.copied_columns().count() {
-            generated = self.catalog.generated_columns(relation.oid).await?;
-        }
-        let mut columns = relation.columns.clone();
-        columns.extend(generated.iter().map(GeneratedColumnRow::to_relation_column));
-        let types = self.catalog.column_types(&columns).await?;
-        let digits = self.money_digits;
-        let facts = (&types[..], &generated[..]);
-        let statement = match TupleDecoder::new(no, plan, relation, facts, is_part, digits) {
-            Ok(mut table) => {
-                table.floats = self.catalog.float_columns(&relation.columns).await?;
-                let computed = table.missing_generated(generated);
-                if self.register_generated(no, is_part, computed) {
-                    return Ok(RelationMapping::Table(Box::new(table)));
-                }
-                "its table partitions use different expressions for generated columns".to_owned()
-            }
-            Err(RelationMismatch::Drift(statement)) => statement,
-            Err(RelationMismatch::Unsupported(error)) => {
-                return Ok(RelationMapping::Unsupported(error));
-            }
-        };
-        Ok(RelationMapping::Drifted {
-            table: Some(no),
-            name,
-            statement,
-        })
-    }
-
-    /// Returns the index of the job table among the ancestors `ancestors` that is copied together with
-    /// all its partitions.
-    fn find_planned_root(&self, ancestors: &[RelationName]) -> Option<usize> {
-        let is_flattened = |at: &usize| {
-            let plan = &self.tables[*at];
-            plan.form == CellForm::Canonical && plan.source.member == Some(PartitionRole::Root)
-        };
-        let planned = ancestors
-            .iter()
-            .filter_map(|name| self.table_indexes.get(name));
-        planned.copied().filter(is_flattened).min()
-    }
-
     /// After a long silence, fails if the replication slot is no longer active, the server waits for
     /// an absent standby, or a transaction has stalled.
     async fn check_liveness(&mut self) -> Result<()> {
@@ -650,87 +576,5 @@ impl PgChangeStream {
             return Err(Error::transient(Code::Unreachable, what));
         }
         Ok(())
-    }
-}
-
-impl PgChangeStream {
-    /// Classifies a replicated relation that is neither a job table nor currently a partition of
-    /// one.
-    ///
-    /// The WAL records a relation's name but not its parent. If it held rows of the job before it
-    /// was dropped, renamed or detached, a catalog poll finds that a job table has changed.
-    async fn resolve_unplanned(&mut self, relation: &RelationMessage) -> Result<RelationMapping> {
-        let job_tables = self.job_table_oids.as_ref();
-        if job_tables.is_some_and(|oids| !oids.contains(&relation.oid)) {
-            return self.resolve_other_published_table().await;
-        }
-        let name = format!("{}.{}", relation.schema, relation.name);
-        let dropped = self.is_dropped(relation.oid).await?;
-        if dropped || !self.is_outside_job(&name) {
-            let changed = self.poller.first_changed_table(
-                &mut self.catalog,
-                &self.tables,
-                self.keeps_history,
-            );
-            if let Some((no, name, statement)) = changed.await? {
-                return Ok(RelationMapping::Drifted {
-                    table: Some(no),
-                    name,
-                    statement,
-                });
-            }
-        }
-        // The relation was created and dropped since the last poll, or its table is already
-        // suspended, so its rows can be skipped.
-        if dropped {
-            return Ok(RelationMapping::Skipped);
-        }
-        Ok(RelationMapping::Drifted {
-            table: None,
-            name,
-            statement:
-                "the table is not part of the job; it was created, renamed or attached after \
-                 planning"
-                    .to_owned(),
-        })
-    }
-
-    /// Skips a table that is only in a DBA's publication, unless it may be a former table partition
-    /// of a job table. New tables that match the job's patterns are found in the catalog.
-    async fn resolve_other_published_table(&mut self) -> Result<RelationMapping> {
-        if !self.tables.iter().any(includes_partitions) {
-            return Ok(RelationMapping::Skipped);
-        }
-        let changed = self
-            .poller
-            .first_changed_table(&mut self.catalog, &self.tables, true);
-        Ok(match changed.await? {
-            Some((no, name, statement)) => RelationMapping::Drifted {
-                table: Some(no),
-                name,
-                statement,
-            },
-            None => RelationMapping::Skipped,
-        })
-    }
-
-    /// Returns whether the table is known to be outside the job.
-    fn is_outside_job(&self, name: &str) -> bool {
-        let default = format!("{}.", self.host.schema);
-        let bare = name.strip_prefix(&default).unwrap_or(name);
-        [name, bare]
-            .iter()
-            .any(|name| self.ignored_tables.contains(*name))
-    }
-
-    /// Returns whether the relation has been dropped. Absence from the catalog counts only if the
-    /// current transaction is already visible, because a commit reaches the WAL before other
-    /// sessions see it.
-    async fn is_dropped(&mut self, oid: u32) -> Result<bool> {
-        let snapshot = self.catalog.snapshot_if_absent(oid).await?;
-        match (&self.transaction, snapshot) {
-            (Some(open), Some(snapshot)) => position::snapshot_contains(&open.origin, &snapshot),
-            _ => Ok(false),
-        }
     }
 }

@@ -20,6 +20,8 @@ pub struct PolledCatalogState {
     /// Hash of the leaf partition OIDs of each partitioned table that is copied as one table, keyed
     /// by table number.
     pub partitions: BTreeMap<u32, String>,
+    /// Hash of all table definitions when their metadata changes were last reported, or 0.
+    pub metadata_hash: u64,
 }
 
 /// Returns the position that follows all WAL before `lsn`.
@@ -31,7 +33,7 @@ pub fn lsn_position(lsn: u64) -> Position {
 }
 
 /// Returns the position for `lsn` with the catalog state appended after a tab: `LSN SNAPSHOT
-/// OBJECTS TABLE:PARTITIONS … @SNAPSHOT_LSN`.
+/// OBJECTS TABLE:PARTITIONS … #METADATA @SNAPSHOT_LSN`.
 pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
     let mut position = lsn_position(lsn);
     if !known.snapshot.is_empty() {
@@ -39,6 +41,11 @@ pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
         position.text.push_str(&format!("\t{seen} {objects}"));
         for (table, partitions) in &known.partitions {
             position.text.push_str(&format!(" {table}:{partitions}"));
+        }
+        if known.metadata_hash != 0 {
+            position
+                .text
+                .push_str(&format!(" #{:X}", known.metadata_hash));
         }
         if known.lsn > 0 {
             position.text.push_str(&format!(" @{:X}", known.lsn));
@@ -58,10 +65,15 @@ pub fn parse_catalog_state(text: &str) -> PolledCatalogState {
         let (table, partitions) = word.split_once(':')?;
         Some((table.parse().ok()?, partitions.to_owned()))
     });
-    let lsn = known.rsplit_once(" @");
+    let number = |prefix: char| {
+        known
+            .split(' ')
+            .find_map(|word| parse_hex(word.strip_prefix(prefix)?))
+    };
     PolledCatalogState {
         snapshot: seen,
-        lsn: lsn.and_then(|(_, hex)| parse_hex(hex)).unwrap_or(0),
+        lsn: number('@').unwrap_or(0),
+        metadata_hash: number('#').unwrap_or(0),
         tables_hash: objects,
         partitions: partitions.collect(),
     }
@@ -221,6 +233,24 @@ impl XidSnapshot {
     }
 }
 
+/// Returns whether `snapshot` includes more transactions than `other`, which may be empty.
+pub fn is_later_snapshot(snapshot: &str, other: &str) -> bool {
+    let ended = |text: &str| {
+        let parsed = XidSnapshot::parse(text).ok();
+        parsed.map(|it| it.xmax.saturating_sub(it.in_progress.len() as u64))
+    };
+    ended(snapshot) > ended(other)
+}
+
+/// Returns an SQL expression for the age of the oldest transaction that `snapshot` may exclude, or -1
+/// if it is empty.
+pub fn snapshot_age_sql(snapshot: &str) -> String {
+    match XidSnapshot::parse(snapshot) {
+        Ok(parsed) => format!("age('{}'::xid)", parsed.xmin as u32),
+        Err(_) => "-1".to_owned(),
+    }
+}
+
 /// Returns whether a replicated transaction is visible in `snapshot`. Implements
 /// `CdcSource::is_in`.
 pub fn snapshot_contains(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {
@@ -260,12 +290,13 @@ mod tests {
             snapshot: "730:735:731,733".to_owned(),
             lsn: 0x1_0000_0200,
             tables_hash: "c4".to_owned(),
+            metadata_hash: 0x7b,
             partitions: [(3, "9f".to_owned()), (12, "a0".to_owned())].into(),
         };
         let position = with_catalog_state(0x1_0000_00ff, &known);
         assert_eq!(
             position.text,
-            "1/FF\t730:735:731,733 c4 3:9f 12:a0 @100000200"
+            "1/FF\t730:735:731,733 c4 3:9f 12:a0 #7B @100000200"
         );
         assert_eq!(
             (position.shown(), super::parse_catalog_state(&position.text)),

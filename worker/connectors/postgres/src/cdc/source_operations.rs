@@ -1,6 +1,5 @@
 //! The source-side entry points of CDC: prerequisites, creating and releasing the replication slot,
-//! WAL positions and lag, opening the change stream, and rereading state that logical decoding
-//! omits.
+//! WAL positions and lag, and rereading state that logical decoding omits.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +9,7 @@ use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
 use common::schema::{SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use common::transform::table_schema;
-use connector_base::{
-    CaptureSetupRequest, ChangeStream, Error, HostInfo, Result, Role, SourceTransaction,
-    StreamRequest,
-};
+use connector_base::{CaptureSetupRequest, Error, HostInfo, Result, Role, SourceTransaction};
 
 use super::{
     catalog_lookup, failover_slots, position, prerequisites, slot_and_publication, standby,
@@ -168,13 +164,6 @@ pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<
     }
     // A reader of the slot may have confirmed any later position.
     slot_and_publication::check_slot(&mut session, &identity.slot, u64::MAX).await
-}
-
-pub async fn open_change_stream(
-    host: &PgEndpoint,
-    request: StreamRequest,
-) -> Result<Box<dyn ChangeStream>> {
-    super::open_stream(host, request).await
 }
 
 /// Moves a position back to `lsn` but keeps its catalog snapshot. With an older snapshot, the DDL

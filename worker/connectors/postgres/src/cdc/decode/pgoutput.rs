@@ -27,8 +27,16 @@ pub enum PgOutputMessage<'a> {
     Truncate {
         relations: Vec<u32>,
     },
-    /// A message that Sterna ignores, such as Type or Origin.
+    Type(u32, LoggedType),
+    /// A message that Sterna ignores, such as Origin.
     Other,
+}
+
+/// The name of a user-defined type at this point in the WAL, or for a domain that of its base type.
+#[derive(Debug)]
+pub struct LoggedType {
+    pub is_builtin: bool,
+    pub name: String,
 }
 
 /// The extent of the old row in an update or delete: the replica identity key or the full row.
@@ -120,7 +128,13 @@ pub fn parse(data: &[u8]) -> Result<PgOutputMessage<'_>> {
                 relations: relations?,
             }
         }
-        b'Y' | b'O' | b'M' => PgOutputMessage::Other,
+        b'Y' => {
+            let oid = rest.read_u32()?;
+            let is_builtin = rest.read_cstring()?.is_empty();
+            let name = rest.read_cstring()?;
+            PgOutputMessage::Type(oid, LoggedType { is_builtin, name })
+        }
+        b'O' | b'M' => PgOutputMessage::Other,
         other => return Err(unknown_type("message", other)),
     })
 }

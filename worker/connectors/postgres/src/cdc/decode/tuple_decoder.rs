@@ -22,6 +22,19 @@ pub struct ColumnTypeRow {
     pub r#type: Option<String>,
     /// The name of the base type with domains resolved, if it is a built-in type.
     pub base: Option<String>,
+    /// The type's `typlen` and `typcategory`, or `None` if it has been dropped.
+    pub length: Option<i16>,
+    pub category: Option<char>,
+}
+
+/// The origin of a planned column's values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FieldSource {
+    /// An index in the type list, where omitted generated columns follow the relation's columns.
+    Column(usize),
+    /// The type's index in that list, and the cell, of a column that was added after the rows were
+    /// logged.
+    Backfill(usize, Option<Vec<u8>>),
 }
 
 /// A decoder from one relation's tuples to rows of a planned table.
@@ -43,8 +56,9 @@ pub struct TupleDecoder {
 #[derive(Debug)]
 struct DecodedColumn {
     name: String,
-    /// The column's index in the tuple, or `None` for a generated column that the stream omits; see
-    /// [`GeneratedColumns`].
+    source: FieldSource,
+    /// The column's index in the tuple, or `None` for a backfill and for a generated column that the
+    /// stream omits; see [`GeneratedColumns`].
     tuple_index: Option<usize>,
     conversion: TextConversion,
     /// The length n of a `bit(n)` column.
@@ -52,36 +66,21 @@ struct DecodedColumn {
     is_identity: bool,
 }
 
-/// The reason why a relation cannot be decoded as its planned table.
-#[derive(Debug)]
-pub enum RelationMismatch {
-    /// The columns differ from the plan. Contains a description of the current columns.
-    Drift(String),
-    Unsupported(Error),
-}
-
 impl TupleDecoder {
-    /// Checks a relation against its plan and builds the decoder. The type list has one entry per
-    /// relation column, followed by one per generated column.
+    /// Builds the decoder from the source of each copied column. The type list has one entry per
+    /// relation column, followed by those of the columns that the relation omits.
     pub fn new(
         no: TableNo,
         plan: &TablePlan,
         relation: &RelationMessage,
-        (types, generated): (&[ColumnTypeRow], &[GeneratedColumnRow]),
+        (types, sources): (&[ColumnTypeRow], Vec<FieldSource>),
         is_partition: bool,
         money_digits: u8,
-    ) -> std::result::Result<TupleDecoder, RelationMismatch> {
-        let planned: Vec<&Column> = plan.source.copied_columns().collect();
-        let native = |at: usize| types.get(at).and_then(|facts| facts.r#type.as_deref());
-        let Some(indexes) = match_columns(&planned, relation, (types, generated), is_partition)
-        else {
-            let columns = relation.columns.iter().enumerate();
-            let columns = columns.map(|(at, column)| (&*column.name, native(at).unwrap_or("?")));
-            return Err(RelationMismatch::Drift(describe_columns(columns)));
-        };
+    ) -> Result<TupleDecoder> {
         let name = plan.source.full_name();
-        let mut fields = Vec::with_capacity(planned.len());
-        for (column, at) in planned.into_iter().zip(indexes) {
+        let mut fields = Vec::with_capacity(sources.len());
+        for (column, source) in plan.source.copied_columns().zip(sources) {
+            let (FieldSource::Column(at) | FieldSource::Backfill(at, _)) = source;
             let base = types.get(at).and_then(|facts| facts.base.as_deref());
             let canonical = &column.canonical;
             let render = pgoutput_text_conversion::select_conversion(
@@ -93,10 +92,11 @@ impl TupleDecoder {
             );
             let render = render.map_err(|reason| {
                 let what = format!("{name}.{}: CDC does not support {reason}", column.name);
-                RelationMismatch::Unsupported(Error::permanent(Code::LogUnusable, what))
+                Error::permanent(Code::LogUnusable, what)
             })?;
             fields.push(DecodedColumn {
                 name: column.name.clone(),
+                source,
                 tuple_index: relation.columns.get(at).map(|_| at),
                 conversion: render,
                 width: column_codec::bit_width(&column.native_type),
@@ -183,7 +183,10 @@ impl TupleDecoder {
         }
         for (at, field) in (0u32..).zip(&self.fields) {
             let Some(from) = field.tuple_index else {
-                rows.push_null();
+                match &field.source {
+                    FieldSource::Backfill(_, Some(cell)) => rows.push(cell),
+                    _ => rows.push_null(),
+                }
                 continue;
             };
             match new.value(from) {
@@ -260,12 +263,13 @@ impl TupleDecoder {
 
 /// Returns the index of each planned column in the type list, where omitted generated columns
 /// follow the relation's columns. Returns `None` if the relation does not match the plan.
-fn match_columns(
-    planned: &[&Column],
+pub fn match_columns(
+    plan: &TablePlan,
     relation: &RelationMessage,
     (types, generated): (&[ColumnTypeRow], &[GeneratedColumnRow]),
     is_partition: bool,
 ) -> Option<Vec<usize>> {
+    let planned: Vec<&Column> = plan.source.copied_columns().collect();
     let computed = |name: &str| generated.iter().position(|computed| computed.name == name);
     let is_planned = |name: &str| planned.iter().any(|column| column.name == name);
     // Newer servers can publish generated columns. Those that are not copied are ignored, because
@@ -273,7 +277,7 @@ fn match_columns(
     let is_read = |name: &str| is_planned(name) || computed(name).is_none();
     let mut indexes = Vec::with_capacity(planned.len());
     let mut last = None;
-    for column in planned {
+    for column in &planned {
         let mut logged = relation.columns.iter();
         let logged = logged.position(|found| found.name == column.name);
         // A table partition can have a different column order than its root.

@@ -1,23 +1,38 @@
 //! Builds the schema poll query: one statement that covers all job tables and returns those that
 //! may have changed.
 
+use common::base::id::TableNo;
 use common::plan::TablePlan;
 
 use super::includes_partitions;
+use crate::catalog::table_queries::partition_tree_sql;
 use crate::cdc::decode::tuple_decoder::source_key;
 use crate::cdc::external_publication::ExternalPublication;
-use crate::cdc::position::PolledCatalogState;
+use crate::cdc::position::{is_later_snapshot, snapshot_age_sql};
+use crate::cdc::schema_history::TableVersion;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgEndpoint;
 use crate::connection::version::{Feature, ServerVersion};
 
 /// Returns an SQL condition that holds if a catalog row written by `xid` is newer than the previous
-/// poll. The cheap `age` test comes first and excludes most rows. The 32-bit ID is then widened to
-/// the 64 bits that snapshots use.
+/// poll and the history of table `t`. The cheap `age` test comes first and excludes most rows. The
+/// 32-bit ID is then widened to the 64 bits that snapshots use.
 fn new(xid: &str) -> String {
     format!(
-        "(age({xid}) BETWEEN 0 AND w.age AND NOT pg_visible_in_snapshot((w.next - ((w.next - \
-         {xid}::text::int8) & 4294967295))::text::xid8, w.seen))"
+        "(age({xid}) BETWEEN 0 AND t.age AND NOT pg_visible_in_snapshot((t.next - ((t.next - \
+         {xid}::text::int8) & 4294967295))::text::xid8, t.seen))"
+    )
+}
+
+/// Returns an SQL condition that holds if relation `c` of table `t` may have a new file. A rewrite also
+/// updates the entries of its indexes and its TOAST table.
+fn has_new_file() -> String {
+    format!(
+        "(c.relkind = 'r' AND c.relfilenode <> c.oid AND {} AND c.relfilenode <> ALL (t.files) AND \
+         (SELECT count(*) = 0 FROM pg_class x WHERE x.oid = ANY (c.reltoastrelid || ARRAY(SELECT \
+         i.indexrelid FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid)) AND NOT {}))",
+        new("c.xmin"),
+        new("x.xmin")
     )
 }
 
@@ -35,15 +50,21 @@ fn for_published_relations(version: ServerVersion, condition: impl Fn(&str) -> S
 
 /// Returns an SQL condition that holds if table `t` is in the job's own publication.
 pub fn in_own_publication(name: &str, version: ServerVersion) -> String {
-    let is_listed = for_published_relations(version, |oid| {
+    let lists = |oid: &str| {
         format!(
             "EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid \
              WHERE r.prrelid = {oid} AND p.pubname = {})",
             quote_literal(name)
         )
-    });
+    };
+    let is_listed = for_published_relations(version, lists);
     // A partitioned table need not be published if its partitions are separate job tables.
-    format!("coalesce(t.relkind = 'p' AND NOT t.whole, false) OR {is_listed}")
+    format!(
+        "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR {is_listed} OR (SELECT count(*) > 0 FROM \
+         pg_inherits i WHERE t.relispartition AND i.inhrelid = t.oid AND NOT {} AND {})",
+        new("i.xmin"),
+        lists("ANY (ARRAY(SELECT relid::oid FROM pg_partition_ancestors(t.oid)))")
+    )
 }
 
 /// Returns an SQL condition that holds if a DBA's publication has delivered all changes of table `t`
@@ -52,7 +73,7 @@ pub fn in_external_publication(
     publication: ExternalPublication<'_>,
     version: ServerVersion,
 ) -> String {
-    let is_old = |xid: &str| format!("NOT (SELECT {} FROM w)", new(xid));
+    let is_old = |xid: &str| format!("NOT {}", new(xid));
     format!(
         "coalesce(t.relkind = 'p' AND NOT t.whole, false) OR ({} AND t.no NOT IN (SELECT h.no FROM h \
          WHERE h.relkind = 'r' AND h.oid IN ({})))",
@@ -75,95 +96,167 @@ pub fn rewritten_relations() -> String {
          h.oid::regclass::text END, CASE WHEN (SELECT max(x.reltuples) FROM pg_index i JOIN pg_class x \
          ON x.oid = i.indexrelid WHERE i.indrelid = h.oid AND i.indisvalid AND i.indisunique AND \
          i.indpred IS NULL) <= 0 THEN h.changed_by::text::int8 END)) \
-         AS names FROM w, h JOIN pg_class c ON c.oid = h.oid WHERE \
-         h.relkind = 'r' AND h.relfilenode <> h.oid AND {} AND NOT EXISTS (SELECT FROM \
+         AS names FROM t JOIN h ON h.no = t.no JOIN pg_class c ON c.oid = h.oid WHERE \
+         h.has_new_file AND NOT EXISTS (SELECT FROM \
          pg_publication_rel p WHERE p.prrelid = h.oid AND NOT {}) AND NOT EXISTS (SELECT FROM \
          pg_class x WHERE x.oid = ANY (c.reltoastrelid || ARRAY(SELECT i.indexrelid FROM pg_index i \
-         WHERE i.indrelid = h.oid AND i.indisvalid)) AND (x.relfilenode::int8 = \
-         h.relfilenode::int8 + 1 OR NOT {})) GROUP BY h.no) r) -> t.no::text",
-        new("h.changed_by"),
-        new("p.xmin"),
-        new("x.xmin")
+         WHERE i.indrelid = h.oid AND i.indisvalid)) AND x.relfilenode::int8 = \
+         h.relfilenode::int8 + 1) GROUP BY h.no) r) -> t.no::text",
+        new("p.xmin")
     )
 }
 
-/// Returns the poll query. Even without tables it takes a snapshot, so that a table created now and
-/// added to the job later does not appear new to the next poll. `published` is the condition that
-/// table `t` is published, and `rewrites` is [`rewritten_relations`] or NULL.
-pub fn poll_query<'a>(
-    host: &PgEndpoint,
-    plans: impl Iterator<Item = (u32, &'a TablePlan)>,
-    known: &PolledCatalogState,
+/// Returns the poll query for a list of [`planned_row`]s and the previous poll's `snapshot`. Even
+/// without tables it takes a snapshot, so that a table created now and added to the job later does not
+/// appear new to the next poll. `published` is the condition that table `t` is published, and
+/// `rewrites` is [`rewritten_relations`] or NULL. With `all`, it also describes unchanged tables.
+pub fn poll_query(
+    list: &[String],
+    snapshot: &str,
     (published, rewrites): (&str, &str),
+    all: bool,
     version: ServerVersion,
 ) -> String {
-    let list: Vec<String> = plans
-        .map(|(no, plan)| planned_row(host, no, plan))
-        .collect();
     if list.is_empty() {
-        return "SELECT pg_current_snapshot()::text AS seen, '' AS objects, '[]'::json AS tables"
+        return "SELECT pg_current_snapshot()::text AS seen, '' AS objects, 0 AS metadata, '[]'::json AS tables"
             .to_owned();
     }
-    let oldest = known.snapshot.split(':').next().unwrap_or_default();
-    let oldest = oldest.parse().map(|xid: u64| xid & 0xffff_ffff);
     // On the first poll, no row counts as new, but all columns are compared with the plan.
-    let (age, seen, all) = match oldest {
-        Ok(xid) => (format!("age('{xid}'::xid)"), known.snapshot.as_str(), false),
-        Err(_) => ("-1".to_owned(), "3:3:", true),
-    };
-    let seen = quote_literal(seen);
-    let (tables, columns, types, partitions) = (
+    let all = all || snapshot.is_empty();
+    let age = snapshot_age_sql(snapshot);
+    let seen = quote_literal(if snapshot.is_empty() {
+        "3:3:"
+    } else {
+        snapshot
+    });
+    let ctes = [
         tables_cte(),
         changed_columns_cte(),
         changed_types_cte(),
         partitions_cte(),
-    );
-    let has_key = key_condition();
+    ]
+    .join(", ");
+    let (has_key, missing) = (key_condition(), missing_values());
     let (files, may_have_new_file) = file_tracking_sql(version);
     format!(
         "WITH RECURSIVE w AS MATERIALIZED (SELECT {age} AS age, {seen}::pg_snapshot AS seen, \
-         pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole, key, is_primary) AS \
-         (VALUES {}), {tables}, {columns}, {types}, {partitions} SELECT pg_current_snapshot()::text AS \
+         pg_snapshot_xmax(pg_current_snapshot())::text::int8 AS next), v(no, schema, name, whole, key, \
+         is_primary, oid, key_numbers, files, hash, age, seen) AS (VALUES {}), {ctes}, {METADATA_CTE} \
+         SELECT pg_current_snapshot()::text AS \
          seen, (SELECT left(md5(string_agg(concat(t.no, ':', t.oid), ',' ORDER BY t.no)), 16) FROM t){files} AS \
-         objects, (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
-         coalesce(t.touched, false) AS is_touched, coalesce(t.renamed, false) AS is_renamed, coalesce(t.made, false) AS is_made, \
-         coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, a.made_again, \
+         objects, (SELECT coalesce(abs(sum(m.hash)), 0) FROM m) AS metadata, \
+         (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
+         coalesce(t.touched, false) AS is_touched, t.renamed AS is_renamed, t.made AS is_made, \
+         coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, \
          {may_have_new_file} AS may_have_new_file, {rewrites} AS rewrites, \
          t.no IN (SELECT h.no FROM h WHERE h.relkind = 'r' AND h.relpersistence <> 'p') AS is_unlogged, \
-         {has_key} AS has_key, a.rewritten, CASE WHEN {all} OR a.no IS NOT NULL THEN (SELECT \
-         coalesce(json_agg(json_build_array(b.attname, format_type(b.atttypid, b.atttypmod), b.attgenerated <> \
-         '') ORDER BY b.attnum), '[]') FROM pg_attribute b WHERE b.attrelid = t.oid AND b.attnum > 0 AND NOT \
-         b.attisdropped) END AS columns, y.types, l.before, l.now, l.came FROM t \
-         LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no) o WHERE {all} \
-         OR NOT o.found OR o.is_touched OR NOT o.is_published OR o.columns IS NOT NULL OR o.types IS NOT \
+         {has_key} AS has_key, coalesce(a.rewritten, false) AS rewritten, CASE WHEN a.no IS NOT NULL THEN \
+         {missing} END AS altered_columns, CASE WHEN t.oid IS NOT NULL AND ({all} OR a.no IS NOT NULL OR \
+         m.hash <> t.hash) THEN {TABLE_VERSION} END AS version, y.types, l.before, l.now, l.came FROM t \
+         LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no \
+         LEFT JOIN m ON m.no = t.no OFFSET 0) o WHERE \
+         NOT o.found OR o.is_touched OR NOT o.is_published OR o.version IS NOT NULL OR o.types IS NOT \
          NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged OR o.rewrites IS NOT NULL) AS tables",
         list.join(", ")
+    )
+}
+
+/// The CTE `m`: each table's definition hash, the relations that store its rows, and its types.
+const METADATA_CTE: &str = "m AS (SELECT no, coalesce(sum(hashtext(entry)), 0) AS hash, array_agg(relation) \
+    FILTER (WHERE relation IS NOT NULL) AS relations, array_agg(type) FILTER (WHERE type IS NOT NULL) \
+    AS types FROM (SELECT h.no, NULL::text AS entry, h.oid AS relation, NULL::oid AS type FROM h \
+    UNION ALL SELECT u.no, concat(format_type(u.oid, NULL), (SELECT sum(hashtext(e.xmin::text)) FROM \
+    pg_enum e WHERE e.enumtypid = u.oid)), NULL, u.oid FROM u \
+    UNION ALL SELECT t.no, concat_ws(' ', t.oid, t.nspname, t.relname, \
+    (SELECT sum(hashtext(b.xmin::text)) FROM pg_attribute b WHERE b.attrelid = t.oid AND b.attnum > 0), \
+    (SELECT sum(d.oid::int8) FROM pg_attrdef d WHERE d.adrelid = t.oid), \
+    (SELECT sum(hashtext(i.xmin::text)) FROM pg_inherits i WHERE i.inhrelid = t.oid), \
+    (SELECT sum(hashtext(concat(i.indexrelid, i.indexrelid::regclass))) FROM pg_index i WHERE \
+    i.indrelid = t.oid AND i.indisvalid), \
+    (SELECT sum(hashtext((SELECT concat(s, s.seqrelid::regclass) FROM pg_sequence s WHERE s.seqrelid = \
+    d.objid))) FROM pg_depend d WHERE d.refclassid = 'pg_class'::regclass AND d.refobjid = t.oid AND \
+    d.classid = 'pg_class'::regclass)), NULL, NULL FROM t \
+    UNION ALL SELECT t.no, k.xmin::text, NULL, NULL FROM t JOIN pg_constraint k ON k.conrelid = t.oid \
+    AND k.contype <> 't') entries GROUP BY no)";
+
+/// SQL expression for the [`TableVersion`] of table `t`.
+const TABLE_VERSION: &str = "json_build_object('oid', t.oid::int8, 'schema', t.nspname, 'name', t.relname, \
+    'definition_hash', m.hash, 'partitions_hash', l.now, \
+    'attributes', ARRAY(SELECT json_build_array(b.attnum, b.attname, b.xmin::text::int8, b.attisdropped, \
+    b.attgenerated <> '', format_type(b.atttypid, b.atttypmod), b.atttypid::int8, b.atttypmod, b.attlen, \
+    (SELECT p.typcategory FROM pg_type p WHERE p.oid = b.atttypid)) FROM pg_attribute b WHERE \
+    b.attrelid = t.oid AND b.attnum > 0 ORDER BY b.attnum), \
+    'files', ARRAY(SELECT c.relfilenode::int8 FROM pg_class c WHERE c.relfilenode <> 0 AND c.oid = ANY \
+    (m.relations || ARRAY(SELECT unnest(ARRAY(SELECT i.indexrelid FROM pg_index i WHERE i.indrelid = r.oid \
+    AND i.indisunique AND i.indisvalid)) FROM unnest(m.relations) r(oid))) ORDER BY 1), \
+    'enum_values', (SELECT coalesce(json_object_agg(e.oid, e.enumlabel), '{}') FROM pg_enum e WHERE \
+    e.enumtypid = ANY (m.types)), \
+    'has_reordered_partition', t.whole AND (SELECT count(DISTINCT ARRAY(SELECT b.attname FROM pg_attribute \
+    b WHERE b.attrelid = r.oid AND b.attnum > 0 AND NOT b.attisdropped ORDER BY b.attnum)) > 1 FROM \
+    unnest(m.relations) r(oid)))";
+
+/// Returns an SQL expression that maps the number of each altered column of table `t` to its distinct
+/// values in the rows that were stored before it was added, or to NULL if rewrites have erased them. A
+/// new table partition without such a value may be younger than the column.
+fn missing_values() -> String {
+    format!(
+        "(SELECT json_object_agg(b.attnum, (SELECT coalesce(json_agg(DISTINCT s.value) FILTER (WHERE \
+         s.value IS NOT NULL OR NOT (s.erased OR s.came)), CASE WHEN bool_or(s.erased) IS NOT TRUE THEN \
+         '[null]'::json END) FROM (SELECT CASE WHEN e.atthasmissing THEN convert_to(array_to_string(\
+         e.attmissingval, ''), pg_client_encoding())::text END AS value, {} AS erased, c.oid <> t.oid AND \
+         (SELECT count(*) > 0 FROM pg_inherits i WHERE i.inhrelid = c.oid AND {}) AS came FROM pg_class c \
+         JOIN pg_attribute e ON e.attrelid = c.oid AND e.attname = b.attname WHERE c.relkind = 'r' AND \
+         c.oid = ANY (t.oid || ARRAY(SELECT p.relid FROM {} p))) s)) FROM pg_attribute b WHERE \
+         b.attrelid = t.oid AND b.attnum > 0 AND {})",
+        has_new_file(),
+        new("i.xmin"),
+        partition_tree_sql("t.oid"),
+        new("b.xmin")
     )
 }
 
 /// If the server does not publish TRUNCATE, returns SQL that appends a hash of the tables' files to
 /// that of their OIDs, and a condition that holds if table `t` may account for a change of that hash.
 /// One hash for all tables keeps positions short.
-fn file_tracking_sql(version: ServerVersion) -> (&'static str, String) {
+fn file_tracking_sql(version: ServerVersion) -> (&'static str, &'static str) {
     if version.has(Feature::PublishedTruncate) {
-        return ("", "false".to_owned());
+        return ("", "false");
     }
     let hash = " || (SELECT left(md5(concat(array_agg(relfilenode ORDER BY oid))), 16) FROM h)";
-    (
-        hash,
-        format!(
-            "t.no IN (SELECT h.no FROM w, h WHERE h.relkind = 'r' AND h.relfilenode <> h.oid AND {})",
-            new("h.changed_by")
-        ),
-    )
+    (hash, "t.no IN (SELECT h.no FROM h WHERE h.has_new_file)")
 }
 
-/// Returns a table's row in the CTE `v`.
-fn planned_row(host: &PgEndpoint, no: u32, plan: &TablePlan) -> String {
+/// Returns a table's row in the CTE `v`. `known` is its planned version, and `snapshot` is the previous
+/// poll's.
+pub fn planned_row(
+    host: &PgEndpoint,
+    no: TableNo,
+    plan: &TablePlan,
+    known: Option<&TableVersion>,
+    snapshot: &str,
+) -> String {
     let key = source_key(plan);
     let columns: Vec<String> = key.iter().map(|name| quote_literal(name)).collect();
+    let identity = known.map_or("NULL, NULL, '{}', NULL".to_owned(), |known| {
+        let numbers = key.iter().filter_map(|name| known.column_named(name));
+        let numbers = Vec::from_iter(numbers.map(|it| it.number.to_string())).join(",");
+        let files = Vec::from_iter(known.files.iter().map(u32::to_string)).join(",");
+        format!(
+            "{}, '{{{numbers}}}', '{{{files}}}', {}",
+            known.oid, known.definition_hash
+        )
+    });
+    let since = match known.filter(|it| is_later_snapshot(&it.snapshot, snapshot)) {
+        Some(known) => format!(
+            "{}, {}",
+            snapshot_age_sql(&known.snapshot),
+            quote_literal(&known.snapshot)
+        ),
+        None => "NULL, NULL".to_owned(),
+    };
     format!(
-        "({no}, {}, {}, {}, ARRAY[{}]::name[], {})",
+        "({}, {}, {}, {}, ARRAY[{}]::name[], {}, {identity}, {since})",
+        no.0,
         quote_literal(host.schema_of(plan.source.schema.as_deref())),
         quote_literal(&plan.source.name),
         includes_partitions(plan),
@@ -178,51 +271,63 @@ fn key_condition() -> String {
     format!(
         "(cardinality(t.key) = 0 OR {} OR (t.whole AND NOT EXISTS (SELECT FROM h WHERE h.no = t.no AND \
          h.relkind = 'r' AND NOT {})))",
-        has_key_sql("t.oid", "false"),
+        has_key_sql("t.oid", "(t.relkind = 'p' AND NOT t.whole)"),
         has_key_sql("h.oid", "h.came")
     )
 }
 
 /// Returns an SQL condition that holds if `relation` has a unique index on the key of table `t`.
-/// `is_new` is the condition that the relation was attached since the previous poll.
+/// `is_new` is the condition that the relation had none of the job's rows at the previous poll.
 ///
 /// A constraint created since the previous poll does not count, because rows may have shared a key
 /// before that. Its age is that of its column dependencies, which REINDEX and renaming preserve.
+/// Widening a column creates the constraint again, but keeps the file of its index.
 fn has_key_sql(relation: &str, is_new: &str) -> String {
     format!(
         "(SELECT count(*) > 0 FROM pg_index i WHERE i.indrelid = {relation} AND \
          (i.indisprimary OR NOT t.is_primary) AND (i.indisunique OR i.indisexclusion) AND \
          (i.indisvalid OR t.relkind = 'p') AND i.indpred IS NULL AND t.key = ARRAY(SELECT (SELECT \
          b.attname FROM pg_attribute b WHERE b.attrelid = i.indrelid AND b.attnum = k AND b.attnotnull) \
-         FROM unnest(i.indkey[0:i.indnkeyatts - 1]) k) AND (SELECT count(*) = 0 FROM w, pg_depend x \
+         FROM unnest(i.indkey[0:i.indnkeyatts - 1]) k) AND (SELECT count(*) = 0 FROM pg_depend x \
          JOIN pg_depend d ON d.classid = x.refclassid AND d.objid = x.refobjid WHERE x.classid = \
          'pg_class'::regclass AND x.objid = i.indexrelid AND x.deptype = 'i' AND d.refobjsubid > 0 \
-         AND NOT {is_new} AND {}))",
+         AND NOT {is_new} AND {} AND (SELECT c.relfilenode FROM pg_class c WHERE c.oid = i.indexrelid) \
+         <> ALL (t.files)))",
         new("d.xmin")
     )
 }
 
 /// Returns the CTEs `t`, the job's tables, and `h`, the relations that store their rows, with the
 /// transaction and command that attached each new partition.
+///
+/// A job table is the table that has its name. Otherwise it is the table that has its OID, unless that
+/// one has taken the name of another job table.
 fn tables_cte() -> String {
     format!(
-        "t AS MATERIALIZED (SELECT v.no, v.whole, v.key, v.is_primary, c.oid, c.relkind, c.relispartition, {} AS touched, \
-         EXISTS (SELECT FROM pg_attribute a WHERE a.attrelid = c.oid AND a.attnum = -1 AND {}) AS made, \
-         EXISTS (SELECT FROM pg_type y WHERE y.oid = c.reltype AND {}) AS renamed \
-         FROM w CROSS JOIN v LEFT JOIN (pg_namespace n JOIN pg_class c ON c.relnamespace = n.oid AND \
-         c.relkind IN ('r', 'p')) ON n.nspname = v.schema AND c.relname = v.name), f(no, oid, came, xid, \
+        "q AS MATERIALIZED (SELECT v.no, v.whole, v.key, v.is_primary, v.oid::int8::oid AS known, \
+         v.key_numbers::int2[], v.files::oid[], v.hash::int8, coalesce(v.age::int4, w.age) AS age, \
+         coalesce(v.seen::pg_snapshot, w.seen) AS seen, w.next, c.oid AS named FROM w CROSS JOIN v LEFT JOIN \
+         (pg_namespace n JOIN pg_class c ON c.relnamespace = n.oid AND c.relkind IN ('r', 'p')) ON \
+         n.nspname = v.schema AND c.relname = v.name), t AS MATERIALIZED (SELECT t.no, t.whole, \
+         CASE WHEN c.oid = t.known THEN ARRAY(SELECT (SELECT b.attname FROM pg_attribute b WHERE \
+         b.attrelid = c.oid AND b.attnum = k) FROM unnest(t.key_numbers) k) ELSE t.key END AS key, \
+         t.is_primary, t.files, t.hash, t.age, t.seen, t.next, c.oid, n.nspname, c.relname, c.relkind, \
+         c.relispartition, {} AS touched, coalesce(c.oid <> t.known, EXISTS (SELECT FROM pg_attribute a \
+         WHERE a.attrelid = c.oid AND a.attnum = -1 AND {})) AS made, t.known IS NULL AND EXISTS (SELECT \
+         FROM pg_type y WHERE y.oid = c.reltype AND {}) AS renamed FROM q t LEFT JOIN pg_class c ON c.oid = \
+         coalesce(t.named, CASE WHEN t.known NOT IN (SELECT named FROM q WHERE named IS NOT NULL) THEN \
+         t.known END) LEFT JOIN pg_namespace n ON n.oid = c.relnamespace), f(no, oid, came, xid, \
          command) AS (SELECT no, oid, false, NULL::xid, NULL::int8 FROM t WHERE oid IS NOT NULL UNION \
          ALL SELECT f.no, i.inhrelid, f.came OR {}, CASE WHEN f.came THEN f.xid ELSE i.xmin END, CASE \
-         WHEN f.came THEN f.command ELSE i.cmin::text::int8 END FROM w, f JOIN t ON t.no = f.no AND \
+         WHEN f.came THEN f.command ELSE i.cmin::text::int8 END FROM f JOIN t ON t.no = f.no AND \
          t.whole JOIN pg_inherits i ON i.inhparent = f.oid), h AS MATERIALIZED (SELECT f.*, c.relkind, \
-         c.relpersistence, c.relfilenode, c.xmin AS changed_by, {} \
-         AND age(c.relfrozenxid) BETWEEN 0 AND w.age AS rewritten FROM w, f JOIN pg_class c ON c.oid = \
-         f.oid)",
+         c.relpersistence, c.relfilenode, c.xmin AS changed_by, {} AS has_new_file FROM f JOIN t ON \
+         t.no = f.no JOIN pg_class c ON c.oid = f.oid)",
         new("c.xmin"),
         new("a.xmin"),
         new("y.xmin"),
         new("i.xmin"),
-        new("c.xmin")
+        has_new_file()
     )
 }
 
@@ -231,12 +336,10 @@ fn tables_cte() -> String {
 /// the default itself, which distinguishes the cases.
 fn changed_columns_cte() -> String {
     format!(
-        "a AS (SELECT no, bool_or(made_again) AS made_again, bool_or(rewritten) AS rewritten FROM (SELECT \
-         h.no, max(a.attnum) FILTER (WHERE NOT a.attisdropped) > min(a.attnum) FILTER (WHERE \
-         a.attisdropped) AS made_again, bool_or(h.rewritten AND NOT EXISTS (SELECT FROM pg_attrdef d \
-         WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum AND NOT {})) AS rewritten FROM w, h JOIN \
-         pg_attribute a ON a.attrelid = h.oid AND a.attnum > 0 WHERE NOT h.came AND {} GROUP BY h.no, \
-         h.oid) r GROUP BY no)",
+        "a AS (SELECT h.no, bool_or(r.rewritten) AS rewritten FROM t JOIN h ON h.no = t.no, LATERAL (SELECT \
+         bool_or(h.has_new_file AND NOT EXISTS (SELECT FROM pg_attrdef d WHERE d.adrelid = a.attrelid AND \
+         d.adnum = a.attnum AND NOT {})) AS rewritten FROM pg_attribute a WHERE a.attrelid = h.oid AND \
+         a.attnum > 0 AND {}) r WHERE NOT h.came AND r.rewritten IS NOT NULL GROUP BY h.no)",
         new("d.xmin"),
         new("a.xmin")
     )
@@ -253,7 +356,8 @@ fn changed_types_cte() -> String {
          x.oid >= 16384), y AS (SELECT u.no, json_agg(json_build_object('name', format_type(u.oid, NULL), \
          'labels', (SELECT array_agg(e.enumlabel::text ORDER BY e.enumsortorder) FROM pg_enum e WHERE \
          e.enumtypid = u.oid), 'is_renamed', EXISTS (SELECT FROM pg_enum e JOIN pg_enum o ON o.enumtypid = \
-         e.enumtypid AND o.oid > e.oid WHERE e.enumtypid = u.oid AND {} AND NOT {}))) AS types FROM w, u WHERE EXISTS (SELECT FROM pg_enum e WHERE e.enumtypid \
+         e.enumtypid AND o.oid > e.oid WHERE e.enumtypid = u.oid AND {} AND NOT {}))) AS types FROM t JOIN u ON \
+         u.no = t.no WHERE EXISTS (SELECT FROM pg_enum e WHERE e.enumtypid \
          = u.oid AND {}) OR EXISTS (SELECT FROM pg_type p JOIN pg_attribute b ON b.attrelid = p.typrelid \
          AND b.attnum > 0 WHERE p.oid = u.oid AND {}) GROUP BY u.no)",
         new("e.xmin"),

@@ -91,6 +91,8 @@ const BEFORE_11: &[Rule] = &[
         "(CASE WHEN {q}proisagg THEN 'a' WHEN {q}proiswindow THEN 'w' ELSE 'f' END)",
     ),
     ("indnkeyatts", "{q}indnatts"),
+    ("atthasmissing", "false"),
+    ("attmissingval", "NULL::text[]"),
     ("conparentid", "0::oid"),
     ("aggfinalmodify", "'r'::\"char\""),
     // Schema polling detects TRUNCATE instead.
