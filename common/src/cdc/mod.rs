@@ -292,6 +292,8 @@ impl FollowProgress {
     /// Returns whether the target is transactionally consistent and its lag is at most
     /// `FOLLOW_IN_SYNC_MS`.
     pub fn is_in_sync(&self) -> bool {
-        self.caught_up && self.lag().is_some_and(|ms| ms <= FOLLOW_IN_SYNC_MS)
+        self.caught_up
+            && self.awaited_ddl().is_none()
+            && self.lag().is_some_and(|ms| ms <= FOLLOW_IN_SYNC_MS)
     }
 }

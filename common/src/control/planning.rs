@@ -151,7 +151,13 @@ impl PlanningInput {
             return plan_assessment(catalog, &self.spec, seed, self.slots);
         }
         if !self.spec.purpose.is_migration() {
-            let mut plan = plan_verification(catalog, &self.spec, seed, self.slots)?;
+            let spec = self.followed.as_ref().map(|it| {
+                let mut spec = it.with_current_names(&self.spec);
+                it.omit_unlike_columns(&mut spec);
+                plan::with_applicable_rules(&spec, &catalog)
+            });
+            let spec = spec.as_ref().unwrap_or(&self.spec);
+            let mut plan = plan_verification(catalog, spec, seed, self.slots)?;
             if let Some(followed) = &self.followed {
                 plan.skip_deferred_tables(followed);
             }

@@ -101,6 +101,7 @@ fn is_advancing(
     let is_retrying = after.warning.is_some() && after.warning != after.log.warning();
     let has_read = before.read != after.read || before.position != after.position;
     after.applied.transactions > before.applied.transactions
+        || after.awaited_ddl().is_some()
         || (after.is_in_sync() && (is_new_work || age_ms > FOLLOW_IN_SYNC_MS))
         || (is_new_work && !is_retrying && (has_read || has_moved_rows))
 }

@@ -110,7 +110,7 @@ pub fn trigger_condition(predicate: &RowPredicate, event: &str) -> String {
     }
 }
 
-pub(super) fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
+pub(crate) fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
     match side {
         Side::Source => &table.source,
         Side::Target => &table.target,

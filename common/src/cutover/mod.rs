@@ -12,6 +12,7 @@ pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;
 pub mod target_only_columns;
+pub mod translated_schema;
 
 use std::collections::BTreeSet;
 use std::fmt;

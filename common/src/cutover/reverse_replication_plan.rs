@@ -215,7 +215,7 @@ pub fn replication_job_spec(
         has_added_tables: false,
         cutover: CutoverOptions::default(),
         reverse: Some(reverse),
-        ..spec.clone()
+        ..plan.with_current_names(spec)
     };
     match (to_source, stream.mirrors_schema() && is_plain(spec)) {
         (true, true) => stream.exchange_ends(),
@@ -224,19 +224,24 @@ pub fn replication_job_spec(
         (false, false) => restrict_spec(&mut stream, plan, &tables),
     }
     if stream.mirrors_schema() {
-        stream.include.clone_from(&spec.include);
-        stream.exclude.clone_from(&spec.exclude);
-        if to_source {
-            stream.cutover.stop = spec.cutover.stop.clone();
-        }
-        if to_source && !spec.include.is_empty() {
+        replicate_ddl(&mut stream, spec);
+    }
+    stream
+}
+
+/// Lets `stream`, which replicates a fixed list of tables for job `main`, apply schema changes.
+pub(crate) fn replicate_ddl(stream: &mut JobSpec, main: &JobSpec) {
+    stream.include.clone_from(&main.include);
+    stream.exclude.clone_from(&main.exclude);
+    if stream.reverse.iter().any(|it| it.feeds.is_source()) {
+        stream.cutover.stop = main.cutover.stop.clone();
+        if !main.include.is_empty() {
             let renamed = stream.rules.iter().map(|rule| exact_pattern(&rule.table));
             stream.include.extend(renamed);
         }
-        // Applications do not notice when reverse replication stops, so it never waits for the user.
-        (stream.drift, stream.set_replica_identity) = (DriftMode::Apply, true);
     }
-    stream
+    // Applications do not notice when reverse replication stops, so it never waits for the user.
+    (stream.drift, stream.set_replica_identity) = (DriftMode::Apply, true);
 }
 
 /// Limits a job in the original direction to `tables`, which exist on both sides.

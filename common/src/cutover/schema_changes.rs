@@ -45,7 +45,7 @@ pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobS
     let keys = &plan.target.engine.facts().keys;
     let can = change.kind == "index" || (change.kind == "foreign_key" && !keys.in_definition);
     let is_replicated = spec.drift == DriftMode::Apply
-        && (spec.makes_tables() || spec.mirrors_schema())
+        && (spec.makes_tables() || spec.reverses_ddl())
         && (change.kind == "index" || (change.kind == "default" && !keys.in_definition));
     let is_key =
         (is_replicated || (can && change.found.is_none())) && manages_target_keys(plan, spec);
@@ -57,7 +57,8 @@ pub fn is_applied_at_cutover(change: &SchemaDifference, plan: &Plan, spec: &JobS
 /// key would also constrain the other tenants of a shared table.
 pub fn manages_target_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let fills = [TargetMode::Append, TargetMode::Truncate].contains(&spec.target_mode);
-    let user_managed = fills && plan.source.engine != plan.target.engine;
+    let user_managed =
+        fills && plan.source.engine != plan.target.engine && !spec.translates_schema();
     plan.surveyed && spec.migrates_objects() && !user_managed && !joins_other_tenants(spec)
 }
 

@@ -10,6 +10,7 @@ use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::cdc::foreign_key_cascade::Cascades;
 use crate::cutover::reverse_replication_plan::{can_mirror_schema, check_reversibility};
+use crate::cutover::translated_schema::can_translate_schema;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{CellForm, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
@@ -110,20 +111,19 @@ impl Plan {
         let misses_cascades = self.strategy.untraced_children.is_some();
         let cascades = Cascades::of_children(&self.tables, |it| self.log_gap(it).is_none());
         let spools = spec.spool && self.supports_spool(spec);
-        let mirrors = spec.cutover.reverse
-            && can_mirror_schema(spec, self)
-            && check_reversibility(spec, self).is_none();
+        let reverses = spec.cutover.reverse && check_reversibility(spec, self).is_none();
+        let mirrors = reverses && can_mirror_schema(spec, self);
+        let translates = reverses && can_translate_schema(spec, self);
         let decide = |(no, table): (TableNo, &TablePlan)| TableCapabilities {
             stream: !synced.contains(&no),
             spool: spools
                 && (self.is_deferred(no)
                     || table.is_spoolable(misses_cascades && cascades.to(no).next().is_some())),
             sync: self.syncs_when_stale(spec, table),
-            reload: table.is_replaceable(spec),
+            reload: self.may_rebuild(spec, no),
             // Reverse replication has a rule for each table in canonical form.
-            reverse_ddl: mirrors
-                && table.form == CellForm::Native
-                && !table.resists_mirroring(spec),
+            reverse_ddl: translates
+                || (mirrors && table.form == CellForm::Native && !table.resists_mirroring(spec)),
         };
         (0u32..)
             .map(TableNo)

@@ -1,9 +1,12 @@
 //! Decides what a job may do to the definition of each target table.
 
-use super::mapping::flavors_differ;
+use super::mapping::find_existing_table;
+use super::objects::is_other_product;
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
-use crate::spec::job::JobSpec;
+use crate::schema::ExistingObjects;
+use crate::schema::table_index::TableIndex;
+use crate::spec::job::{FollowMode, JobSpec};
 
 /// How a target table may follow a schema change of its source table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,8 +33,6 @@ impl Plan {
         no: TableNo,
         table: &TablePlan,
     ) -> DefinitionPolicy {
-        let is_same_dialect =
-            self.source.engine == self.target.engine && !flavors_differ(&self.source, &self.target);
         // Older plans do not record who created a table.
         let is_own =
             spec.mirrors_schema() || !self.strategy.syncs_tables || self.has_created(spec, no);
@@ -41,10 +42,10 @@ impl Plan {
             DefinitionPolicy::Rebuild
         } else if spec.translates_schema() {
             DefinitionPolicy::Alter
-        } else if is_same_dialect {
-            DefinitionPolicy::AlterMatching
-        } else {
+        } else if is_other_product(&self.source, &self.target) {
             DefinitionPolicy::Keep
+        } else {
+            DefinitionPolicy::AlterMatching
         }
     }
 
@@ -58,6 +59,27 @@ impl Plan {
     pub fn has_created(&self, spec: &JobSpec, no: TableNo) -> bool {
         let recorded = self.strategy.created_tables.get(&no);
         recorded.copied().unwrap_or(spec.makes_tables())
+    }
+
+    /// Records that the job creates the tables that are not among the `existing` ones. Within one
+    /// dialect, inspection does not list those.
+    pub(super) fn record_missing_tables(
+        &mut self,
+        spec: &JobSpec,
+        existing: Option<&ExistingObjects>,
+    ) {
+        let applies = self.follow != FollowMode::Off
+            && spec.overwrites_target()
+            && is_other_product(&self.source, &self.target);
+        let Some(existing) = existing.filter(|_| applies) else {
+            return;
+        };
+        let existing = TableIndex::new(&existing.tables);
+        for no in (0..self.tables.len() as u32).map(TableNo) {
+            if find_existing_table(&self.table(no).target, &existing, &self.target).is_none() {
+                self.record_creation(spec, no, true);
+            }
+        }
     }
 
     pub(crate) fn record_creation(&mut self, spec: &JobSpec, no: TableNo, is_created: bool) {

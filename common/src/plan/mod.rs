@@ -436,6 +436,7 @@ pub fn build_plan_among(
     });
     generated.assign(&mut plan, catalog.there.as_deref(), others)?;
     plan.apply_conversions(spec);
+    plan.record_missing_tables(spec, catalog.there.as_deref());
     objects::plan_objects(&mut plan, spec, &catalog.objects, catalog.there.as_deref());
     finish_partitioning(plan, heaps, spec, writers)
 }

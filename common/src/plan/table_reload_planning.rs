@@ -1,12 +1,80 @@
-//! Plans a reload in the context of the parent job's other tables.
+//! Plans tables again in the context of a job's other tables, and puts the results into its plan.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TablePlan;
-use crate::schema::{InspectedTable, TableSchema};
+use super::{Plan, TablePlan};
+use crate::base::id::TableNo;
+use crate::schema::{InspectedTable, PartitionRole, TableSchema};
 use crate::spec::job::JobSpec;
-use crate::spec::transform_rules::index_rules;
+use crate::spec::transform_rules::{ColumnRule, index_rules};
+
+impl Plan {
+    /// Replaces and appends tables. What the strategy records by name follows a renamed table.
+    pub fn replace_tables(&mut self, tables: BTreeMap<TableNo, TablePlan>) {
+        let mut renames = BTreeMap::new();
+        for (no, table) in tables {
+            let Some(known) = self.tables.get_mut(no.0 as usize) else {
+                self.tables.push(table);
+                continue;
+            };
+            renames.insert(known.source.full_name(), table.source.full_name());
+            *known = table;
+        }
+        let rename = |name: &String| renames.get(name).unwrap_or(name).clone();
+        let strategy = &mut self.strategy;
+        let sets = [&mut strategy.claimed_tables, &mut strategy.shared_tables];
+        for names in sets.into_iter().chain(strategy.untraced_children.as_mut()) {
+            *names = names.iter().map(rename).collect();
+        }
+        let gaps = strategy.assigned_log_gaps.iter();
+        strategy.assigned_log_gaps = gaps.map(|(name, gap)| (rename(name), *gap)).collect();
+    }
+
+    /// Keeps the columns that are known to differ, under their current names, out of a verification.
+    pub(crate) fn omit_unlike_columns(&self, spec: &mut JobSpec) {
+        for table in &self.tables {
+            let columns = table.rows().copied_columns().zip(&table.columns);
+            for (row, _) in columns.filter(|(_, verdict)| verdict.unlike) {
+                let name = table.source_name(&row.name);
+                *spec.rule_mut(&table.source.full_name()).column_mut(name) = ColumnRule {
+                    column: name.to_owned(),
+                    drop: true,
+                    ..ColumnRule::default()
+                };
+            }
+        }
+    }
+
+    /// Returns `spec` with its rules under the names that their tables and columns have in this plan.
+    pub(crate) fn with_current_names(&self, spec: &JobSpec) -> JobSpec {
+        let mut spec = spec.clone();
+        if spec.rules.is_empty() || !self.strategy.syncs_tables {
+            return spec;
+        }
+        let stated = std::mem::take(&mut spec.rules);
+        let indexes = index_rules(&stated);
+        for table in &self.tables {
+            let Some(at) = indexes.get(&table.source.full_name()) else {
+                // A table partition inherits its filter again.
+                let is_inherited = table.source.member == Some(PartitionRole::Leaf);
+                spec.rules
+                    .extend(table.rule.clone().filter(|_| !is_inherited));
+                continue;
+            };
+            let mut rule = stated[*at].clone();
+            rule.columns
+                .retain(|it| table.source.column(&it.column).is_some());
+            for planned in table.rule.iter().flat_map(|it| &it.columns) {
+                if rule.of(&planned.column).is_none() {
+                    rule.columns.push(planned.clone());
+                }
+            }
+            spec.rules.push(rule);
+        }
+        spec
+    }
+}
 
 /// Returns `others` without the tables that were dropped on the source and not recreated, so that
 /// their table and index names can be reused.

@@ -30,7 +30,7 @@ pub use self::command::{
 };
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
-pub use self::cutover::{cutover_refusal, downtime_exceeded};
+pub use self::cutover::{cutover_refusal, downtime_exceeded, with_failback_remedy};
 pub use self::event::{Event, EventKind};
 pub use self::extension::ExtendedCommand;
 pub use self::invariants::Violation;
@@ -40,6 +40,7 @@ pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::{StagedCatalog, StagedPlan};
+pub use self::table::altered_tables::TableChangeCounts;
 pub use self::table::{TableState, TableStatus};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;

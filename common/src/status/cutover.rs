@@ -172,14 +172,19 @@ fn reverse_status(
             job.spec.target.url, job.spec.source.url
         ));
     }
+    let (lag_ms, warning) = follow_status(stream, reverse, view)
+        .map(|it| (it.lag_ms, it.warning))
+        .unwrap_or_default();
+    let mut warnings = reverse_warnings(job, reverse, closed);
+    warnings.extend(warning.filter(|it| it.starts_with(super::awaited_ddl::PREFIX)));
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),
         phase: reverse.phase,
         feeds: job.authority.other(),
-        lag_ms: follow_status(stream, reverse, view).and_then(|follow| follow.lag_ms),
+        lag_ms,
         closed_since_ms: closed.then(|| reverse.ended_at.unwrap_or(state.now())),
         failure,
-        warnings: reverse_warnings(job, reverse, closed),
+        warnings,
     })
 }
 

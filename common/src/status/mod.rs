@@ -3,6 +3,7 @@
 //! Each response is computed from the replicated state and the leader's view of the workers. The
 //! JSON format is stable within one [`API_VERSION`].
 
+pub mod awaited_ddl;
 mod bottleneck;
 pub(crate) mod cdc;
 mod cutover;

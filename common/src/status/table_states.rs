@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
 use crate::base::id::JobId;
-use crate::state::{Phase, State};
+use crate::state::{Phase, State, TableChangeCounts};
 
 /// Additions to [`JobStatus`]. Older coordinators send none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -16,6 +16,9 @@ pub struct JobStatusExtension {
     /// By the table's name on the active side. Empty unless the job is a migration.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub table_states: BTreeMap<String, TableStateStatus>,
+    /// Includes the job's reverse replication.
+    #[serde(default, skip_serializing_if = "TableChangeCounts::is_zero")]
+    pub table_changes: TableChangeCounts,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -53,7 +56,12 @@ impl JobStatusExtension {
             };
             (table.name, status)
         });
+        let mut table_changes = job.alterations.counts;
+        if let Some((_, reverse)) = state.stream_of(id).filter(|(stream, _)| *stream != id) {
+            table_changes.merge(reverse.alterations.counts);
+        }
         JobStatusExtension {
+            table_changes,
             table_states: entries.collect(),
         }
     }
@@ -74,8 +82,11 @@ impl JobStatusExtension {
             status: JobStatus,
             #[serde(flatten)]
             extension: JobStatusExtension,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            awaited_ddl: Option<String>,
         }
         Extended {
+            awaited_ddl: status.awaited_ddl().map(str::to_owned),
             status,
             extension: self,
         }

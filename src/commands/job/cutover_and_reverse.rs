@@ -8,7 +8,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome};
-use common::state::{CutoverStep, cutover_refusal};
+use common::state::{CutoverStep, cutover_refusal, with_failback_remedy};
 use common::status::{CutoverStatus, JobStatus};
 use proto::v1::CutOverRequest;
 use tokio::time::sleep;
@@ -114,7 +114,10 @@ pub async fn switch_to(
             "applications were switched back to the {} in the meantime",
             to.other()
         );
-        return Err(Failure::new(Code::CutoverAborted, what));
+        return Err(with_failback_remedy(
+            Failure::new(Code::CutoverAborted, what),
+            to,
+        ));
     }
     print_status(&status, global)
 }
@@ -130,7 +133,9 @@ async fn with_all_blockers(
     }
     let status = request_dry_run(dry_run, client).await.ok();
     match status.and_then(|status| status.cutover) {
-        Some(cutover) if has_blockers(&cutover) => cutover_refusal(&cutover.checks),
+        Some(cutover) if has_blockers(&cutover) => {
+            with_failback_remedy(cutover_refusal(&cutover.checks), cutover.to)
+        }
         _ => first,
     }
 }

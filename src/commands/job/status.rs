@@ -55,6 +55,13 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         None => lines.extend(copy_progress_lines(status)),
     }
     lines.extend(cdc_status::status_lines(status));
+    let changes = states.table_changes;
+    if !changes.is_zero() {
+        lines.push(format!(
+            "tables      {} altered in place, {} synced, {} reloaded, {} added",
+            changes.altered, changes.synced, changes.reloaded, changes.added
+        ));
+    }
     lines.extend(stall_line(status));
     lines.extend(super::cutover_and_reverse::status_lines(status));
     let stall_reason = status.stalled.as_ref().map(|stall| &stall.reason);

@@ -104,12 +104,7 @@ impl LoadedJob {
             Some(own) => self.with_tables(own.clone().into_iter().chain(altered.clone()).collect()),
             None => self.with_derived_plan(altered, |plan| {
                 let mut plan = plan.clone();
-                for (no, table) in altered {
-                    match plan.tables.get_mut(no.0 as usize) {
-                        Some(known) => known.clone_from(table),
-                        None => plan.tables.push(table.clone()),
-                    }
-                }
+                plan.replace_tables(altered.clone());
                 plan
             }),
         }

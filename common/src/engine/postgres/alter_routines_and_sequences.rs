@@ -22,9 +22,12 @@ pub fn alter_object_statements(before: &SchemaObject, now: &SchemaObject) -> Opt
             } else {
                 " NO CYCLE"
             };
-            // RESTART is needed because the current value may be outside the new range. The correct
-            // value is set afterwards.
-            Some(vec![format!("ALTER SEQUENCE {rest}{cycle} RESTART")])
+            // The current value may be outside a smaller range. The correct value is set afterwards.
+            let is_wider = range(before)
+                .zip(range(now))
+                .is_some_and(|(old, new)| new.0 <= old.0 && old.1 <= new.1);
+            let restart = if is_wider { "" } else { " RESTART" };
+            Some(vec![format!("ALTER SEQUENCE {rest}{cycle}{restart}")])
         }
         _ => None,
     }
@@ -34,4 +37,11 @@ pub fn alter_object_statements(before: &SchemaObject, now: &SchemaObject) -> Opt
 fn is_immutable(routine: &SchemaObject) -> bool {
     let create = routine.statements.first();
     create.is_some_and(|create| create.contains("\n IMMUTABLE"))
+}
+
+/// Returns the minimum and maximum value of a sequence.
+fn range(sequence: &SchemaObject) -> Option<(i64, i64)> {
+    let (_, options) = sequence.statements.first()?.rsplit_once(" MINVALUE ")?;
+    let mut words = options.split(' ');
+    Some((words.next()?.parse().ok()?, words.nth(1)?.parse().ok()?))
 }

@@ -65,7 +65,8 @@ impl JobSpec {
     pub fn continues_tables(&self) -> bool {
         matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
             || self.reload.is_some()
-            || self.mirrors_schema()
+            || self.reverses_ddl()
+            || matches!(&self.purpose, super::JobPurpose::Verify(options) if options.rows_alone)
     }
 
     /// Returns whether the job restores an archive to a given time or position.

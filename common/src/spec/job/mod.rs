@@ -529,7 +529,7 @@ impl JobSpec {
 
     /// Returns whether the job creates indexes, keys and other objects on its target.
     pub fn migrates_objects(&self) -> bool {
-        !self.has_rows() || self.mirrors_schema()
+        !self.has_rows() || self.reverses_ddl()
     }
 
     /// Returns the rule for a source table, if any.

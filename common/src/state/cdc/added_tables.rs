@@ -3,12 +3,12 @@
 //! The reload job then works in place: it adopts the target tables, or appends to them if its parent
 //! does, and joins the parent without a swap. It never covers a table that the parent has planned.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::unmatched_patterns;
-use crate::base::id::JobId;
+use crate::base::id::{JobId, TableNo};
 use crate::schema::object_dependencies::is_unselected_table_note;
 use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::table::transition::ReloadEvent;
@@ -76,6 +76,31 @@ impl State {
         if let Some(plan) = parent.plan.as_mut().filter(|_| !claimed.is_empty()) {
             Arc::make_mut(plan).strategy.claimed_tables.extend(claimed);
             parent.revision += 1;
+        }
+    }
+
+    /// Records in job `id` who created the tables of a reload that has joined it, and counts them.
+    pub(super) fn record_reloaded_tables(&mut self, id: JobId, reload: JobId) {
+        let (reload, mut created) = (&self.jobs[&reload], BTreeMap::new());
+        if let Some(plan) = &reload.plan {
+            for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+                created.insert(table.source.full_name(), plan.has_created(&reload.spec, no));
+            }
+        }
+        let job = self.existing_job(id);
+        let Some(plan) = job.plan.as_mut().filter(|it| it.strategy.syncs_tables) else {
+            return;
+        };
+        let added = std::mem::take(&mut job.alterations.joining);
+        job.alterations.counts.added += added;
+        job.alterations.counts.reloaded += (created.len() as u64).saturating_sub(added);
+        for no in (0..plan.tables.len() as u32).map(TableNo) {
+            if let Some(&is_created) = created.get(&plan.table(no).source.full_name())
+                && is_created != plan.has_created(&job.spec, no)
+            {
+                Arc::make_mut(plan).record_creation(&job.spec, no, is_created);
+                job.revision += 1;
+            }
         }
     }
 

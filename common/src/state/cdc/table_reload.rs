@@ -12,8 +12,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid, Millis, TaskNo};
 use crate::base::limits::{RELOAD_CAUGHT_UP_MS, RELOAD_ROUNDS_MAX, RELOADS_IN_A_ROW_MAX};
 use crate::cdc::refresh_planned_objects;
-use crate::plan::TablePlan;
-use crate::plan::partitioner::TableSplit;
+use crate::plan::Plan;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TableSwapTask, TaskKind};
 use crate::schema::{SchemaObject, table_hierarchy};
@@ -21,7 +20,7 @@ use crate::spec::job::{DriftMode, FollowMode, JobSpec, ReloadSpec, TargetMode, e
 use crate::state::table::record::SyncEvent;
 use crate::state::table::transition::{ReloadEvent, TableEvent};
 use crate::state::{
-    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, TableTotals, Task, TaskStage,
+    Applied, Ending, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage,
 };
 
 impl State {
@@ -38,7 +37,7 @@ impl State {
         // After a cutover, tables are reloaded from the active side.
         let mirror = self
             .stream_of(id)
-            .filter(|(_, job)| job.spec.mirrors_schema());
+            .filter(|(_, job)| job.spec.reverses_ddl());
         let id = mirror.map_or(id, |(stream, _)| stream);
         let is_cutting_over = self.cutover_owner(id).is_some();
         let job = self.job_mut(id)?;
@@ -48,8 +47,8 @@ impl State {
             return refused(format!("the job is {} and has copied no table", job.phase));
         }
         if !job.is_followed() || job.spec.reload.is_some() || job.spec.has_fixed_tables() {
-            let what = "tables can be reloaded only in a CDC job, and after a cutover only if both \
-                 sides have the same engine, names and values";
+            let what = "tables can be reloaded only in a CDC job, and after a cutover only if \
+                 reverse replication applies schema changes";
             return refused(what.to_owned());
         }
         if job.spec.target.is_archive() {
@@ -291,6 +290,7 @@ impl State {
                 job.tables.record(table, SyncEvent::Replaced);
             }
         }
+        self.record_reloaded_tables(id, join.job);
         self.inherit_from_reload(id, join.job);
         self.log(Some(id), EventKind::Reloaded { by });
         self.end_job(join.job, Ending::Completed);
@@ -327,11 +327,18 @@ impl State {
                 .map(|pattern| unescape_pattern(pattern))
                 .collect(),
         };
+        let planned = reload.plan.as_deref().map(hash_definitions);
         let Some(job) = self.jobs.get_mut(&of) else {
             return;
         };
         if failure.code == Code::NoTableMatches {
             job.mark_dropped_on_source(&patterns, &[]);
+        }
+        // In a live job, the limit applies to one definition, so that it outlasts any deployment.
+        if let Some(hash) = planned.filter(|_| job.syncs_tables() && !job.should_finish())
+            && std::mem::replace(&mut job.alterations.failed_definitions, hash) != hash
+        {
+            job.reloads_failed = 0;
         }
         job.reloads_failed += 1;
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
@@ -374,9 +381,11 @@ impl State {
         if !can_continue || job.spec.reload.is_some() || !job.is_followed() {
             return false;
         }
-        let patterns = Vec::from_iter(failure.table.as_deref().map(exact_pattern));
-        job.record_reload_event(ReloadEvent::Queued(patterns));
-        job.record_table_event(table, TableEvent::Failed(&failure.what));
+        if failure.code != Code::SchemaDrift || !job.alter_before_sync(table, &failure.what) {
+            let patterns = Vec::from_iter(failure.table.as_deref().map(exact_pattern));
+            job.record_reload_event(ReloadEvent::Queued(patterns));
+            job.record_table_event(table, TableEvent::Failed(&failure.what));
+        }
         match lease.unit {
             WorkUnit::Partition(no) => {
                 job.partitions[no.0 as usize].attempts = 0;
@@ -459,52 +468,21 @@ impl Job {
             self.revision += 1;
         }
     }
-
-    /// Updates the plan with the altered and new tables in the checkpoint. Partitions are
-    /// unchanged.
-    pub(super) fn revise_plan_tables(&mut self) {
-        let (Some(checkpoint), Some(plan)) = (&self.followed, &mut self.plan) else {
-            return;
-        };
-        let mut is_new = false;
-        for (no, table) in &checkpoint.altered {
-            let known = plan.tables.get(no.0 as usize);
-            let split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
-            let table = TablePlan {
-                split,
-                ..table.clone()
-            };
-            if known == Some(&table) {
-                continue;
-            }
-            is_new = true;
-            if plan.strategy.syncs_tables && known.is_some_and(|it| columns_differ(it, &table)) {
-                self.tables.record(*no, SyncEvent::Redefined);
-            }
-            let plan = Arc::make_mut(plan);
-            match plan.tables.get_mut(no.0 as usize) {
-                Some(known) => *known = table,
-                None => {
-                    plan.tables.push(table);
-                    self.totals.push(TableTotals::default());
-                }
-            }
-        }
-        if is_new {
-            // Tasks on single tables use the revised plan instead of reading the checkpoint.
-            self.revision += u32::from(self.overlaps_phases());
-            self.reindex();
-        }
-    }
 }
 
-/// Returns whether the target's columns differ in name, type or nullability.
-fn columns_differ(before: &TablePlan, after: &TablePlan) -> bool {
-    let [before, after] = [before, after].map(|table| {
-        let columns = table.target.columns.iter();
-        columns.map(|it| (&it.name, &it.native_type, it.nullable))
+/// Returns a hash of the source definitions in a plan.
+fn hash_definitions(plan: &Plan) -> u64 {
+    let definitions = plan.tables.iter().map(|it| &it.source).map(|it| {
+        (
+            &it.name,
+            &it.columns,
+            &it.indexes,
+            &it.foreign_keys,
+            &it.checks,
+        )
     });
-    !before.eq(after)
+    let bytes = serde_json::to_vec(&Vec::from_iter(definitions)).unwrap_or_default();
+    xxhash_rust::xxh3::xxh3_64(&bytes)
 }
 
 /// Derives the UID of a child job deterministically, so that every coordinator gets the same one.

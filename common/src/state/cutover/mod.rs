@@ -82,7 +82,7 @@ impl State {
             dry_run,
             last: last.filter(|_| dry_run),
             switch: switch.map(|switch| SwitchProgress {
-                mirrored: self.jobs[&stream].spec.mirrors_schema(),
+                mirrored: self.jobs[&stream].spec.reverses_ddl(),
                 ..switch
             }),
             ..CutoverAttempt::new(round, to, stream, self.now)
@@ -91,15 +91,16 @@ impl State {
         attempt.found = [self.proof(id)].into_iter().chain(irreversible).collect();
         if let Some(plan) = &self.jobs[&stream].plan {
             let tables = self.jobs[&stream].final_sync_tables();
-            attempt
-                .found
-                .extend(plan.check_final_sync(&self.jobs[&id].spec, &tables));
+            let check = plan.check_final_sync(&self.jobs[&id].spec, &tables);
+            attempt.found.extend(check);
         }
         let is_failed = |check: &Check| check.grade == CheckOutcome::Failed;
         if !dry_run && attempt.found.iter().any(is_failed) {
-            return Err(Rejected::Refused(cutover_refusal(&attempt.found)));
+            let refusal = with_failback_remedy(cutover_refusal(&attempt.found), to);
+            return Err(Rejected::Refused(refusal));
         }
         self.adopt_mirrored_tables(id);
+        self.existing_job(stream).alterations.is_late = false;
         let job = self.job_mut(id)?;
         if replaces_attempt {
             job.hand_over_attempt(&mut attempt);
@@ -110,8 +111,7 @@ impl State {
         attempt.dropped = job.skipped_tables().collect();
         job.expire_server_pins();
         job.cutover = Some(Box::new(attempt));
-        let kind = EventKind::CutoverAsked { round, to, dry_run };
-        self.log(Some(id), kind);
+        self.log(Some(id), EventKind::CutoverAsked { round, to, dry_run });
         self.begin_step(id, CutoverStep::Checking);
         Ok(Applied::Done)
     }
@@ -140,7 +140,7 @@ impl State {
             ));
         }
         // Reverse replication with fixed tables reports the others in `tables-left-behind`.
-        let must_be_in_sync = stream == id || job.spec.mirrors_schema() || job.needs_sync();
+        let must_be_in_sync = stream == id || job.spec.reverses_ddl() || job.needs_sync();
         if must_be_in_sync && let Some(tables) = self.describe_unsynced_tables(stream) {
             let what = format!("{UNREPLICATED_TABLES}; {tables}");
             let mut failure = Failure::new(Code::WrongState, what);
@@ -240,6 +240,9 @@ impl State {
         let has_stopped = self
             .stream_of(id)
             .is_some_and(|(_, stream)| stream.failure.is_some());
+        let has_altered = self
+            .stream_of(id)
+            .is_some_and(|(_, stream)| stream.alterations.counts.altered > 0);
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
             return Err(wrong_state("a cutover of the job is in progress"));
@@ -262,7 +265,11 @@ impl State {
                 job.totals[table.0 as usize].verified = false;
             }
         }
-        job.add_cutover_cleanup(lift);
+        if lift && has_altered {
+            // Lifting the write block advances the counters, whose tables may have other names.
+            self.adopt_mirrored_tables(id);
+        }
+        self.existing_job(id).add_cutover_cleanup(lift);
         self.log(Some(id), EventKind::CompletionAsked);
         Ok(Applied::Done)
     }
@@ -385,6 +392,19 @@ pub fn cutover_refusal(found: &[Check]) -> Failure {
     let mut failure = Failure::new(Code::CutoverRefused, what.join("; "));
     failure.add_remedies(fixes.into_iter().map(Remedy::step));
     failure
+}
+
+/// Gives a failed switch to the source its own remedy, because that of its code names `cutover`.
+pub fn with_failback_remedy(failure: Failure, to: Side) -> Failure {
+    match failure.code {
+        _ if to == Side::Target || !failure.fixes.is_empty() => failure,
+        Code::CutoverRefused => failure
+            .fix("fix the reported problems, then check again with `sterna reverse --dry-run`"),
+        Code::CutoverAborted => {
+            failure.fix("fix the reported cause, then run `sterna reverse` again")
+        }
+        _ => failure,
+    }
 }
 
 /// Builds the failure for a cutover that exceeded its write downtime limit.

@@ -6,6 +6,7 @@ use super::wrong_state;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::Position;
+use crate::cutover::translated_schema::can_translate_schema;
 use crate::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
 use crate::protocol::task::TaskKind;
 use crate::spec::job::{JobSpec, exact_pattern};
@@ -96,6 +97,7 @@ impl State {
         cutover.reverse = Some(JobId(number));
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
         let (mut unrelated, mut columns) = (Vec::new(), Vec::new());
+        let mut translates = false;
         if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
             reverse.owner = Some(job.uid.clone());
             unrelated = std::mem::take(&mut switch.unrelated_tables);
@@ -103,11 +105,13 @@ impl State {
             // After a direction that did not mirror the schema, the two schemas may differ.
             let may_differ =
                 plan.strategy.scopes_write_blocks && cutover.stream != id && !switch.mirrored;
-            reverse.mirrors_schema = columns.is_empty()
-                && !may_differ
-                && reverse_replication_plan::can_mirror_schema(&job.spec, plan);
+            if columns.is_empty() && !may_differ {
+                reverse.mirrors_schema =
+                    reverse_replication_plan::can_mirror_schema(&job.spec, plan);
+                translates = can_translate_schema(&job.spec, plan);
+            }
         }
-        let mut spec = job.reverse_spec(reverse);
+        let mut spec = job.reverse_spec(reverse, translates);
         target_only_columns::omit(&mut spec, &columns);
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
@@ -125,14 +129,20 @@ impl State {
             let Some(reverse) = self.jobs[&no].spec.reverse.clone() else {
                 continue;
             };
-            let spec = self.jobs[&id].reverse_spec(reverse);
+            let translates = self.jobs[&no].spec.translates_schema();
+            let spec = self.jobs[&id].reverse_spec(reverse, translates);
             let stream = self
                 .jobs
                 .get_mut(&no)
                 .expect("the reverse job was just listed");
+            let mut exclude = stream.spec.exclude.clone();
+            let is_added =
+                |pattern: &&String| translates && !stream.spec.exclude.contains(*pattern);
+            exclude.extend(spec.exclude.iter().filter(is_added).cloned());
+            let excludes_more = exclude != stream.spec.exclude;
             let spec = JobSpec {
                 include: stream.spec.include.clone(),
-                exclude: stream.spec.exclude.clone(),
+                exclude,
                 schema_map: stream.spec.schema_map.clone(),
                 rules: stream.spec.rules.clone(),
                 reverse: stream.spec.reverse.clone(),
@@ -149,6 +159,11 @@ impl State {
             }
             if stream.spec != spec {
                 stream.apply_options(spec);
+                if excludes_more {
+                    stream.release_excluded_tables();
+                    self.stop_continuous_cdc(no);
+                    self.advance(no);
+                }
                 self.revoke_cdc_leases(no, None);
             }
         }
@@ -184,6 +199,8 @@ impl State {
                 .expect("the caller checked that the job exists");
             job.add_task(TaskKind::Release);
         } else {
+            let counts = self.jobs[&old].alterations.counts;
+            self.existing_job(id).alterations.counts.merge(counts);
             self.end_job(old, Ending::Completed);
         }
         let Some(new) = new else { return };
@@ -214,10 +231,15 @@ impl Job {
 
     /// Builds the specification of a reverse replication job for the tables that are currently
     /// replicated.
-    fn reverse_spec(&self, reverse: ReverseReplication) -> JobSpec {
+    fn reverse_spec(&self, reverse: ReverseReplication, translates: bool) -> JobSpec {
         let plan = self.plan.as_deref().expect("a replicating job has a plan");
         let is_included = |no: TableNo| !self.skips_table(no);
-        reverse_replication_plan::replication_job_spec(&self.spec, plan, is_included, reverse)
+        let mut spec =
+            reverse_replication_plan::replication_job_spec(&self.spec, plan, is_included, reverse);
+        if translates {
+            reverse_replication_plan::replicate_ddl(&mut spec, &self.spec);
+        }
+        spec
     }
 }
 

@@ -2,7 +2,7 @@
 //! cut over completes.
 
 use super::manual_write_block::RESUME_WRITERS;
-use super::wrong_state;
+use super::{with_failback_remedy, wrong_state};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, TaskNo};
 use crate::base::limits::FOLLOW_ATTEMPTS_MAX;
@@ -126,6 +126,7 @@ impl State {
             failure.what = format!("{}: {}", failure.code.title(), failure.what);
             failure.code = Code::CutoverAborted;
         }
+        failure = with_failback_remedy(failure, cutover.to);
         if cutover.stopped_by_hand {
             failure = failure.fix(RESUME_WRITERS);
         }

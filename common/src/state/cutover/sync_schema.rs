@@ -5,17 +5,17 @@
 //! cutover applications need them immediately.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::refresh_planned_objects;
-use crate::cutover::{CutoverOperation, Side, schema_changes};
+use crate::cutover::block_scope::table_on_side;
+use crate::cutover::{CutoverOperation, Side, schema_changes, translated_schema};
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::protocol::task::{CdcStopPoint, TaskKind};
 use crate::schema::TableSchema;
 use crate::state::table::transition::TableEvent;
-use crate::state::{Job, Phase, State, TableTotals};
+use crate::state::{Job, Phase, State};
 
 impl State {
     /// Returns the job that creates indexes and objects on the new side in the current attempt of
@@ -23,7 +23,7 @@ impl State {
     pub(super) fn schema_job(&self, id: JobId) -> Option<JobId> {
         let cutover = self.jobs[&id].cutover.as_deref()?;
         let stream = self.jobs.get(&cutover.stream)?;
-        let migrates_schema = cutover.stream == id || stream.spec.mirrors_schema();
+        let migrates_schema = cutover.stream == id || stream.spec.reverses_ddl();
         (migrates_schema && stream.phase == Phase::Following).then_some(cutover.stream)
     }
 
@@ -92,7 +92,9 @@ impl State {
                     .iter()
                     .any(|plan| plan.materializes_deferred_rows())
         };
-        if let Some(job) = job.filter(|job| waits(job) == is_blocked) {
+        if let Some(job) =
+            job.filter(|job| waits(job) == is_blocked && !job.spec.translates_schema())
+        {
             job.add_final_objects();
         }
     }
@@ -137,46 +139,53 @@ impl State {
     /// Updates the plan of a job that was cut over with the tables that its replication job has since
     /// added, altered or seen dropped. Write blocks and the next replication job use that plan.
     pub(super) fn adopt_mirrored_tables(&mut self, id: JobId) {
-        let mirror = self.stream_of(id).map(|(_, stream)| stream);
-        let Some(mirror) = mirror.filter(|stream| stream.spec.mirrors_schema()) else {
+        let Some((stream, mirror)) = self.stream_of(id).filter(|(_, it)| it.spec.reverses_ddl())
+        else {
             return;
         };
-        let (Some(mirrored), unreplicated) = (mirror.plan.clone(), mirror.apart.clone()) else {
-            return;
-        };
-        let job = self.existing_job(id);
-        let Some(plan) = job.plan.as_mut().map(Arc::make_mut) else {
+        let job = &self.jobs[&id];
+        let (Some(mirrored), Some(plan)) = (&mirror.plan, &job.plan) else {
             return;
         };
         let numbered = (0u32..).map(TableNo).zip(&plan.tables);
-        let numbers =
-            BTreeMap::from_iter(numbered.map(|(no, table)| (table.source.full_name(), no)));
-        let mut events = Vec::new();
+        let mut numbers =
+            BTreeMap::from_iter(numbered.map(|(no, table)| (mirror.name_of(table), no)));
+        let (mut tables, mut suspensions, mut next) =
+            (BTreeMap::new(), Vec::new(), plan.tables.len() as u32);
         for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
             // A table with a rule is exempt from mirroring, and may have another name here.
-            if table.rule.is_some() {
+            if table.rule.is_some() && mirror.spec.mirrors_schema() {
                 continue;
             }
-            let no = numbers.get(&table.source.full_name()).copied();
-            let no = no.unwrap_or(TableNo(plan.tables.len() as u32));
-            let table = as_planned_forward(table, job.authority, plan.tables.get(no.0 as usize));
-            match plan.tables.get_mut(no.0 as usize) {
-                Some(known) => *known = table,
-                None => {
-                    plan.tables.push(table);
-                    job.totals.push(TableTotals::default());
-                }
-            }
-            events.push((
-                no,
-                TableEvent::Mirrored(unreplicated.aside.get(&mirrored_no)),
-            ));
+            // A new table that has taken a former name follows the renamed one.
+            let former = mirror.alterations.former_names.get(&mirrored_no);
+            let no = numbers
+                .remove(former.unwrap_or(&table.source.full_name()))
+                .unwrap_or(TableNo(next));
+            let known = plan.tables.get(no.0 as usize);
+            next += u32::from(known.is_none());
+            suspensions.push((no, mirror.apart.aside.get(&mirrored_no).cloned()));
+            let is_altered = mirror
+                .followed
+                .iter()
+                .any(|it| it.altered.contains_key(&mirrored_no));
+            let mut table = if mirror.spec.mirrors_schema() {
+                as_planned_forward(table, job.authority, known)
+            } else if is_altered || known.is_none() {
+                translated_schema::as_planned_forward(table, job.authority, known)
+            } else {
+                continue;
+            };
+            table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
+            tables.insert(no, table);
         }
-        for (no, event) in events {
-            job.record_table_event(no, event);
+        self.existing_job(stream).alterations.former_names.clear();
+        let job = self.existing_job(id);
+        job.replace_tables(tables);
+        for (no, suspension) in suspensions {
+            job.record_table_event(no, TableEvent::Mirrored(suspension.as_ref()));
         }
         job.revision += 1;
-        job.reindex();
         let dropped = job.skipped_tables().collect();
         if let Some(cutover) = job
             .cutover
@@ -193,13 +202,20 @@ impl State {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
         let stream = self.jobs.get(&cutover.stream)?;
-        let names = |job: &Job, tables: &mut dyn Iterator<Item = &TableNo>| -> BTreeSet<String> {
-            let tables = tables.filter_map(|no| job.plan.as_ref()?.tables.get(no.0 as usize));
-            tables.map(|table| table.source.full_name()).collect()
-        };
-        let dropped = names(stream, &mut stream.apart.aside.keys());
-        let known = names(job, &mut cutover.dropped.iter());
-        Some(stream.apart.is_all_followed() && dropped.is_subset(&known))
+        let (plan, replicated) = (job.plan.as_ref()?, stream.plan.as_ref()?);
+        let known = cutover
+            .dropped
+            .iter()
+            .filter_map(|no| plan.tables.get(no.0 as usize));
+        let known = BTreeSet::from_iter(known.map(|table| stream.name_of(table)));
+        let mut dropped = stream
+            .skipped_tables()
+            .filter_map(|no| replicated.tables.get(no.0 as usize));
+        Some(
+            stream.apart.is_all_followed()
+                && !stream.alterations.is_late
+                && dropped.all(|table| known.contains(&table.source.full_name())),
+        )
     }
 }
 
@@ -215,11 +231,20 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
             TableSchema::clone_from(shaped, &table.target);
         }
     }
-    table.split = known.map_or(TableSplit::Elsewhere, |known| known.split.clone());
     table
 }
 
 impl Job {
+    /// Returns the source name that this replication job has for a table of the original job.
+    fn name_of(&self, table: &TablePlan) -> String {
+        let reverse = self
+            .spec
+            .reverse
+            .as_ref()
+            .filter(|_| self.spec.translates_schema());
+        table_on_side(table, reverse.map_or(Side::Source, |it| it.feeds.other())).full_name()
+    }
+
     /// Adds an index task for each altered table. Returns false if there is none.
     fn add_late_indexes(&mut self) -> bool {
         let altered = self

@@ -178,7 +178,7 @@ impl Job {
         let tables = (0u32..).map(TableNo).zip(&self.plan.as_ref()?.tables);
         let tables: Vec<String> = tables
             // A reload syncs the other tables in place.
-            .filter(|(_, table)| !table.has_filter() && table.is_replaceable(&self.spec))
+            .filter(|(no, table)| !table.has_filter() && self.may_rebuild(*no))
             .map(|(no, table)| (no, table.source.full_name()))
             .filter(|(no, name)| names.contains(name.as_str()) && self.reload_remedy(*no).is_some())
             .map(|(_, name)| name)

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::id::JobId;
+use crate::cutover::translated_schema::can_translate_schema;
 use crate::schema::SchemaObject;
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
 use crate::spec::job_file::diff_throttle;
@@ -256,7 +257,7 @@ impl Job {
             }
             // A table can be excluded only after foreign keys that may reference it exist. An
             // exclusion cannot be undone.
-            ("tables.exclude", _) => {
+            ("tables.exclude", Some(plan)) => {
                 let patterns: BTreeSet<&String> = spec.exclude.iter().collect();
                 let grows = self.spec.exclude.iter().all(|pattern| {
                     patterns.contains(pattern) || !Pattern::stored(pattern).is_valid()
@@ -266,7 +267,16 @@ impl Job {
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()
                     && !self.spec.target.is_archive();
+                // A new table that cannot be translated must not prevent a failback.
+                let is_unchanged = |name: String| spec.excludes(&name) == self.spec.excludes(&name);
+                let mut names = plan
+                    .tables
+                    .iter()
+                    .flat_map(|it| [it.source.full_name(), it.target.full_name()]);
                 let is_in_time = (is_copied && self.is_followed())
+                    || (self.phase == Phase::CutOver
+                        && can_translate_schema(spec, plan)
+                        && names.all(is_unchanged))
                     || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
                 grows && is_in_time && is_own && !self.is_cutting_over()
             }

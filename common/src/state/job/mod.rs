@@ -31,6 +31,7 @@ use self::task_state::{OpenTasks, set_membership};
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
+use super::table::altered_tables::Alterations;
 use super::table::record::TableRecords;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
 use crate::base::error_code::{Code, Failure};
@@ -148,6 +149,8 @@ pub struct Job {
     pub(crate) sync_queue: Box<SyncQueue>,
     #[serde(default, skip_serializing_if = "TableRecords::is_empty")]
     pub(crate) tables: TableRecords,
+    #[serde(default, skip_serializing_if = "Alterations::is_unused")]
+    pub(crate) alterations: Box<Alterations>,
     #[serde(default, skip_serializing_if = "RewritePlan::is_unused")]
     pub(crate) rewrite: RewritePlan,
     /// Whether the user has requested completion of a live job.
@@ -354,6 +357,7 @@ impl Job {
             to_reload: BTreeSet::new(),
             not_reloaded: BTreeMap::new(),
             reloads_failed: 0,
+            alterations: Box::default(),
             authority: Side::Source,
             cutover: None,
             stream: None,

@@ -3,6 +3,7 @@
 //! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
 //! checkpoint, whose format is released, and the table's record.
 
+pub(super) mod altered_tables;
 mod dropped_tables;
 mod final_sync;
 pub(super) mod record;
@@ -199,6 +200,12 @@ impl Job {
 
     pub(crate) fn skipped_tables(&self) -> impl Iterator<Item = TableNo> + '_ {
         self.apart.aside.keys().copied()
+    }
+
+    pub(crate) fn may_rebuild(&self, table: TableNo) -> bool {
+        self.plan
+            .iter()
+            .all(|plan| plan.may_rebuild(&self.spec, table))
     }
 
     /// Returns whether the job starts table syncs by itself.

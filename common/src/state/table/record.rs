@@ -34,6 +34,12 @@ pub(crate) struct TableRecord {
     /// table as altered, unless the target has lost the change.
     #[serde(skip_serializing_if = "Not::not")]
     pub is_redefined: bool,
+    /// Whether the running sync has found the table altered, and leaves it to the next one.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_postponed: bool,
+    /// Whether a sync has done so, and CDC has not altered the table since.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub awaits_alteration: bool,
 }
 
 /// What a sync has done with one table, or with all.
@@ -56,6 +62,10 @@ pub(crate) enum SyncEvent {
     Replaced,
     /// A reload or a replicated statement has changed the target's columns.
     Redefined,
+    /// The source has altered the table, so CDC must alter the target before the table is synced.
+    Postponed,
+    /// The plan has adopted another definition of the source table.
+    Altered,
     Ended,
 }
 

@@ -5,13 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::TableState;
-use super::transition::ReloadEvent;
+use super::record::SyncEvent;
+use super::transition::{ReloadEvent, TableEvent};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::base::limits::FINAL_SCHEMA_CHECKS_MAX;
 use crate::cdc::StaleCause;
 use crate::cdc::foreign_key_cascade::Cascades;
 use crate::protocol::lease::{Lease, WorkUnit};
+use crate::protocol::table_sync::SyncMode;
 use crate::protocol::task::TaskKind;
 use crate::schema::log_gap::LogGap;
 use crate::spec::job::exact_pattern;
@@ -103,7 +105,7 @@ impl Job {
                 table.has_filter() && matches!(code, None | Some(Code::Differences));
             if names.contains(&name)
                 && is_unaltered
-                && (is_about_rows || may_be_shared || !table.is_replaceable(&self.spec))
+                && (is_about_rows || may_be_shared || !plan.may_rebuild(&self.spec, no))
                 && plan.syncs_when_stale(&self.spec, table)
                 && self.mark_stale(no, StaleCause::Mismatch, why)
             {
@@ -117,6 +119,41 @@ impl Job {
         let new = self.apart.newcomers.iter().filter(|name| is_chosen(name));
         rest.extend(names.iter().chain(new).map(|name| exact_pattern(name)));
         Some(rest)
+    }
+
+    /// Leaves a table that the source has altered during its sync, or during its copy into a user's
+    /// table, to the next sync. The replay that precedes that sync alters the target. Returns false
+    /// if the table needs a reload instead.
+    pub(crate) fn alter_before_sync(&mut self, table: TableNo, why: &str) -> bool {
+        let record = self.tables.get(table);
+        if record.is_postponed {
+            // Another part of the table has failed first.
+            return true;
+        }
+        let applies = self.sync_mode() == Some(SyncMode::KeptPosition) || !self.may_rebuild(table);
+        let cause = StaleCause::SchemaChange.added_to(self.sync_cause(table));
+        let is_stale = applies && !record.awaits_alteration && self.mark_stale(table, cause, why);
+        if is_stale && self.is_resyncing() {
+            self.tables.record(table, SyncEvent::Postponed);
+        }
+        is_stale
+    }
+
+    /// Handles the tables of a sync that its `Hold` step has not resumed, because they were altered.
+    pub(super) fn postpone_altered_tables(&mut self) {
+        let is_covered = |no: &TableNo| {
+            self.skips_table(*no)
+                && self
+                    .sync_cause(*no)
+                    .is_some_and(|it| it != StaleCause::Requested)
+        };
+        let altered = Vec::from_iter(self.stale_tables().map(|(no, _)| no).filter(is_covered));
+        for table in altered {
+            let why = "the table was altered or dropped while it was stale";
+            if !self.alter_before_sync(table, why) {
+                self.record_table_event(table, TableEvent::Failed(why));
+            }
+        }
     }
 
     /// Leaves the `stale` tables with unique conflicts to the sync that runs when writes stop.

@@ -279,6 +279,14 @@ impl Job {
 
     fn finish_sync(&mut self) {
         self.finish_sync_request();
+        if self.sync_mode() == Some(SyncMode::KeptPosition) {
+            let synced = self
+                .tables
+                .having(|it| it.syncing)
+                .filter(|(no, cause)| *cause != StaleCause::Requested && !self.skips_table(*no))
+                .count();
+            self.alterations.counts.synced += synced as u64;
+        }
         self.sync_queue.has_new_target &= self.sync_mode() == Some(SyncMode::NoReplay);
         // Workers must forget the tables and overrides of this sync.
         self.revision += u32::from(self.sync_mode() != Some(SyncMode::NewPosition));
@@ -371,6 +379,7 @@ impl Job {
             .retain(|no, it| it.stale_cause().is_none() || self.sync_cause(*no).is_none());
         checkpoint.apart.merge(&known);
         self.adopt_checkpoint(checkpoint);
+        self.postpone_altered_tables();
         self.reload_altered_mismatches();
         self.revision += 1;
         if self.stale_tables().next().is_some() {

@@ -192,7 +192,7 @@ impl Job {
                 *cause != StaleCause::Requested && !suspended.contains_key(no)
             })
             .chain(reported)
-            .filter(move |(no, _)| self.can_sync(*no))
+            .filter(move |(no, _)| self.can_sync(*no) && !self.tables.get(*no).is_postponed)
     }
 
     pub(crate) fn needs_sync(&self) -> bool {

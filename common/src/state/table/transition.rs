@@ -83,7 +83,8 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
         }
         SyncEvent::Requested => record.queued = record.queued.or(Some(StaleCause::Requested)),
         SyncEvent::Began(mode) => {
-            record.queued = None;
+            record.is_postponed &= mode == SyncMode::KeptPosition;
+            record.queued = record.queued.filter(|_| record.is_postponed);
             record.syncing = request.filter(|_| mode == SyncMode::KeptPosition);
         }
         SyncEvent::Covered(cause) => record.syncing = Some(cause),
@@ -98,7 +99,15 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
         SyncEvent::Skipped => record.is_unrepaired = true,
         SyncEvent::Replaced => record.is_unrepaired = false,
         SyncEvent::Redefined => record.is_redefined = true,
-        SyncEvent::Ended => (record.syncing, record.equal_parts) = (None, None),
+        SyncEvent::Postponed => {
+            (record.syncing, record.equal_parts) = (None, None);
+            (record.is_postponed, record.awaits_alteration) = (true, true);
+        }
+        SyncEvent::Altered => record.awaits_alteration = false,
+        SyncEvent::Ended => {
+            record.awaits_alteration &= record.is_postponed;
+            (record.syncing, record.equal_parts, record.is_postponed) = (None, None, false);
+        }
     }
     record
 }

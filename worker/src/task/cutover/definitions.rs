@@ -53,8 +53,9 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         spec,
         plan: Some(plan),
     };
-    let migrates_grants = spec.grants && plan.strategy.creates_objects(spec);
-    if plan.strategy.creates_objects(spec) {
+    let creates_objects = plan.strategy.creates_objects(spec) && !spec.translates_schema();
+    let migrates_grants = spec.grants && creates_objects;
+    if creates_objects {
         let is_unchanged =
             step.dropped.is_empty() && checks.iter().all(schema_changes::is_unchanged);
         let objects = plan.objects.iter();

@@ -5,9 +5,11 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::cdc::Position;
 use common::cutover::sequence_values::map_sequence_values;
+use common::cutover::translated_schema::can_translate_schema;
 use common::cutover::{
     CutoverOperation, CutoverTask, HookKind, InstalledBlocks, reverse_replication_plan,
 };
+use common::plan::naming;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use connector_base::Result;
@@ -19,6 +21,7 @@ use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_objects;
+use crate::task::verify::schema_check;
 
 pub async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
     let done = fault_point_after(&step.act).filter(|_| !step.drops_only_triggers());
@@ -138,10 +141,11 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
     }
     let mut unrelated_tables = Vec::new();
-    let spec = &ctx.job.spec;
-    if reverse_replication_plan::can_mirror_schema(spec, ctx.plan()?) {
-        let tables = new.connector.source_tables(spec).await?;
-        let mut chosen = spec.choose(ctx.plan()?.target.engine, &tables);
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
+        let (from, to) = (plan.source.engine, plan.target.engine);
+        let tables = naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
+        let mut chosen = spec.choose(if step.to.is_source() { from } else { to }, &tables);
         for name in new.work.tables.iter().map(TableSchema::full_name) {
             chosen.remove(&name);
         }
@@ -171,7 +175,7 @@ async fn sync_sequences(
     let (plan, guard) = (ctx.plan()?, new.connector.guardable()?);
     let raising = if plan.source.engine != plan.target.engine {
         guard.raise(&new.work, &numbers)
-    } else if step.mirrored {
+    } else if step.mirrored && schema_check::is_same_dialect(plan) {
         guard.reset_counters(&new.work, &numbers)
     } else {
         guard.continue_counters(&new.work, &numbers)

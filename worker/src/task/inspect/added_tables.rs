@@ -4,10 +4,11 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::Code;
-use common::plan::{Plan, naming};
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::plan::{Plan, TablePlan, naming};
 use common::schema::{TableRef, TableSchema};
-use common::spec::job::TargetMode;
+use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
 
@@ -42,13 +43,13 @@ pub async fn ensure_absent_from_target(
             "the parent job has no plan",
         ));
     };
-    ensure_partitions_survive(target, &plan, tables).await?;
+    ensure_definitions_survive(target, &plan, (&parent.spec, &reload.gone), tables).await?;
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     if spec.staging().is_none() {
         return ensure_all_new(tables, &known);
     }
     let replaces = parent.spec.target_mode == TargetMode::Recreate && !spec.has_added_tables;
-    let adopts = plan.strategy.syncs_tables && parent.spec.reverse.is_none() && !replaces;
+    let adopts = plan.strategy.syncs_tables && !parent.spec.mirrors_schema() && !replaces;
     let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
     let (from, to) = (plan.source.engine, plan.target.engine);
     let names: Vec<TableRef> = added
@@ -103,19 +104,23 @@ fn names_of_copies(plan: &Plan, names: &[TableRef]) -> BTreeSet<TableRef> {
         .collect()
 }
 
-/// Fails if reloading `tables` would replace a table that is partitioned only on the target.
-async fn ensure_partitions_survive(
+/// Fails if reloading `tables` would replace a table that is partitioned only on the target, or an
+/// original table by a translated one. The source has dropped the tables in `gone`.
+async fn ensure_definitions_survive(
     target: &dyn Connector,
     plan: &Plan,
+    (spec, gone): (&JobSpec, &BTreeSet<String>),
     tables: &[TableSchema],
 ) -> Result<()> {
     let reloaded: BTreeSet<TableRef> = tables.iter().map(TableSchema::place).collect();
-    let names: Vec<TableRef> = plan
-        .tables
-        .iter()
-        .filter(|table| table.has_partitioned_target() && reloaded.contains(&table.source.place()))
-        .map(|table| table.target.place())
-        .collect();
+    let is_kept = |(no, table): &(TableNo, &TablePlan)| {
+        let is_original = spec.translates_schema()
+            && !plan.has_created(spec, *no)
+            && !gone.contains(&table.source.full_name());
+        (is_original || table.has_partitioned_target()) && reloaded.contains(&table.source.place())
+    };
+    let kept = (0u32..).map(TableNo).zip(&plan.tables).filter(is_kept);
+    let names = Vec::from_iter(kept.map(|(_, table)| table.target.place()));
     if names.is_empty() {
         return Ok(());
     }
@@ -128,6 +133,16 @@ async fn ensure_partitions_survive(
         .collect();
     if existing.is_empty() {
         return Ok(());
+    }
+    if spec.translates_schema() {
+        let what = format!(
+            "a reload would replace the original definition of {} with a translated one",
+            format_name_list(&existing)
+        );
+        let fix = "drop the table on the inactive side, and then reload it";
+        return Err(Error::refused(
+            Failure::new(Code::UnsupportedTable, what).fix(fix),
+        ));
     }
     let what = format!(
         "a reload would replace the partitioned target table {} with an unpartitioned one",

@@ -1,5 +1,6 @@
 //! Creates the foreign keys of tables, after all tables have their rows and indexes.
 
+use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::engine::mapping::indexes_and_keys;
 use common::plan::{Plan, TablePlan};
@@ -19,7 +20,18 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> 
     if ctx.job.spec.adopt {
         Box::pin(omit_adopted_keys(ctx, &mut tables)).await?;
     }
-    create(ctx, kind, tables).await
+    match create(ctx, kind, tables).await {
+        // A translated column may not match the original one that it references. A failed batch is
+        // replaced by its members, and the `definitions` check reports the missing key.
+        Err(error)
+            if ctx.job.spec.translates_schema()
+                && error.class == ErrorClass::Permanent
+                && kind.members().len() == 1 =>
+        {
+            Ok(vec![TaskResult::Noted(vec![error.failure.what])])
+        }
+        result => result,
+    }
 }
 
 /// Omits the foreign keys that the target has under another name.

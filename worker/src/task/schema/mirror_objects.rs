@@ -1,5 +1,5 @@
 //! Updates the inactive side of a job that was cut over: its views, routines and other objects at a
-//! cutover, and also after a table reload, which may have dropped some of them.
+//! cutover, and also after a table was reloaded or altered, which may have dropped some of them.
 
 use std::sync::Arc;
 
@@ -25,7 +25,9 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     let mut wanted = ctx.plan()?.objects.clone();
     wanted.retain(|object| !is_alteration(object));
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
-    let has_reloaded = checkpoint.joining.is_some() || !checkpoint.since.is_empty();
+    let has_reloaded = checkpoint.joining.is_some()
+        || !checkpoint.since.is_empty()
+        || !checkpoint.altered.is_empty();
     sync(ctx, &wanted, has_reloaded).await?;
     wanted.retain(|object| object.is_state() && !object.is_value());
     run_ddl(ctx, wanted).await?;
@@ -38,7 +40,7 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     let mut error = Error::permanent(Code::SchemaDrift, what);
     error.failure = error
         .failure
-        .fix("give both sides the same row-level security, then start the cutover again");
+        .fix("give both sides the same row-level security, then run the command again");
     Err(error)
 }
 
@@ -60,8 +62,12 @@ pub async fn mirrored_views(ctx: &TaskContext) -> Result<Option<Arc<[String]>>> 
     Ok(Some(views.map(|view| view.name.clone()).collect()))
 }
 
-/// Restores the objects of reloaded tables, except those that would act on replicated changes.
+/// In a mirroring job, restores the objects of reloaded or altered tables, except those that would
+/// act on replicated changes.
 pub async fn sync_after_reload(ctx: &TaskContext) -> Result<()> {
+    if !ctx.job.spec.mirrors_schema() {
+        return Ok(());
+    }
     let seen = ctx.source()?.inspect(Role::Source, &ctx.job.spec).await?;
     let (mut current, _) = schema_check::replan(ctx, seen)?;
     let writers = Vec::from_iter(schema_changes::writing_objects(&current).cloned());

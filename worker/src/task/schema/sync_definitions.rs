@@ -15,6 +15,7 @@ use common::protocol::table_sync::{SyncContext, SyncMode};
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
+use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{
     CellForm, ExistingObjects, Index, ObjectStage, PartitionRole, SchemaObject, TableSchema,
 };
@@ -70,7 +71,7 @@ pub async fn prepare(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<BT
     });
     // Rows that violate a key are deleted under the sync's safeguards, and `finish` then adds the key.
     let _rejected = Box::pin(create_primary_keys(ctx, &compared)).await?;
-    outdated.retain(|_| spec.makes_tables() || spec.mirrors_schema());
+    outdated.retain(|no| plan.has_created(spec, *no) || spec.mirrors_schema());
     Ok(outdated)
 }
 
@@ -104,24 +105,30 @@ pub async fn finish(ctx: &TaskContext, tables: &BTreeSet<TableNo>) -> Result<()>
     }
 }
 
-/// With `--drift apply`, turns a part's error into a request for a reload if the source has redefined
-/// the table since the sync began. Its rows may no longer fit the target.
+/// With `--drift apply`, turns a part's error into a schema change if the source has redefined or
+/// renamed the table since the sync began. Its rows may no longer fit the target.
 pub async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) -> Error {
     let (spec, sync) = (&ctx.job.spec, &ctx.job.extension.sync);
     let applies = error.class == ErrorClass::Permanent
         && spec.drift == DriftMode::Apply
-        && (spec.makes_tables() || spec.mirrors_schema())
         && sync.iter().all(|it| it.mode != SyncMode::NoReplay);
     let (true, Ok(source), Some(table)) = (applies, ctx.source(), ctx.job.table(no)) else {
         return error;
     };
     let name = table.source.full_name();
-    let mut seen = source.source_tables(spec).await.unwrap_or_default();
+    let Ok(mut seen) = source.source_tables(spec).await else {
+        return error;
+    };
     seen.retain(|it| it.full_name() == name);
-    let is_redefined = seen
-        .iter()
-        .any(|now| enum_values_changed(&table.source, now))
-        || start_position::outdated_among(ctx, seen).is_ok_and(|it| it.contains(&no));
+    let engine = spec.source.engine();
+    let is_redefined = seen.first().zip(engine).is_none_or(|(now, engine)| {
+        let changes = TableDifference::by_name(engine, &table.source, now).changes;
+        // Between engines, the plan has ordinary columns for generated ones.
+        changes
+            .iter()
+            .any(|it| it.changes_layout() && !matches!(it, TableChange::Generation(_)))
+    }) || start_position::outdated_among(ctx, seen)
+        .is_ok_and(|it| it.contains(&no));
     if !is_redefined {
         return error;
     }

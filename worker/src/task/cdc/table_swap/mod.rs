@@ -101,6 +101,7 @@ async fn swap_tables<'a>(
     fault_injection::point(Fault::JoinBeforeExchange).await?;
     if job.spec.staging().is_none() {
         // The tables were added in place.
+        Box::pin(finish_mirrored_swap(ctx, &joining)).await?;
         buffer.table_editor().finish_swap(ctx, Vec::new()).await?;
         return Ok(buffer);
     }
@@ -118,7 +119,7 @@ async fn swap_tables<'a>(
         return Err(error);
     }
     fault_injection::point(Fault::JoinAfterExchange).await?;
-    if ctx.job.spec.mirrors_schema() {
+    if ctx.job.spec.reverses_ddl() {
         // The swap has happened, so only a retry can finish it.
         let finished = Box::pin(finish_mirrored_swap(ctx, &joining)).await;
         finished.map_err(|error| Error {

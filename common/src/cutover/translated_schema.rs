@@ -1,0 +1,122 @@
+//! Replicates the changes of tables after a cutover between two dialects.
+
+use std::collections::BTreeSet;
+
+use super::Side;
+use super::reverse_replication_plan::column_pairs;
+use crate::plan::data_loss::{ColumnVerdict, Fidelity};
+use crate::plan::objects::is_other_product;
+use crate::plan::{Plan, TablePlan};
+use crate::schema::{EndpointFacts, TableSchema};
+use crate::spec::job::{DriftMode, JobSpec};
+use crate::spec::transform_rules::{ColumnRule, TableRule};
+
+/// Returns whether the job's reverse replication can translate schema changes. The job must own
+/// whole tables, and its patterns must select the same new tables on both sides.
+pub fn can_translate_schema(spec: &JobSpec, plan: &Plan) -> bool {
+    let is_suitable = |side: &EndpointFacts| !side.folds_names && !side.engine.facts().is_file;
+    let is_selected = |table: &TablePlan| {
+        table.source.name == table.target.name || !spec.excludes(&table.target.full_name())
+    };
+    spec.drift == DriftMode::Apply
+        && plan.strategy.syncs_tables
+        && is_other_product(&plan.source, &plan.target)
+        && is_suitable(&plan.source)
+        && is_suitable(&plan.target)
+        && spec.schema_map.is_empty()
+        && !spec.shares_tables()
+        && !spec.has_filters()
+        && plan.tables.iter().all(is_selected)
+}
+
+/// Returns the original job's plan for a table that is replicated from `active`, and was `known`
+/// to that job. It serves write blocks, sequences and the next reverse plan, but converts no rows.
+pub(crate) fn as_planned_forward(
+    table: &TablePlan,
+    active: Side,
+    known: Option<&TablePlan>,
+) -> TablePlan {
+    let mut forward = match active {
+        Side::Source => table.clone(),
+        Side::Target => invert(table, known),
+    };
+    let copied = BTreeSet::from_iter(
+        table
+            .rows()
+            .columns
+            .iter()
+            .map(|it| table.source_name(&it.name)),
+    );
+    let verdicts = column_pairs(&forward).map(|(name, target)| {
+        let source = forward.source.column(name).unwrap_or(target);
+        // The initial copy's conversions and accepted losses still describe the old rows.
+        let mut earlier = known.iter().flat_map(|it| &it.columns);
+        let earlier = earlier.find(|it| it.column == target.name).cloned();
+        earlier.unwrap_or_else(|| ColumnVerdict {
+            column: target.name.clone(),
+            from: source.native_type.clone(),
+            to: target.native_type.clone(),
+            verdict: Fidelity::Guarded,
+            losses: Vec::new(),
+            why: String::new(),
+            generated: match active {
+                Side::Source => table
+                    .columns
+                    .iter()
+                    .any(|it| it.generated && it.column == target.name),
+                Side::Target => !copied.contains(target.name.as_str()),
+            },
+            unlike: false,
+            encoding: None,
+            conversion: None,
+        })
+    });
+    forward.columns = Vec::from_iter(verdicts);
+    forward
+}
+
+/// Exchanges the sides of a table of reverse replication. The column verdicts are left empty.
+fn invert(table: &TablePlan, known: Option<&TablePlan>) -> TablePlan {
+    let mut source = TableSchema {
+        name: table.target.name.clone(),
+        columns: Vec::new(),
+        primary_key: table.target.primary_key.clone(),
+        indexes: table.target.indexes.clone(),
+        foreign_keys: table.target.foreign_keys.clone(),
+        ..known.map_or(&table.target, |it| &it.source).clone()
+    };
+    let mut rule = TableRule {
+        table: source.full_name(),
+        rename: (source.name != table.source.name).then(|| table.source.name.clone()),
+        ..TableRule::default()
+    };
+    for column in &table.source.columns {
+        // Reverse replication omits the columns that only the source generates.
+        let earlier = known.and_then(|it| it.source_column(column));
+        let mut original = table
+            .target_column(&column.name)
+            .or(earlier)
+            .unwrap_or(column)
+            .clone();
+        original.generated.clone_from(&column.generated);
+        original.stored_as = earlier.and_then(|it| it.stored_as);
+        let options = known.and_then(|it| it.rule.as_ref()?.of(&original.name));
+        let rename = (original.name != column.name).then(|| column.name.clone());
+        if options.is_some() || rename.is_some() {
+            rule.columns.push(ColumnRule {
+                column: original.name.clone(),
+                rename,
+                ..options.cloned().unwrap_or_default()
+            });
+        }
+        source.columns.push(original);
+    }
+    let rule = (rule.rename.is_some() || !rule.columns.is_empty()).then_some(rule);
+    TablePlan {
+        source,
+        shaped: rule.as_ref().map(|_| table.source.clone()),
+        target: table.source.clone(),
+        rule,
+        ..table.source_side()
+    }
+}
