@@ -32,11 +32,13 @@ pub enum StaleCause {
     /// The change log does not cover the table.
     Unlogged,
     LostPosition,
+    /// A schema change may have changed rows without logging them.
+    SchemaChange,
 }
 
 impl StaleCause {
     /// Checkpoints store these names.
-    const NAMES: [(StaleCause, &'static str); 11] = [
+    const NAMES: [(StaleCause, &'static str); 12] = [
         (StaleCause::Requested, "requested"),
         (StaleCause::Mismatch, "mismatch"),
         (StaleCause::MissedCascade, "missed_cascade"),
@@ -48,6 +50,7 @@ impl StaleCause {
         (StaleCause::UniqueConflict, "unique_conflict"),
         (StaleCause::Unlogged, "unlogged"),
         (StaleCause::LostPosition, "lost_position"),
+        (StaleCause::SchemaChange, "schema_change"),
     ];
 
     pub fn name(self) -> &'static str {

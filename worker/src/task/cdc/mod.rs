@@ -51,6 +51,7 @@ use self::schema_change::backup_history::{self, ChangedTables};
 use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
 pub(super) use self::schema_change::enum_values::enum_values_changed;
 pub(super) use self::schema_change::new_tables::find_new_tables;
+pub(super) use self::schema_change::state::load_schema_history;
 use self::schema_change::{enum_values, indexes_and_constraints};
 use self::stream_reader::BackgroundReader;
 use super::inspect::schema_drift;

@@ -170,6 +170,7 @@ impl TableEditor<'_, '_> {
                 .apart
                 .newcomers
                 .remove(&table.source.full_name());
+            self.checkpoints.schema_mut().forget(no);
             self.checkpoints.pending.touched.insert(no);
             self.checkpoints.pending.since.insert(no, joining.at);
             self.checkpoints.pending.altered.insert(no, table);

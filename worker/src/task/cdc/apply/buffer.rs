@@ -41,6 +41,7 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
 use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
+use crate::task::cdc::schema_change::state::SchemaState;
 use crate::task::verify::repair::cdc_route;
 
 /// Number of changed tables at which a batch is committed. A PostgreSQL transaction locks every table
@@ -132,8 +133,9 @@ impl<'a> ApplyBuffer<'a> {
         let mut session = ApplySession::new(ctx, applier, plan)?;
         let route = cdc_route::missing_record(ctx, &stored);
         let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed)?;
+        let schema = SchemaState::parse(&stored.lanes)?;
         let mut checkpoints = Box::pin(Checkpointer::resume(
-            ctx, committed, from, suspended, baseline,
+            ctx, committed, from, suspended, baseline, schema,
         ))
         .await?;
         checkpoints.route = route;

@@ -7,16 +7,19 @@ use std::sync::Arc;
 use common::base::id::{Millis, TableNo};
 use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTables};
 use common::plan::{Plan, TablePlan};
+use common::schema::history::SchemaHistory;
 use connector_base::api::change_stream_and_applier::{
-    SKIP_ALL_CHANGES, WRITE_BASELINE_LANE, format_checkpoint,
+    SKIP_ALL_CHANGES, SPOOL_HEAD_LANE, WRITE_BASELINE_LANE, format_checkpoint,
 };
 use connector_base::shared::clock::now_ms;
-use connector_base::{Result, StreamRequest, TargetApplier};
+use connector_base::{CdcSource, Result, StreamRequest, TargetApplier};
 
 use super::background_commit;
 use super::source_clock::SourceClock;
 use super::target_session::{ApplySession, connect_at_checkpoint};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::schema_change::state::SchemaState;
+use crate::task::cdc::spool;
 
 /// Tracks the committed checkpoint and builds the next one.
 pub struct Checkpointer {
@@ -31,6 +34,9 @@ pub struct Checkpointer {
     write_baseline: Option<String>,
     /// The lane and text of the job's route, to store with the next checkpoint.
     pub route: Option<(u32, String)>,
+    schema: SchemaState,
+    /// Whether the next commit must store `schema`.
+    is_schema_changed: bool,
 }
 
 impl Checkpointer {
@@ -42,6 +48,7 @@ impl Checkpointer {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
         write_baseline: Option<String>,
+        schema: SchemaState,
     ) -> Result<Self> {
         let spec = &ctx.job.spec;
         let mut pending = committed.clone();
@@ -74,11 +81,42 @@ impl Checkpointer {
             clock,
             write_baseline,
             route: None,
+            schema,
+            is_schema_changed: false,
         })
     }
 
     pub fn committed(&self) -> &Checkpoint {
         &self.committed
+    }
+
+    pub fn schema(&self) -> &SchemaState {
+        &self.schema
+    }
+
+    /// Returns the schema state, which the next commit stores.
+    pub fn schema_mut(&mut self) -> &mut SchemaState {
+        self.is_schema_changed = true;
+        &mut self.schema
+    }
+
+    /// See [`SchemaState::record_unchanged`].
+    pub fn record_unchanged(&mut self, histories: SchemaHistory) {
+        self.is_schema_changed |= self.schema.record_unchanged(histories);
+    }
+
+    /// Starts the histories that are missing. Returns whether they must be committed.
+    pub async fn identify_tables(
+        &mut self,
+        source: &dyn CdcSource,
+        request: &StreamRequest,
+    ) -> Result<bool> {
+        // A reload, which has no table patterns, stops at any schema change.
+        let is_new = !self.is_for_archive()
+            && request.choice.is_some()
+            && self.schema.identify(source, request).await?;
+        self.is_schema_changed |= is_new;
+        Ok(is_new)
     }
 
     pub fn is_for_archive(&self) -> bool {
@@ -165,6 +203,10 @@ impl Checkpointer {
                 .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
         );
         checkpoints.extend(self.route.take());
+        let is_pruned = self.schema.prune(order);
+        if std::mem::take(&mut self.is_schema_changed) || is_pruned {
+            checkpoints.push(self.schema.lane()?);
+        }
         Ok(checkpoints)
     }
 
@@ -190,12 +232,26 @@ pub async fn open_for_spooling(
     ctx: &TaskContext,
     from: &StartPosition,
     suspended: &UnreplicatedTables,
-) -> Result<(Box<dyn TargetApplier>, StreamRequest, Arc<Plan>)> {
-    let (applier, _, committed, plan) = connect_at_checkpoint(ctx, from).await?;
-    let checkpoints = Checkpointer::resume(ctx, committed, from, suspended, None).await?;
-    Ok((
-        applier,
+) -> Result<(
+    Box<dyn TargetApplier>,
+    StreamRequest,
+    Arc<Plan>,
+    SchemaHistory,
+)> {
+    let (mut applier, stored, committed, plan) = connect_at_checkpoint(ctx, from).await?;
+    let schema = SchemaState::parse(&stored.lanes)?;
+    let mut checkpoints =
+        Checkpointer::resume(ctx, committed, from, suspended, None, schema).await?;
+    let (request, source) = (
         checkpoints.stream_request(ctx, &from.identity, &plan.tables),
-        plan,
-    ))
+        ctx.source()?,
+    );
+    if !spool::is_open(stored.lanes.get(&SPOOL_HEAD_LANE))?
+        && checkpoints
+            .identify_tables(source.followable()?, &request)
+            .await?
+    {
+        applier.commit(&[checkpoints.schema.lane()?]).await?;
+    }
+    Ok((applier, request, plan, checkpoints.schema.history))
 }

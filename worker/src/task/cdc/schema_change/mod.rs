@@ -6,4 +6,6 @@ pub(super) mod ddl_events;
 pub(super) mod enum_values;
 pub(super) mod indexes_and_constraints;
 pub(super) mod new_tables;
+pub(super) mod planning;
 mod stale_tables;
+pub(super) mod state;

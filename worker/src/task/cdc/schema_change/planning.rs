@@ -1,0 +1,374 @@
+//! Plans the current definitions of a trace, and computes what has changed on each side.
+//!
+//! Invariant: a rule follows its table and its column through renames. A table whose rule cannot
+//! follow is not planned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::Code;
+use common::base::id::TableNo;
+use common::cdc::CdcAvailability;
+use common::cdc::net_changes::OwnedRow;
+use common::plan::definition_policy::patched_definition;
+use common::plan::{self, Plan, TablePlan};
+use common::schema::difference::{
+    Backfill, ColumnOrigin, ColumnOrigins, TableDifference, origins_by_name,
+    with_renamed_references,
+};
+use common::schema::history::{SchemaTrace, TableTrace};
+use common::schema::{
+    Catalog, CellForm, ExistingObjects, InspectedTable, KeySample, SchemaObject, TableSchema,
+};
+use common::spec::job::JobSpec;
+use common::spec::transform_rules::{ColumnRule, TableRule};
+use common::transform::Transform;
+use connector_base::{Error, Result};
+
+use super::state::{SchemaState, set_constraints};
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::transforming_reader::compile_transform;
+use crate::task::inspect::{schema_drift, table_selection};
+
+/// The new plan of a table, and its differences from the old one.
+pub struct PlannedChange {
+    pub after: TablePlan,
+    pub source: TableDifference,
+    /// Its backfills have passed the table's rules and conversions.
+    pub target: TableDifference,
+}
+
+/// Plans the tables of a trace in the context of the job's other tables.
+pub struct Planner<'a> {
+    ctx: &'a TaskContext,
+    plans: &'a [TablePlan],
+    trace: &'a SchemaTrace,
+    /// The definitions to plan. Dropped tables are missing, and so are renamed tables that leave the
+    /// job or take the name of another of its tables.
+    definitions: BTreeMap<TableNo, TableSchema>,
+    /// The job's remaining tables, with their current names and rules.
+    others: Vec<TablePlan>,
+    /// The target's objects, once the tables are planned.
+    pub objects: Vec<SchemaObject>,
+}
+
+/// Returns the new plans of the trace's tables, except those that cannot be planned.
+pub fn plan_trace(
+    ctx: &TaskContext,
+    plans: &[TablePlan],
+    trace: &SchemaTrace,
+) -> Result<BTreeMap<TableNo, TablePlan>> {
+    let mut planner = Planner::new(ctx, plans, &BTreeSet::new(), trace)?;
+    let planned = planner.plan_tables(&SchemaState::default()).into_iter();
+    Ok(planned
+        .filter_map(|(no, table)| Some((no, table.ok()?)))
+        .collect())
+}
+
+impl<'a> Planner<'a> {
+    /// `dropped` lists the tables that were dropped before the trace.
+    pub fn new(
+        ctx: &'a TaskContext,
+        plans: &'a [TablePlan],
+        dropped: &BTreeSet<TableNo>,
+        trace: &'a SchemaTrace,
+    ) -> Result<Self> {
+        let (spec, engine) = (&ctx.job.spec, ctx.plan()?.source.engine);
+        let numbered = || {
+            (0u32..)
+                .map(TableNo)
+                .zip(plans)
+                .filter(|(no, _)| !dropped.contains(no))
+        };
+        let current = Vec::from_iter(numbered().filter_map(|(no, table)| {
+            trace
+                .changed
+                .get(&no)
+                .map_or(Some(&table.source), |it| it.definition.as_ref())
+        }));
+        let mut free_names = spec.choose(engine, current);
+        for table in plans {
+            free_names.remove(&table.source.full_name());
+        }
+        let (mut definitions, mut others) = (BTreeMap::new(), Vec::new());
+        for (no, before) in numbered() {
+            let mut other = before.without_bounds();
+            if let Some(traced) = trace.changed.get(&no) {
+                let Some(mut now) = traced.definition.clone().filter(|now| {
+                    now.place() == before.source.place() || free_names.contains(&now.full_name())
+                }) else {
+                    continue;
+                };
+                schema_drift::omit_unplanned_row_number(ctx, before, &mut now);
+                other.rule = carried_rule(spec, before, &now, &traced.origins);
+                let renamed = other.rule.as_ref().and_then(|rule| rule.rename.as_ref());
+                if let Some(rows) = &mut other.shaped {
+                    rows.name.clone_from(renamed.unwrap_or(&now.name));
+                    rows.schema.clone_from(&now.schema);
+                }
+                other.source.name.clone_from(&now.name);
+                other.source.schema.clone_from(&now.schema);
+                definitions.insert(no, now);
+            }
+            others.push(other);
+        }
+        let names = Vec::from_iter(others.iter().map(|it| it.source.name.clone()));
+        let (numbers, mut tables): (Vec<_>, Vec<_>) = definitions.into_iter().unzip();
+        table_selection::remove_dangling_keys(&mut tables, &names);
+        let definitions = numbers.into_iter().zip(tables).collect();
+        Ok(Self {
+            ctx,
+            plans,
+            trace,
+            definitions,
+            others,
+            objects: Vec::new(),
+        })
+    }
+
+    /// Returns the change of each table that stays in the job, or why it cannot be planned.
+    pub fn plan_changes(
+        &mut self,
+        state: &SchemaState,
+    ) -> Result<BTreeMap<TableNo, Result<PlannedChange>>> {
+        let (plan, mut changes, mut planned) = (self.ctx.plan()?, BTreeMap::new(), Vec::new());
+        for (no, after) in self.plan_tables(state) {
+            let (before, traced) = (&self.plans[no.0 as usize], &self.trace.changed[&no]);
+            match after {
+                Ok(after) => {
+                    let origins = target_origins(self.ctx, before, &after, traced)?;
+                    planned.push((no, before, after, (&traced.origins, origins)));
+                }
+                Err(error) => _ = changes.insert(no, Err(error)),
+            }
+        }
+        let (mut sources, mut targets) = (Vec::new(), Vec::new());
+        for (_, before, after, origins) in &planned {
+            sources.push((&before.source, &after.source, origins.0));
+            targets.push((&before.target, &after.target, &origins.1));
+        }
+        for (at, (no, _, after, _)) in planned.iter().enumerate() {
+            let sides = [
+                (plan.source.engine, &sources),
+                (plan.target.engine, &targets),
+            ];
+            let [source, target] = sides.map(|(engine, tables)| {
+                let (before, after, origins) = tables[at];
+                let before = with_renamed_references(engine, before, tables);
+                TableDifference::between(engine, &before, after, origins)
+            });
+            changes.insert(
+                *no,
+                Ok(PlannedChange {
+                    after: after.clone(),
+                    source,
+                    target,
+                }),
+            );
+        }
+        Ok(changes)
+    }
+
+    fn plan_tables(&mut self, state: &SchemaState) -> BTreeMap<TableNo, Result<TablePlan>> {
+        // Planning takes time in proportion to all tables, so only a failure separates them.
+        let mut batches = vec![Vec::from_iter(self.definitions.keys().copied())];
+        let mut planned = BTreeMap::new();
+        while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+            let tables = Vec::from_iter(batch.iter().map(|no| &self.definitions[no]));
+            match self.build(&tables, None, &self.others) {
+                Ok(plan) => {
+                    self.objects = plan.objects;
+                    for (no, mapped) in batch.into_iter().zip(plan.tables) {
+                        planned.insert(no, self.keep_own_definition(no, mapped, state));
+                    }
+                }
+                Err(error) if batch.len() == 1 => _ = planned.insert(batch[0], Err(error)),
+                Err(_) => batches.extend(batch.chunks(batch.len() / 2).map(<[TableNo]>::to_vec)),
+            }
+        }
+        planned
+    }
+
+    /// Returns the `mapped` plan, with the parts of an existing target table's own definition that the
+    /// source's change does not concern.
+    fn keep_own_definition(
+        &self,
+        no: TableNo,
+        mut mapped: TablePlan,
+        state: &SchemaState,
+    ) -> Result<TablePlan> {
+        let (plan, spec) = (self.ctx.plan()?, &self.ctx.job.spec);
+        let (before, engine) = (&self.plans[no.0 as usize], plan.target.engine);
+        mapped.split = before.split.without_bounds();
+        if before.form == CellForm::Native || plan.has_created(spec, no) {
+            return Ok(mapped);
+        }
+        let old = self
+            .build(&[&before.source], None, self.plans)?
+            .tables
+            .remove(0);
+        let mut own = before.target.clone();
+        set_constraints(&mut own, state.held_back(no), true);
+        if TableDifference::by_name(engine, &own, &old.target).is_empty() {
+            return Ok(mapped);
+        }
+        let origins = target_origins(self.ctx, &old, &mapped, &self.trace.changed[&no])?;
+        let target = patched_definition(engine, &own, &old.target, &mapped.target, &origins);
+        let planned = self.plan_onto(no, &target)?;
+        Ok(TablePlan { target, ..planned })
+    }
+
+    /// Plans a table for the column types of an `existing` target table.
+    pub fn plan_onto(&self, no: TableNo, existing: &TableSchema) -> Result<TablePlan> {
+        let mut plan = self.build(&[&self.definitions[&no]], Some(existing), &self.others)?;
+        let split = self.plans[no.0 as usize].split.without_bounds();
+        Ok(TablePlan {
+            split,
+            ..plan.tables.remove(0)
+        })
+    }
+
+    fn build(
+        &self,
+        tables: &[&TableSchema],
+        existing: Option<&TableSchema>,
+        others: &[TablePlan],
+    ) -> Result<Plan> {
+        let plan = self.ctx.plan()?;
+        let inspected = tables.iter().map(|table| InspectedTable {
+            schema: TableSchema::clone(table),
+            key: KeySample::default(),
+        });
+        let has_objects = !plan.strategy.ports_objects && plan.source.engine == plan.target.engine;
+        let catalog = Catalog {
+            source: plan.source.clone(),
+            target: plan.target.clone(),
+            tables: inspected.collect(),
+            objects: if has_objects {
+                self.trace.objects.clone()
+            } else {
+                Vec::new()
+            },
+            mark: None,
+            log: Some(CdcAvailability::Usable),
+            there: existing.map(|table| {
+                Box::new(ExistingObjects {
+                    tables: vec![table.clone()],
+                    objects: Vec::new(),
+                })
+            }),
+            notes: Vec::new(),
+            servers: None,
+        };
+        let built = plan::build_plan_among(catalog, &self.ctx.job.spec, 0, 1, others)
+            .map_err(Error::refused)?;
+        if built.tables.len() != tables.len() {
+            return Err(Error::permanent(Code::Internal, "planning omitted a table"));
+        }
+        Ok(built)
+    }
+}
+
+/// Returns the table's rule for its new names. A column that takes a name with a rule gets that rule,
+/// unless it brings its own.
+fn carried_rule(
+    spec: &JobSpec,
+    before: &TablePlan,
+    now: &TableSchema,
+    origins: &ColumnOrigins,
+) -> Option<TableRule> {
+    let (rule, declared) = (before.rule.as_ref()?, spec.rule_of(&before.source));
+    let (mut columns, mut has_new_column) = (Vec::new(), false);
+    for name in now.columns.iter().map(|it| &it.name) {
+        let old = old_name(origins, name);
+        let found = old
+            .and_then(|old| rule.of(old))
+            .or(rule.of(name))
+            .or_else(|| declared?.of(name));
+        has_new_column |= old.is_none() && found.is_none();
+        columns.extend(found.map(|it| ColumnRule {
+            column: name.clone(),
+            ..it.clone()
+        }));
+    }
+    // A new column may have the values of a hidden one that is gone. The rule then fails validation.
+    let lost = rule.columns.iter().filter(|it| {
+        has_new_column && (it.drop || it.mask.is_some()) && new_name(origins, &it.column).is_none()
+    });
+    columns.extend(lost.cloned());
+    Some(TableRule {
+        table: now.full_name(),
+        columns,
+        ..rule.clone()
+    })
+}
+
+/// Returns the earlier name of a column, unless it was added.
+pub fn old_name<'o>(origins: &'o ColumnOrigins, new: &str) -> Option<&'o str> {
+    match origins.get(new)? {
+        ColumnOrigin::Kept(old) => Some(old),
+        _ => None,
+    }
+}
+
+/// Returns the current name of a column, unless it was dropped.
+pub fn new_name<'o>(origins: &'o ColumnOrigins, old: &str) -> Option<&'o str> {
+    origins
+        .keys()
+        .map(String::as_str)
+        .find(|new| old_name(origins, new) == Some(old))
+}
+
+/// Translates the origins of the source's columns to those of the target's.
+pub fn target_origins(
+    ctx: &TaskContext,
+    before: &TablePlan,
+    after: &TablePlan,
+    traced: &TableTrace,
+) -> Result<ColumnOrigins> {
+    let transform = compile_transform(ctx, after)?;
+    // Computed columns have no source column.
+    let mut origins = origins_by_name(&before.target, &after.target);
+    for inspected in traced.definition.iter().flat_map(|it| &it.columns) {
+        let Some(target) = after.target_column(&inspected.name) else {
+            continue;
+        };
+        let old =
+            old_name(&traced.origins, &inspected.name).and_then(|old| before.target_column(old));
+        let origin = match (old, traced.origins.get(&inspected.name)) {
+            (Some(old), _) => ColumnOrigin::Kept(old.name.clone()),
+            _ if target.generated.is_some() => ColumnOrigin::Added(Backfill::Null),
+            (None, Some(ColumnOrigin::Added(backfill))) if inspected.generated.is_none() => {
+                let converted =
+                    convert_backfill(after, transform.as_ref(), &inspected.name, backfill);
+                ColumnOrigin::Added(converted.unwrap_or(Backfill::Unknown))
+            }
+            _ => ColumnOrigin::Added(Backfill::Unknown),
+        };
+        origins.insert(target.name.clone(), origin);
+    }
+    Ok(origins)
+}
+
+/// Applies a column's rule and conversion to its backfill. Returns `None` if they reject the value.
+fn convert_backfill(
+    table: &TablePlan,
+    transform: Option<&Transform>,
+    column: &str,
+    backfill: &Backfill,
+) -> Option<Backfill> {
+    let (Some(transform), Backfill::Value(cell)) = (transform, backfill) else {
+        return Some(backfill.clone());
+    };
+    let row: OwnedRow = table
+        .source
+        .copied_columns()
+        .map(|it| (it.name == column).then(|| Box::from(cell.as_slice())))
+        .collect();
+    let output = transform.place_of(row.iter().position(Option::is_some)? as u32)? as usize;
+    let converted = transform.key(&row, &[output]).ok()?;
+    Some(
+        converted[output]
+            .as_deref()
+            .map_or(Backfill::Null, |cell| Backfill::Value(cell.to_vec())),
+    )
+}
