@@ -28,6 +28,7 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
+use common::schema::history::{SchemaHistory, SchemaTrace};
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -54,6 +55,7 @@ use self::apply::change_applier;
 use self::catalog::roles_and_grants::AccountScope;
 use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
+use self::cdc::schema_trace::SchemaTracer;
 use self::connection::session::{MysqlHost, SessionUse};
 use self::connection::{capacity, load_probe, lock_holders, lock_probe, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
@@ -69,12 +71,14 @@ use self::read::{checksum, key_sampling, snapshot, source_write_detection};
 pub struct MysqlConnector {
     host: MysqlHost,
     block_scope: BlockScope,
+    tracer: SchemaTracer,
 }
 
 impl MysqlConnector {
     pub fn new(endpoint: &Endpoint, secrets: &Secrets) -> Result<MysqlConnector> {
         Ok(MysqlConnector {
             block_scope: BlockScope::default(),
+            tracer: SchemaTracer::default(),
             host: MysqlHost::new(endpoint, secrets.password(endpoint)?)?,
         })
     }
@@ -506,6 +510,26 @@ impl CdcSource for MysqlConnector {
 
     async fn changes(&self, request: StreamRequest) -> Result<Box<dyn ChangeStream>> {
         cdc::open_change_stream(&self.host, request).await
+    }
+
+    async fn projected_changes(
+        &self,
+        request: StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<Box<dyn ChangeStream>> {
+        cdc::open_projected_stream(&self.host, request, history).await
+    }
+
+    async fn trace_schema(
+        &self,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+        spec: &JobSpec,
+    ) -> Result<Option<(SchemaTrace, Inspection)>> {
+        self.tracer
+            .trace(&self.host, request, history, spec)
+            .await
+            .map(Some)
     }
 
     fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool> {

@@ -78,6 +78,15 @@ pub fn parse_create_table(create: &str, table: &mut TableSchema) {
     table.auto_increment = table.auto_increment.max(next);
 }
 
+/// Returns whether `SHOW CREATE TABLE` lists exactly the names of `columns`.
+pub fn has_columns(create: &str, columns: &[Column]) -> bool {
+    let items = definition_lines(create)
+        .into_iter()
+        .filter(|line| line.starts_with("  `"));
+    let names = items.filter_map(split_identifier).map(|(name, _)| name);
+    names.eq(columns.iter().map(|column| column.name.as_str()))
+}
+
 /// Splits a definition into lines, ignoring line breaks inside quoted identifiers and strings.
 pub fn definition_lines(definition: &str) -> Vec<&str> {
     Engine::Mysql.syntax().split(definition, "\n")

@@ -25,6 +25,9 @@ use crate::load::metadata_tables::METADATA_TABLES;
 use crate::load::prepared_transaction_recovery;
 use crate::read::source_write_detection;
 
+/// Maximum number of times that the table definitions are read while concurrent DDL disturbs them.
+const READ_ATTEMPTS_MAX: u32 = 4;
+
 /// Reads server properties and the catalog: full definitions on a source, and table names on a
 /// target.
 pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Inspection> {
@@ -186,16 +189,60 @@ pub async fn read_tables(
     spec: Option<&JobSpec>,
     notes: &mut Vec<String>,
 ) -> Result<Vec<TableSchema>> {
-    let sql = format!(
-        "SELECT table_name, table_rows, data_length, auto_increment, engine, table_collation, \
-         table_comment, table_type FROM information_schema.tables WHERE table_schema = {} AND table_type IN \
+    let (earlier_notes, mut attempts) = (notes.len(), 1);
+    loop {
+        let (tables, is_consistent) =
+            Box::pin(read_tables_once(session, database, spec, notes)).await?;
+        if is_consistent || attempts == READ_ATTEMPTS_MAX {
+            return Ok(tables);
+        }
+        notes.truncate(earlier_notes);
+        attempts += 1;
+    }
+}
+
+fn tables_query(columns: &str, database: &str) -> String {
+    format!(
+        "SELECT {columns} FROM information_schema.tables WHERE table_schema = {} AND table_type IN \
          ('BASE TABLE', 'SYSTEM VERSIONED') AND table_name NOT IN ({}) ORDER BY table_name",
         text_literal(database),
         METADATA_TABLES.map(text_literal).join(", ")
-    );
-    let rows = session.query_rows(&sql).await?;
+    )
+}
+
+/// Returns whether a base table is among the `unlisted` relations, which are otherwise views.
+async fn has_omitted_table(
+    session: &mut MysqlSession,
+    database: &str,
+    mut unlisted: Vec<String>,
+) -> Result<bool> {
+    unlisted.retain(|name| !METADATA_TABLES.contains(&name.as_str()));
+    if unlisted.is_empty() {
+        return Ok(false);
+    }
+    let rows = session
+        .query_rows(&tables_query("table_name", database))
+        .await?;
+    Ok(rows
+        .iter()
+        .flatten()
+        .flatten()
+        .any(|name| unlisted.contains(name)))
+}
+
+/// Also returns whether the catalog's answers agree. They have no common snapshot, and MariaDB omits
+/// a table while `ALTER TABLE` replaces its files.
+async fn read_tables_once(
+    session: &mut MysqlSession,
+    database: &str,
+    spec: Option<&JobSpec>,
+    notes: &mut Vec<String>,
+) -> Result<(Vec<TableSchema>, bool)> {
+    let listed = "table_name, table_rows, data_length, auto_increment, engine, table_collation, \
+                  table_comment, table_type";
+    let rows = session.query_rows(&tables_query(listed, database)).await?;
     let mut columns = read_database_columns(session, database).await?;
-    let mut tables = Vec::with_capacity(rows.len());
+    let (mut tables, mut agrees) = (Vec::with_capacity(rows.len()), true);
     let mut definitions = QueryBatch::new(rows.iter().map(|row| {
         let name = row.first().and_then(Option::as_deref).unwrap_or_default();
         format!(
@@ -236,6 +283,7 @@ pub async fn read_tables(
             }
         }
         let engine = cell(4).unwrap_or_default();
+        agrees &= !engine.is_empty() && create_table_parser::has_columns(&create, &table.columns);
         let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
         table.comment.clone_from(&comment);
         create_table_parser::parse_create_table(
@@ -245,7 +293,8 @@ pub async fn read_tables(
         adapt_storage_options(&mut table, &engine, &collation, &comment, notes);
         tables.push(table);
     }
-    Ok(tables)
+    let omits = has_omitted_table(session, database, columns.into_keys().collect()).await?;
+    Ok((tables, agrees && !omits))
 }
 
 /// Rewrites the table options for InnoDB in the default location, and notes each change.

@@ -3,11 +3,13 @@
 //! nothing on the source for this purpose.
 
 pub mod binlog;
+mod ddl_parser;
 pub mod decode;
 pub mod external_write_scan;
 pub(crate) mod failover;
 mod indirect_writes;
 pub mod prerequisites;
+pub(crate) mod schema_trace;
 mod snapshot_visibility;
 pub mod start_position_and_lag;
 pub mod statement_classifier;
@@ -18,6 +20,7 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
+use common::schema::history::SchemaHistory;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::{
@@ -148,6 +151,14 @@ pub async fn open_change_stream(
     host: &MysqlHost,
     request: StreamRequest,
 ) -> Result<Box<dyn ChangeStream>> {
+    Box::pin(open_projected_stream(host, request, &SchemaHistory::new())).await
+}
+
+pub(crate) async fn open_projected_stream(
+    host: &MysqlHost,
+    request: StreamRequest,
+    history: &SchemaHistory,
+) -> Result<Box<dyn ChangeStream>> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     let after = BinlogPosition::parse(&request.after.text)?;
     let mut after = find_position(host, &mut session, after, &request.identity).await?;
@@ -175,6 +186,7 @@ pub async fn open_change_stream(
         BinlogChangeStream::new(host, identity, names, source, rows, after, request.since);
     stream.file_times = FileCreationTimes::from_position(&request.after)?;
     stream.transaction_ids = committed.as_ref().map(TransactionIds::new);
+    Box::pin(stream.use_history(history, request.after)).await?;
     Ok(Box::new(stream))
 }
 

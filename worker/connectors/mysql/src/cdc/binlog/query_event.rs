@@ -24,20 +24,59 @@ pub struct BinlogStatement {
 /// The `ANSI_QUOTES` bit of `sql_mode`.
 const ANSI_QUOTES: u64 = 1 << 2;
 const NO_BACKSLASH_ESCAPES: u64 = 1 << 20;
+/// `STRICT_TRANS_TABLES` and `STRICT_ALL_TABLES`.
+const STRICT_MODES: u64 = (1 << 21) | (1 << 22);
+/// `ORACLE`, `MAXDB`, `PAD_CHAR_TO_FULL_LENGTH`, and MariaDB's `EMPTY_STRING_IS_NULL` and
+/// `TIME_ROUND_FRACTIONAL`.
+const UNUSUAL_MODES: u64 = (1 << 9) | (1 << 12) | (1 << 31) | (1 << 32) | (1 << 34);
 
-/// The status variables of a query event that Sterna uses.
+/// The state of the session that ran a statement, from the status variables of its query event.
 #[derive(Default)]
-struct QueryStatusVariables {
+pub(crate) struct SessionContext {
     sql_mode: u64,
     /// The collation ID that identifies the client's character set.
     collation: Option<u16>,
     has_ddl_xid: bool,
+    /// Whether the SQL mode may change the meaning of types and defaults.
+    pub has_unusual_mode: bool,
+    /// Whether literals were neither sent in nor converted to a character set other than UTF-8.
+    pub is_utf8: bool,
+    /// Empty unless the statement used the time zone.
+    pub time_zone: String,
+    /// The Unix time at which the statement started. The caller takes it from the event header.
+    pub seconds: u32,
+    /// The fraction of that time, if the statement used it.
+    pub microseconds: Option<u32>,
+}
+
+impl SessionContext {
+    pub fn is_strict(&self) -> bool {
+        self.sql_mode & STRICT_MODES != 0
+    }
+
+    /// Returns `None` if the time zone is unknown or its offset may vary.
+    pub fn utc_offset_seconds(&self) -> Option<i64> {
+        if self.time_zone == "UTC" {
+            return Some(0);
+        }
+        let (hours, minutes) = self.time_zone.split_once(':')?;
+        let sign = if hours.starts_with('-') { -1 } else { 1 };
+        Some(hours.parse::<i64>().ok()? * 3_600 + sign * minutes.parse::<i64>().ok()? * 60)
+    }
 }
 
 impl BinlogStatement {
     /// Parses the payload of a query event, or returns `None` if it is malformed. `more` is the
     /// number of extra header bytes, which `LOAD DATA` events have.
     pub fn read(data: &[u8], more: usize, mariadb: bool) -> Option<BinlogStatement> {
+        Some(Self::read_with_session(data, more, mariadb)?.0)
+    }
+
+    pub(crate) fn read_with_session(
+        data: &[u8],
+        more: usize,
+        mariadb: bool,
+    ) -> Option<(BinlogStatement, SessionContext)> {
         let schema = usize::from(*data.get(8)?);
         let variables = usize::from(u16::from_le_bytes(data.get(11..13)?.try_into().ok()?));
         let rest = data.get(13 + more..)?;
@@ -45,7 +84,7 @@ impl BinlogStatement {
         let (schema, rest) = rest.split_at_checked(schema)?;
         let words = rest.get(1..)?;
         let found = read_variables(variables);
-        Some(BinlogStatement {
+        let statement = BinlogStatement {
             schema: String::from_utf8_lossy(schema).into_owned(),
             text: decode_sql_text(words, found.collation).into_owned(),
             dialect: LexerMode {
@@ -54,14 +93,15 @@ impl BinlogStatement {
                 mariadb,
             },
             changed: mariadb || found.has_ddl_xid,
-        })
+        };
+        Some((statement, found))
     }
 }
 
 /// Parses the status variables, a sequence of code and value pairs. Parsing stops at an unknown
 /// code, whose length is unknown; servers have always added new codes at the end.
-fn read_variables(mut data: &[u8]) -> QueryStatusVariables {
-    let mut found = QueryStatusVariables::default();
+fn read_variables(mut data: &[u8]) -> SessionContext {
+    let mut found = SessionContext::default();
     while let Some((code, rest)) = data.split_first() {
         let counted = |at: usize| rest.get(at).map(|length| usize::from(*length) + 1);
         let length = match code {
@@ -83,12 +123,24 @@ fn read_variables(mut data: &[u8]) -> QueryStatusVariables {
         };
         match code {
             1 => found.sql_mode = value.try_into().map_or(0, u64::from_le_bytes),
-            4 => found.collation = Some(u16::from_le_bytes([value[0], value[1]])),
+            4 => {
+                let [client, connection] =
+                    [0, 2].map(|at| u16::from_le_bytes([value[at], value[at + 1]]));
+                found.collation = Some(client);
+                found.is_utf8 = collation_charset(client)
+                    .or(collation_charset(connection))
+                    .is_none();
+            }
+            5 => found.time_zone = String::from_utf8_lossy(&value[1..]).into_owned(),
+            13 | 128 => {
+                found.microseconds = Some(u32::from_le_bytes([value[0], value[1], value[2], 0]))
+            }
             17 => found.has_ddl_xid = true,
             _ => {}
         }
         data = rest;
     }
+    found.has_unusual_mode = found.sql_mode & UNUSUAL_MODES != 0;
     found
 }
 

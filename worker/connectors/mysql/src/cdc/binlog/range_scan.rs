@@ -38,6 +38,11 @@ impl BinlogRangeScan {
         })
     }
 
+    /// Returns the coordinates just after the last returned event.
+    pub fn cursor(&self) -> &BinlogCoordinates {
+        &self.cursor
+    }
+
     /// Returns the next event, or `None` at the end of the range or of the binlog.
     pub async fn next(&mut self) -> Result<Option<Event>> {
         if self.cursor.order() >= self.end.order() {

@@ -114,6 +114,14 @@ impl StatementTokens {
         }
     }
 
+    /// Returns the value of the string literal at index `at`.
+    pub fn string(&self, at: usize) -> Option<&str> {
+        match self.0.get(at)? {
+            Token::Text(text) => Some(text),
+            _ => None,
+        }
+    }
+
     /// Parses the table name that starts at index `at`. Returns the optional database, the table
     /// and the index after the name.
     pub fn table_name(&self, at: usize) -> Option<(Option<&str>, &str, usize)> {

@@ -10,11 +10,14 @@ use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{ChangeBatch, ChangeOp};
 use common::plan::TablePlan;
+use common::row::batch::RowBatch;
+use common::schema::history::{Layout, TableHistory};
 use common::schema::{Column, GeneratedExpression, Index, TableSchema};
 use connector_base::{Error, Result};
 use mysql_async::binlog::events::{RowsEventData, TableMapEvent};
 use mysql_common::proto::MySerialize;
 
+use super::layouts::LayoutProjection;
 use super::value::{BinlogColumnDecoder, BinlogEncoding, LONGLONG, TIMESTAMP2};
 use crate::cdc::binlog::table_map::TableMap;
 
@@ -43,6 +46,8 @@ pub struct RowDecoder {
     row_end: Option<usize>,
     /// A scratch buffer for value conversion.
     scratch: Vec<u8>,
+    /// Set if `columns` is an earlier layout.
+    projection: Option<LayoutProjection>,
 }
 
 /// The table option that marks a system-versioned table in `SHOW CREATE TABLE`.
@@ -78,12 +83,57 @@ impl RowDecoder {
             row_end: own.iter().position(is_row_end),
             columns: own,
             scratch: Vec::new(),
+            projection: None,
         })
+    }
+
+    /// Makes the decoder read rows of an earlier layout. If they cannot be projected onto the plan,
+    /// no table map fits.
+    pub(super) fn use_layout(
+        &mut self,
+        plan: &TablePlan,
+        history: &TableHistory,
+        layout: &Layout,
+    ) -> Result<()> {
+        self.columns.clear();
+        self.decoders.clear();
+        let Some(projection) = LayoutProjection::new(plan, history, layout) else {
+            return Ok(());
+        };
+        for (index, (_, column)) in layout.columns.iter().enumerate() {
+            let is_decoded = projection.decoded.contains(&index);
+            let decoder =
+                is_decoded.then(|| BinlogColumnDecoder::new(&self.table, column, plan.form));
+            self.decoders.push(decoder.transpose()?);
+            self.columns.push(column.clone());
+        }
+        // A layout does not list the indexes.
+        self.hash_columns = if self.mariadb { usize::MAX } else { 0 };
+        self.projection = Some(projection);
+        Ok(())
     }
 
     /// Appends the event's changes to `batch`, which must belong to this table. After an error, the
     /// batch may contain a partial row.
     pub fn decode(
+        &mut self,
+        map: &TableMapEvent<'_>,
+        rows: &RowsEventData<'_>,
+        batch: &mut ChangeBatch,
+    ) -> Result<()> {
+        let Some(projection) = self.projection.take() else {
+            return self.decode_rows(map, rows, batch);
+        };
+        let empty = RowBatch::new(projection.decoded.len());
+        let projected = std::mem::replace(&mut batch.rows, empty);
+        let result = self.decode_rows(map, rows, batch);
+        let decoded = std::mem::replace(&mut batch.rows, projected);
+        projection.append(&decoded, &mut batch.rows);
+        self.projection = Some(projection);
+        result
+    }
+
+    fn decode_rows(
         &mut self,
         map: &TableMapEvent<'_>,
         rows: &RowsEventData<'_>,
@@ -272,6 +322,11 @@ impl RowDecoder {
         &self,
         map: &[u8],
     ) -> std::result::Result<(Vec<BinlogEncoding>, Option<usize>), String> {
+        if self.columns.is_empty() {
+            return Err(
+                "rows were written before a schema change that may have modified them".to_owned(),
+            );
+        }
         let map = TableMap::parse(map).ok_or("the table map event is malformed")?;
         let count = map.types.len();
         let other = || {
@@ -350,7 +405,7 @@ impl RowDecoder {
 
 /// Returns the table's columns with generation expressions restored from the native DDL. A
 /// cross-engine plan treats generated columns as ordinary columns.
-fn source_columns(table: &TableSchema) -> Vec<Column> {
+pub(crate) fn source_columns(table: &TableSchema) -> Vec<Column> {
     let mut columns = table.columns.clone();
     for column in &mut columns {
         let name = format!("`{}` ", column.name.replace('`', "``"));

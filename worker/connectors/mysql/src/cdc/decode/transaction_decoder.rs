@@ -7,10 +7,11 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits;
-use common::cdc::{ChangeBatch, ChangeOp};
+use common::cdc::{ChangeBatch, ChangeOp, LogOrder};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
+use common::schema::history::SchemaHistory;
 use connector_base::{Error, Result};
 use mysql_common::binlog::BinlogCtx;
 use mysql_common::binlog::consts::EventType;
@@ -21,6 +22,7 @@ use mysql_common::binlog::events::{
 };
 use mysql_common::io::ParseBuf;
 
+use super::layouts::LayoutCursor;
 use super::rows_event::RowDecoder;
 use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::statement_classifier::TableResolver;
@@ -138,12 +140,13 @@ struct ParsedTableMap {
     map: TableMapEvent<'static>,
 }
 
-/// A decoder from buffered events to change batches. It caches row decoders and table maps for the
-/// lifetime of the stream.
+/// A decoder from buffered events to change batches. It caches row decoders and table maps until a
+/// layout ends.
 pub struct ChangeBatchDecoder {
     tables: Arc<Vec<TablePlan>>,
     names: Arc<TableResolver>,
     pub mariadb: bool,
+    pub(crate) layouts: LayoutCursor,
     decoders: HashMap<TableNo, RowDecoder>,
     maps: HashMap<u64, ParsedTableMap>,
     batch: Option<ChangeBatch>,
@@ -159,6 +162,7 @@ impl ChangeBatchDecoder {
     ) -> ChangeBatchDecoder {
         ChangeBatchDecoder {
             tables,
+            layouts: LayoutCursor::new(SchemaHistory::new(), Arc::clone(&names)),
             names,
             mariadb,
             decoders: HashMap::new(),
@@ -166,6 +170,14 @@ impl ChangeBatchDecoder {
             batch: None,
             skipped: BTreeSet::new(),
         }
+    }
+
+    /// Selects the layouts at `position`. Returns the table names there if any layout has changed.
+    pub(crate) fn seek(&mut self, position: LogOrder) -> Option<Arc<TableResolver>> {
+        self.names = self.layouts.seek(position)?;
+        self.decoders.clear();
+        self.maps.clear();
+        Some(Arc::clone(&self.names))
     }
 
     /// Starts a transaction in which changes to the `skipped` tables are ignored.
@@ -184,7 +196,11 @@ impl ChangeBatchDecoder {
             Entry::Occupied(known) => Ok(known.into_mut()),
             Entry::Vacant(slot) => {
                 let plan = &self.tables[table.0 as usize];
-                Ok(slot.insert(RowDecoder::new(plan, table, self.mariadb)?))
+                let mut decoder = RowDecoder::new(plan, table, self.mariadb)?;
+                if let Some((history, layout)) = self.layouts.layout(table) {
+                    decoder.use_layout(plan, history, layout)?;
+                }
+                Ok(slot.insert(decoder))
             }
         }
     }

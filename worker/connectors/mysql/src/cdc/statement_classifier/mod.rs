@@ -4,7 +4,6 @@
 //! Every other statement that might concern a table of the job is reported with its possible
 //! effect.
 
-mod alter_table;
 mod table_resolver;
 mod xid;
 
@@ -18,6 +17,9 @@ pub use self::xid::Xid;
 use self::xid::parse_xid;
 use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
+use super::ddl_parser::alter_table::AlterClause;
+use super::ddl_parser::column_definition::DefaultValue;
+use super::ddl_parser::{Ddl, TableOperation, parse_ddl, statement_start};
 
 /// The classification of an SQL statement in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,14 +65,20 @@ pub struct DmlStatement {
     pub calls: Vec<(String, String)>,
 }
 
-const REASON_DROPPED: &str = "the table was dropped, renamed or replaced";
+pub(super) const REASON_DROPPED: &str = "the table was dropped, renamed or replaced";
 
 impl AffectedTables {
     /// Returns whether the statement may have dropped or renamed the tables.
     pub fn removes_tables(&self) -> bool {
         self.why == REASON_DROPPED
     }
+
+    /// Returns whether a schema trace accounts for the DDL statement.
+    pub(super) fn is_traceable(&self) -> bool {
+        self.why != REASON_UNKNOWN
+    }
 }
+
 const REASON_CREATED: &str = "a table with this name was created";
 const REASON_UNKNOWN: &str = "the effect of this statement on existing rows is unknown";
 
@@ -93,10 +101,7 @@ struct StatementClassifier<'a> {
 impl StatementClassifier<'_> {
     fn classify(&self) -> StatementClass {
         let words = &self.tokens;
-        let mut at = 0;
-        if words.are_keywords(0, &["SET", "STATEMENT"]) {
-            at = words.find(0..words.len(), "FOR").map_or(0, |at| at + 1);
-        }
+        let at = statement_start(words);
         match words.keyword(at).as_str() {
             "BEGIN" | "START" => StatementClass::Begin,
             "COMMIT" => StatementClass::Commit,
@@ -112,11 +117,6 @@ impl StatementClassifier<'_> {
                 let table = self.job_table_at(name);
                 table.map_or(StatementClass::Nothing, StatementClass::Truncate)
             }
-            "CREATE" => self.classify_create(at + 1),
-            "ALTER" => self.classify_alter(at + 1),
-            "DROP" => self.classify_drop(at + 1),
-            "RENAME" if words.is_keyword(at + 1, "USER") => StatementClass::Nothing,
-            "RENAME" => self.classify_rename(at + 2),
             "INSERT" | "REPLACE" | "UPDATE" | "DELETE" | "LOAD" | "WITH" | "CALL" | "DO"
             | "SELECT" | "MERGE" | "EXECUTE" | "VALUES" => self.classify_dml(at),
             // These statements change neither values nor their interpretation, whichever table they
@@ -125,83 +125,52 @@ impl StatementClassifier<'_> {
             "ANALYZE" | "CHANGE" | "CHECK" | "CHECKSUM" | "FLUSH" | "GRANT" | "INSTALL"
             | "KILL" | "OPTIMIZE" | "PURGE" | "RELEASE" | "REPAIR" | "RESET" | "REVOKE" | "SET"
             | "UNINSTALL" | "USE" => StatementClass::Nothing,
-            _ => self.classify_unknown(at),
+            _ => match parse_ddl(self.statement, words) {
+                Some(Ddl::Tables(operations)) => self.classify_ddl(&operations),
+                Some(Ddl::Programs) => StatementClass::Programs,
+                None => self.classify_unknown(at),
+            },
         }
     }
 
-    fn classify_create(&self, from: usize) -> StatementClass {
-        let Some(kind) = self.find_object_type(from) else {
-            return self.classify_unknown(from);
-        };
-        let words = &self.tokens;
-        match words.keyword(kind).as_str() {
-            "TABLE" if words.find(from..kind, "TEMPORARY").is_some() => StatementClass::Nothing,
-            // CREATE TABLE IF NOT EXISTS did nothing because the table existed.
-            "TABLE" if words.is_keyword(kind + 1, "IF") && !self.statement.changed => {
-                StatementClass::Nothing
+    fn classify_ddl(&self, operations: &[TableOperation]) -> StatementClass {
+        let (mut tables, mut new, mut effects) = (Vec::new(), Vec::new(), Vec::new());
+        for operation in operations {
+            tables.extend(
+                operation
+                    .tables()
+                    .filter_map(|it| self.names.find(&it.database, &it.name)),
+            );
+            match operation {
+                TableOperation::DropDatabase(name) => tables.extend(self.names.of_database(name)),
+                TableOperation::Create(table) | TableOperation::Rename(_, table)
+                    if self.names.is_new(&table.database, &table.name) =>
+                {
+                    new.push(table.name.clone())
+                }
+                _ => {}
             }
-            "TABLE" => {
-                let at = self.skip_if_exists(kind + 1);
-                let created = self.new_table_at(at).into_iter().collect();
-                self.affecting(
-                    self.job_table_at(at),
-                    created,
-                    DdlEffect::Rows,
-                    REASON_CREATED,
-                )
+            match operation {
+                TableOperation::Alter(_, clauses) => {
+                    effects.extend(clauses.iter().map(AlterClause::effect))
+                }
+                TableOperation::Create(_) => effects.push((DdlEffect::Rows, REASON_CREATED)),
+                _ => effects.push((DdlEffect::Rows, REASON_DROPPED)),
             }
-            "INDEX" => self.classify_index(kind),
-            "TRIGGER" | "PROCEDURE" | "FUNCTION" | "PACKAGE" => StatementClass::Programs,
-            _ => StatementClass::Nothing,
         }
-    }
-
-    fn classify_drop(&self, from: usize) -> StatementClass {
-        let Some(kind) = self.find_object_type(from) else {
-            return self.classify_unknown(from);
+        let Some((effect, why)) = effects.into_iter().rev().max_by_key(|(effect, _)| *effect)
+        else {
+            return StatementClass::Nothing;
         };
-        let words = &self.tokens;
-        let name = self.skip_if_exists(kind + 1);
-        match words.keyword(kind).as_str() {
-            "TABLE" | "TABLES" if words.find(from..kind, "TEMPORARY").is_some() => {
-                StatementClass::Nothing
-            }
-            "TABLE" | "TABLES" => {
-                let tables = self.job_tables_in(name..words.len());
-                self.affecting(tables, Vec::new(), DdlEffect::Rows, REASON_DROPPED)
-            }
-            "INDEX" => self.classify_index(kind),
-            "DATABASE" | "SCHEMA" => {
-                let tables = self.names.of_database(&self.name_at(name));
-                self.affecting(tables, Vec::new(), DdlEffect::Rows, REASON_DROPPED)
-            }
-            "TRIGGER" | "PROCEDURE" | "FUNCTION" | "PACKAGE" => StatementClass::Programs,
-            _ => StatementClass::Nothing,
+        let mut class = self.affecting(tables, new, effect, why);
+        if let (StatementClass::Touched(touched), [first, ..]) = (&mut class, operations) {
+            let clauses = first.clauses();
+            touched.cascades = clauses
+                .iter()
+                .any(|it| matches!(it, AlterClause::AddCascade));
+            touched.added = added_column(clauses).filter(|_| effect == DdlEffect::Columns);
         }
-    }
-
-    /// Classifies `RENAME TABLE a TO b, c TO d`.
-    fn classify_rename(&self, from: usize) -> StatementClass {
-        let words = &self.tokens;
-        let targets = (from..words.len()).filter(|at| words.is_keyword(*at, "TO"));
-        let new = targets.filter_map(|at| self.new_table_at(at + 1)).collect();
-        let tables = self.job_tables_in(from..words.len());
-        self.affecting(tables, new, DdlEffect::Rows, REASON_DROPPED)
-    }
-
-    /// Classifies `CREATE INDEX` and `DROP INDEX` by the table after `ON`.
-    fn classify_index(&self, kind: usize) -> StatementClass {
-        let words = &self.tokens;
-        let Some(on) = words.find(kind + 2..words.len(), "ON") else {
-            return self.classify_unknown(kind);
-        };
-        let name = self.name_at(self.skip_if_exists(kind + 1));
-        let (effect, why) = if name.eq_ignore_ascii_case("PRIMARY") {
-            (DdlEffect::Rows, alter_table::REASON_PRIMARY_KEY)
-        } else {
-            (DdlEffect::Beside, alter_table::REASON_CONSTRAINTS)
-        };
-        self.affecting(self.job_table_at(on + 1), Vec::new(), effect, why)
+        class
     }
 
     /// Classifies an unrecognized statement as affecting every job table that it names. If it names
@@ -293,53 +262,6 @@ impl StatementClassifier<'_> {
         })
     }
 
-    /// Returns the token index of the object type keyword, such as `TABLE`, in a `CREATE`, `ALTER`
-    /// or `DROP` statement.
-    fn find_object_type(&self, from: usize) -> Option<usize> {
-        const OBJECT_TYPES: [&str; 21] = [
-            "TABLE",
-            "TABLES",
-            "INDEX",
-            "DATABASE",
-            "SCHEMA",
-            "VIEW",
-            "TRIGGER",
-            "PROCEDURE",
-            "FUNCTION",
-            "EVENT",
-            "USER",
-            "ROLE",
-            "SERVER",
-            "SEQUENCE",
-            "PACKAGE",
-            "TABLESPACE",
-            "LOGFILE",
-            "RESOURCE",
-            "SPATIAL",
-            "LIBRARY",
-            "INSTANCE",
-        ];
-        let words = &self.tokens;
-        let is_kind = |at: &usize| {
-            let word = words.keyword(*at);
-            // SPATIAL is the object type in CREATE SPATIAL REFERENCE SYSTEM, but not in CREATE
-            // SPATIAL INDEX.
-            OBJECT_TYPES.contains(&word.as_str())
-                && !(word == "SPATIAL" && words.is_keyword(at + 1, "INDEX"))
-        };
-        (from..words.len().min(from + 24)).find(is_kind)
-    }
-
-    /// Returns the token index after an optional `IF EXISTS` or `IF NOT EXISTS`.
-    fn skip_if_exists(&self, at: usize) -> usize {
-        let words = &self.tokens;
-        match (words.is_keyword(at, "IF"), words.is_keyword(at + 1, "NOT")) {
-            (true, true) => at + 3,
-            (true, false) => at + 2,
-            _ => at,
-        }
-    }
-
     /// Returns the job table whose optionally qualified name starts at token `at`.
     fn job_table_at(&self, at: usize) -> Option<TableNo> {
         let (database, table, _) = self.tokens.table_name(at)?;
@@ -358,15 +280,6 @@ impl StatementClassifier<'_> {
         found
     }
 
-    /// Returns the table name at token `at` if it matches the job's selection but is not yet part
-    /// of the job.
-    fn new_table_at(&self, at: usize) -> Option<String> {
-        let (database, table, _) = self.tokens.table_name(at)?;
-        let database = database.unwrap_or(&self.statement.schema);
-        let is_new = self.names.is_new(database, table);
-        is_new.then(|| table.to_owned())
-    }
-
     fn classify_xa(&self, at: usize) -> StatementClass {
         let xid = || parse_xid(&self.statement.text);
         let ended = |class: fn(Xid) -> StatementClass| {
@@ -383,6 +296,26 @@ impl StatementClassifier<'_> {
     fn name_at(&self, at: usize) -> String {
         self.tokens.identifier(at).unwrap_or_default().to_owned()
     }
+}
+
+/// Returns the added column, if there is exactly one and it holds NULL or an unsigned integer.
+fn added_column(clauses: &[AlterClause]) -> Option<AddedColumn> {
+    let mut added = clauses.iter().filter_map(|clause| match clause {
+        AlterClause::AddColumn { definition, .. } => Some(definition.as_deref()),
+        _ => None,
+    });
+    let definition = added.next()?.filter(|_| added.next().is_none())?;
+    let column = &definition.column;
+    let holds = match &definition.default {
+        _ if column.generated.is_some() || definition.is_implicit_timestamp => return None,
+        None | Some(DefaultValue::Null) if column.nullable => None,
+        Some(DefaultValue::Number(text)) => Some(text.parse::<u64>().ok()?.to_string()),
+        _ => return None,
+    };
+    Some(AddedColumn {
+        column: column.name.clone(),
+        holds,
+    })
 }
 
 #[cfg(test)]
@@ -592,7 +525,7 @@ pub(super) mod tests {
                 ("ALTER ONLINE TABLE IF EXISTS a WAIT 5 COMMENT 'x'", "-"),
                 (
                     "ALTER TABLE a ENGINE=InnoDB, COMMENT = 'a, b' CHARSET utf8",
-                    "-",
+                    "beside a",
                 ),
                 ("ALTER TABLE a ENGINE = MyISAM", "rows a"),
                 ("ALTER TABLE a CONVERT TO CHARACTER SET latin1", "rows a"),
@@ -617,11 +550,11 @@ pub(super) mod tests {
                 ("ALTER TABLE a TRUNCATE PARTITION p, q", "rows a"),
                 (
                     "ALTER TABLE a REORGANIZE PARTITION p, q INTO (PARTITION r)",
-                    "-",
+                    "beside a",
                 ),
                 (
                     "ALTER TABLE a ADD PARTITION (PARTITION q VALUES IN (1, 2))",
-                    "-",
+                    "beside a",
                 ),
                 ("ALTER TABLE b EXCHANGE PARTITION p WITH TABLE a", "rows a"),
                 (
@@ -671,11 +604,11 @@ pub(super) mod tests {
             ("ADD n BIT(4) DEFAULT b'101'", None),
             ("ADD n DECIMAL(3, 1) DEFAULT 7.5", None),
             ("ADD n INT DEFAULT -7", None),
-            ("ADD n INT DEFAULT (7)", None),
+            ("ADD n INT DEFAULT (7)", holds("n", Some("7"))),
             ("ADD n INT AS (id + 1)", None),
             ("ADD n TIMESTAMP", None),
             ("ADD n INT, ADD m INT", None),
-            ("ADD (n INT)", None),
+            ("ADD (n INT)", holds("n", None)),
             ("ADD n INT, DROP m", None),
         ] {
             assert_eq!(added(sql), expected, "{sql}");

@@ -1,17 +1,18 @@
 //! Resolves table names in the binlog to the job's tables, and recognizes new tables that match the
 //! job's selection.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::plan::naming::is_shadow_table;
-use common::schema::Engine;
+use common::schema::{Engine, TableRef};
 use common::spec::job::JobSpec;
 
 use crate::load::metadata_tables::METADATA_TABLES;
 
 /// A lookup from source database and table name to the job's table number.
+#[derive(Clone)]
 pub struct TableResolver {
     tables: HashMap<(String, String), TableNo>,
     /// The tables by lower-case name, which several can share on a case-sensitive server.
@@ -45,23 +46,34 @@ impl TableResolver {
             strangers: BTreeSet::new(),
         };
         for (no, table) in tables.iter().enumerate() {
-            let schema = table.source.schema.as_deref().unwrap_or(database);
-            let key = (
-                names.normalize_case(schema),
-                names.normalize_case(&table.source.name),
-            );
-            let folded = (key.0.to_lowercase(), key.1.to_lowercase());
-            names
-                .folded
-                .entry(folded)
-                .or_default()
-                .push(TableNo(no as u32));
-            names.tables.insert(key, TableNo(no as u32));
+            names.insert(TableNo(no as u32), &table.source.place());
             if table.log_gap(Engine::Mysql).is_some() {
                 names.deferred.insert(TableNo(no as u32));
             }
         }
         names
+    }
+
+    /// Returns a resolver in which tables have their `earlier` names. [`Self::find_folded`] also
+    /// accepts the planned names, which the server's current triggers and routines use.
+    pub(crate) fn with_names(&self, earlier: &BTreeMap<TableNo, &TableRef>) -> TableResolver {
+        let mut names = self.clone();
+        names.tables.retain(|_, no| !earlier.contains_key(no));
+        for (no, table) in earlier {
+            names.insert(*no, table);
+        }
+        names
+    }
+
+    fn insert(&mut self, no: TableNo, table: &TableRef) {
+        let schema = table.schema.as_deref().unwrap_or(&self.database);
+        let key = (
+            self.normalize_case(schema),
+            self.normalize_case(&table.name),
+        );
+        let folded = (key.0.to_lowercase(), key.1.to_lowercase());
+        self.folded.entry(folded).or_default().push(no);
+        self.tables.insert(key, no);
     }
 
     pub fn find(&self, schema: &str, name: &str) -> Option<TableNo> {
@@ -111,7 +123,7 @@ impl TableResolver {
             })
     }
 
-    fn normalize_case(&self, name: &str) -> String {
+    pub(crate) fn normalize_case(&self, name: &str) -> String {
         if self.ignores_case {
             name.to_lowercase()
         } else {

@@ -5,7 +5,6 @@ use connector_base::{Error, Result};
 use mysql_common::binlog::consts::{EventFlags, EventType};
 use mysql_common::binlog::events::{Event as Raw, FormatDescriptionEvent, RotateEvent};
 
-use super::transaction_buffer::DriftNotice;
 use super::{BinlogChangeStream, GroupOutcome};
 use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::binlog::gtid_event::{MARIADB_GTID, is_gtid_event, parse_gtid_event};
@@ -14,7 +13,7 @@ use crate::cdc::binlog::query_event::BinlogStatement;
 use crate::cdc::decode::transaction_decoder::{self, RowEventKind};
 use crate::cdc::statement_classifier::{StatementClass, Xid, classify_statement};
 
-const MARIADB_QUERY_COMPRESSED: u8 = 165;
+pub(crate) const MARIADB_QUERY_COMPRESSED: u8 = 165;
 /// Flag of a [`MARIADB_GTID`] event: the group is a single statement without `BEGIN` and `COMMIT`.
 const STANDALONE: u8 = 0x01;
 const IN_GROUP_COMMIT: u8 = 0x02;
@@ -129,8 +128,7 @@ impl BinlogChangeStream {
                 .ok_or_else(|| malformed_event("a GTID event"))?;
             group.begun = flags & STANDALONE == 0;
             group.prepared = flags & PREPARED_XA != 0;
-            group.is_attempt =
-                extra_gtid_flags(data).is_some_and(|flags| flags & ALTER_START_OR_ROLLBACK != 0);
+            group.is_attempt = is_alter_attempt(event);
         }
         Ok(())
     }
@@ -182,12 +180,7 @@ impl BinlogChangeStream {
                 }
                 Ok(())
             }
-            StatementClass::Touched(touched) => {
-                // Invalidate the cache: a foreign key may have been added or a table renamed.
-                self.programs = None;
-                self.handle_notice(DriftNotice::new(touched, sql, true), seconds)
-                    .await
-            }
+            StatementClass::Touched(touched) => self.handle_ddl(touched, sql, seconds).await,
             StatementClass::Written(written) => {
                 self.handle_statement_dml(&written, sql, seconds).await
             }
@@ -278,6 +271,12 @@ impl BinlogChangeStream {
         }
         Ok(())
     }
+}
+
+/// Returns whether a GTID event marks the start or rollback of a two-phase `ALTER`.
+pub(crate) fn is_alter_attempt(event: &Raw) -> bool {
+    event.header().event_type_raw() == MARIADB_GTID
+        && extra_gtid_flags(event.data()).is_some_and(|flags| flags & ALTER_START_OR_ROLLBACK != 0)
 }
 
 /// Returns the extra flags of a [`MARIADB_GTID`] event, which follow the optional group commit ID

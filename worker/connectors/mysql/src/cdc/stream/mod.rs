@@ -146,6 +146,13 @@ impl BinlogChangeStream {
         self.skip_after.is_some() || self.is_rereading()
     }
 
+    fn use_layouts_at(&mut self, position: LogOrder) {
+        if let Some(names) = self.decoder.seek(position) {
+            self.names = names;
+            self.table_ids.forget();
+        }
+    }
+
     /// Starts the event group at `start`, and determines whether it is skipped by GTID.
     pub(super) fn begin_group(
         &mut self,
@@ -160,6 +167,7 @@ impl BinlogChangeStream {
             return Err(Error::permanent(Code::SourceFailed, what));
         }
         self.report_idle(&start, false);
+        self.use_layouts_at(start.order_in(self.progress.generation));
         self.skip_after = None;
         if !self.progress.skip.is_empty() && !self.is_rereading() {
             let mut skip = self.progress.skip.clone();
@@ -290,6 +298,8 @@ impl BinlogChangeStream {
         {
             return Ok(());
         }
+        // An XA transaction has the layouts with which it was prepared.
+        self.use_layouts_at(group.start.order_in(self.progress.generation));
         let passed = self.skipped_tables();
         self.decoder.begin(passed);
         let at = Millis(group.at_ms.unwrap_or_else(|| estimate_commit_ms(seconds)));
@@ -429,7 +439,7 @@ pub(super) enum GroupOutcome {
 }
 
 /// Converts a binlog timestamp to milliseconds, using the middle of that second.
-fn estimate_commit_ms(seconds: u32) -> u64 {
+pub(super) fn estimate_commit_ms(seconds: u32) -> u64 {
     u64::from(seconds) * 1_000 + 500
 }
 

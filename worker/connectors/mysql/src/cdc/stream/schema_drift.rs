@@ -3,12 +3,14 @@
 //!
 //! A standalone statement is reported with the position after it. Drift inside a transaction is
 //! reported with the position before the transaction, and none of its changes are delivered. The
-//! affected tables are reloaded, and the transaction is read again for the other tables.
+//! affected tables are synced, and the transaction is read again for the other tables.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use common::base::id::{Millis, TableNo};
 use common::cdc::Position;
+use common::schema::history::SchemaHistory;
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::{
     DdlEffect, DdlEvidence, SchemaChangeEvent, is_change_skipped,
@@ -16,6 +18,7 @@ use connector_base::api::change_stream_and_applier::{
 
 use super::transaction_buffer::{DriftNotice, EventGroup};
 use super::{BinlogChangeStream, estimate_commit_ms};
+use crate::cdc::decode::layouts::{LayoutCursor, REASON_FAILOVER, is_lost_by_failover};
 use crate::cdc::indirect_writes::StoredPrograms;
 use crate::cdc::statement_classifier::{AffectedTables, DmlStatement};
 
@@ -29,6 +32,53 @@ impl BinlogChangeStream {
     pub(super) fn skipped_tables(&self) -> BTreeSet<TableNo> {
         let tables = self.since.keys().copied();
         tables.filter(|table| self.is_skipped(*table)).collect()
+    }
+
+    /// Makes a new stream, which starts at `after`, project rows through `history`.
+    pub(crate) async fn use_history(
+        &mut self,
+        history: &SchemaHistory,
+        after: Position,
+    ) -> Result<()> {
+        self.decoder.layouts = LayoutCursor::new(history.clone(), Arc::clone(&self.names));
+        let mut tables = Vec::from_iter(history.keys().copied());
+        tables.retain(|no| {
+            let since = self.since.get(no).copied().unwrap_or_default();
+            is_lost_by_failover(
+                &history[no],
+                after.order.max(since),
+                self.progress.generation,
+            )
+        });
+        let touched = unlogged_rows(tables, REASON_FAILOVER);
+        let notice = DriftNotice::new(touched, "DDL on the previous server", true);
+        self.report_drift(notice, after, None).await.map(drop)
+    }
+
+    /// Reports a DDL statement for the tables whose plans do not include it.
+    pub(super) async fn handle_ddl(
+        &mut self,
+        mut touched: AffectedTables,
+        sql: &str,
+        seconds: u32,
+    ) -> Result<()> {
+        // Invalidate the cache: a foreign key may have been added or a table renamed.
+        self.programs = None;
+        let position = self.order();
+        if touched.is_traceable() {
+            touched
+                .tables
+                .retain(|no| !self.decoder.layouts.is_traced(*no, position));
+        }
+        if self.group.as_ref().is_none_or(|group| !group.begun) {
+            // A table that the history follows to its next name is not new.
+            self.use_layouts_at(position);
+            touched
+                .new
+                .retain(|name| self.names.find(&self.host.database, name).is_none());
+        }
+        self.handle_notice(DriftNotice::new(touched, sql, true), seconds)
+            .await
     }
 
     /// Handles a statement whose effect row events do not describe. Inside a transaction, the
@@ -83,16 +133,9 @@ impl BinlogChangeStream {
                 tables.retain(|table| self.names.is_covered(*table));
             }
         }
-        let touched = AffectedTables {
-            tables,
-            new: Vec::new(),
-            effect: DdlEffect::Rows,
-            added: None,
-            why: "the binlog contains this statement instead of the changed rows; run SET \
-                 GLOBAL binlog_format = 'ROW' and reconnect existing sessions"
-                .to_owned(),
-            cascades: false,
-        };
+        let why = "the binlog contains this statement instead of the changed rows; run SET \
+                   GLOBAL binlog_format = 'ROW' and reconnect existing sessions";
+        let touched = unlogged_rows(tables, why);
         self.handle_notice(DriftNotice::new(touched, sql, false), seconds)
             .await
     }
@@ -107,14 +150,8 @@ impl BinlogChangeStream {
     ) -> Result<bool> {
         let misfits = std::mem::take(&mut group.misfits);
         for (table, what) in misfits.into_iter().filter(|_| !is_rollback) {
-            let touched = AffectedTables {
-                tables: vec![table],
-                new: Vec::new(),
-                effect: DdlEffect::Rows,
-                added: None,
-                why: "the table had a different definition when these rows were logged".to_owned(),
-                cascades: false,
-            };
+            let why = "the table had a different definition when these rows were logged";
+            let touched = unlogged_rows(vec![table], why);
             let notice =
                 DriftNotice::new(touched, &format!("according to the binlog, {what}"), false);
             if self
@@ -197,5 +234,16 @@ impl BinlogChangeStream {
             why: touched.why,
         });
         Ok(true)
+    }
+}
+
+fn unlogged_rows(tables: Vec<TableNo>, why: &str) -> AffectedTables {
+    AffectedTables {
+        tables,
+        new: Vec::new(),
+        effect: DdlEffect::Rows,
+        added: None,
+        why: why.to_owned(),
+        cascades: false,
     }
 }

@@ -216,7 +216,7 @@ fn frame_length(head: &[u8; FRAME_HEADER_BYTES]) -> usize {
 }
 
 /// Maximum number of characters of a statement that are included in a report.
-const MAX_STATEMENT_CHARS: usize = 400;
+pub(crate) const MAX_STATEMENT_CHARS: usize = 400;
 
 /// A statement whose effect is not described by row events and must be reported as schema drift.
 #[derive(Clone, Debug)]

@@ -347,6 +347,13 @@ impl BinlogColumnDecoder {
     }
 }
 
+/// Returns the cell of a `FLOAT` or `DOUBLE` value.
+pub(crate) fn double_text(number: f64) -> String {
+    let mut text = Vec::new();
+    numeric::write_double(&mut text, number);
+    String::from_utf8_lossy(&text).into_owned()
+}
+
 fn write_uuid_or_inet(print: &DecodedFormat, raw: &[u8], out: &mut Vec<u8>) {
     match print {
         DecodedFormat::Uuid {

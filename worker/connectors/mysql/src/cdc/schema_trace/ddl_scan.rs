@@ -1,0 +1,212 @@
+//! Collects the DDL of the source database from the binlog. A scan continues where the previous one
+//! ended, so a backlog is read once.
+
+use std::collections::HashMap;
+
+use common::base::error_code::Code;
+use common::base::id::Millis;
+use common::base::limits;
+use common::cdc::LogOrder;
+use connector_base::{Error, Result, Role};
+use mysql_common::binlog::events::Event;
+
+use crate::cdc::binlog::decompression::decompress_event;
+use crate::cdc::binlog::gtid_event::{TransactionStart, is_gtid_event, parse_gtid_event};
+use crate::cdc::binlog::gtid_set::Gtid;
+use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
+use crate::cdc::binlog::query_event::{BinlogStatement, SessionContext};
+use crate::cdc::binlog::range_scan::BinlogRangeScan;
+use crate::cdc::binlog::sql_lexer::StatementTokens;
+use crate::cdc::ddl_parser::{Ddl, TableName, TableOperation, parse_ddl, statement_start};
+use crate::cdc::decode::transaction_decoder::table_map_names;
+use crate::cdc::stream::estimate_commit_ms;
+use crate::cdc::stream::event_handlers::{MARIADB_QUERY_COMPRESSED, is_alter_attempt};
+use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
+use crate::connection::session::{MysqlHost, SessionUse};
+
+const QUERY: u8 = 2;
+const TABLE_MAP: u8 = 19;
+
+/// The properties of the source that determine the meaning of its DDL.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct SourceSettings {
+    pub database: String,
+    pub generation: u32,
+    pub mariadb: bool,
+    pub ignores_case: bool,
+    pub logs_cascades: bool,
+    pub system_time_zone: String,
+}
+
+impl SourceSettings {
+    /// Compares two table or database names as the server does.
+    pub fn is_same_name(&self, left: &str, right: &str) -> bool {
+        left == right || (self.ignores_case && equals_ignoring_case(left, right))
+    }
+
+    pub fn is_database(&self, name: &str) -> bool {
+        self.is_same_name(name, &self.database)
+    }
+
+    pub fn is_table(&self, table: &TableName, name: &str) -> bool {
+        self.is_same_name(&table.name, name) && self.is_database(&table.database)
+    }
+
+    /// Returns whether `operation` affects the named table, or any table of the source database.
+    pub fn affects(&self, operation: &TableOperation, name: Option<&str>) -> bool {
+        match operation {
+            TableOperation::DropDatabase(database) => self.is_database(database),
+            _ => operation
+                .tables()
+                .any(|table| self.is_table(table, name.unwrap_or(&table.name))),
+        }
+    }
+}
+
+pub fn equals_ignoring_case(left: &str, right: &str) -> bool {
+    let [left, right] = [left, right].map(|name| name.chars().flat_map(char::to_lowercase));
+    left.eq(right)
+}
+
+pub struct LoggedDdl {
+    /// The position just after the statement.
+    pub position: LogOrder,
+    pub at: Millis,
+    pub gtid: Option<Gtid>,
+    pub text: String,
+    pub session: SessionContext,
+    pub operations: Vec<TableOperation>,
+    /// The position of the last scanned row change of the statement's first table.
+    pub last_row: LogOrder,
+}
+
+/// The DDL in one range of the binlog.
+#[derive(Default)]
+pub struct DdlScan {
+    pub source: SourceSettings,
+    pub statements: Vec<LoggedDdl>,
+    start: LogOrder,
+    end: BinlogCoordinates,
+    last_rows: HashMap<String, LogOrder>,
+}
+
+impl DdlScan {
+    /// Moves the start of the range to `after`, and keeps what was scanned beyond it.
+    pub fn start_at(&mut self, source: SourceSettings, after: &BinlogPosition) {
+        if self.source != source || !(self.start..self.end()).contains(&after.order()) {
+            *self = DdlScan {
+                source,
+                end: after.point.clone(),
+                ..DdlScan::default()
+            };
+        }
+        self.start = after.order();
+        self.statements.retain(|it| it.position > after.order());
+    }
+
+    pub fn end(&self) -> LogOrder {
+        self.end.order_in(self.source.generation)
+    }
+
+    /// Extends the range to `end`. Returns false if it stops earlier, between two transactions,
+    /// because it has read `bytes_max`. The scan is unusable after an error.
+    pub async fn extend(
+        &mut self,
+        host: &MysqlHost,
+        end: &BinlogCoordinates,
+        bytes_max: usize,
+    ) -> Result<bool> {
+        if self.end.order() >= end.order() {
+            return Ok(true);
+        }
+        let session = host.open(Role::Source, SessionUse::Read).await?;
+        let mut events = Box::pin(BinlogRangeScan::open(host, session, &self.end, end)).await?;
+        let (mut transaction, mut bytes, mut silence_ms) = (None, 0, 0);
+        while self.end.order() < end.order() {
+            // The server may report a position before it can send the events up to it.
+            let Some(event) = events.next().await? else {
+                silence_ms += limits::LOG_HEARTBEAT_MS;
+                if silence_ms > limits::LOG_SILENCE_MS {
+                    let what = format!("the binlog ends at {}, before position {end}", self.end);
+                    return Err(Error::transient(Code::SourceFailed, what));
+                }
+                continue;
+            };
+            if is_gtid_event(event.header().event_type_raw()) {
+                if bytes > bytes_max {
+                    return Ok(false);
+                }
+                transaction = Some(parse_gtid_event(&event)?).filter(|_| !is_alter_attempt(&event));
+            }
+            bytes += event.data().len();
+            self.end.clone_from(events.cursor());
+            if let Some(transaction) = &transaction {
+                self.record_event(&event, transaction)?;
+            }
+        }
+        Ok(true)
+    }
+
+    fn record_event(&mut self, event: &Event, transaction: &TransactionStart) -> Result<()> {
+        let (header, data) = (event.header(), event.data());
+        match header.event_type_raw() {
+            TABLE_MAP => {
+                if let Some((database, table)) = table_map_names(data)
+                    && self.source.is_database(database)
+                {
+                    self.last_rows.insert(table.to_lowercase(), self.end());
+                }
+            }
+            QUERY if data.ends_with(b"\0BEGIN") => {}
+            QUERY => {
+                self.statements
+                    .extend(self.parse_query(data, header.timestamp(), transaction))
+            }
+            MARIADB_QUERY_COMPRESSED => {
+                let (_, plain) = decompress_event(MARIADB_QUERY_COMPRESSED, data)?;
+                self.statements
+                    .extend(self.parse_query(&plain, header.timestamp(), transaction));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns `None` for other statements, which the change stream handles by itself.
+    fn parse_query(
+        &self,
+        data: &[u8],
+        seconds: u32,
+        transaction: &TransactionStart,
+    ) -> Option<LoggedDdl> {
+        let (statement, mut session) =
+            BinlogStatement::read_with_session(data, 0, self.source.mariadb)?;
+        let tokens = StatementTokens::tokenize(&statement.text, statement.dialect);
+        let Ddl::Tables(operations) = parse_ddl(&statement, &tokens)? else {
+            return None;
+        };
+        let first = operations.iter().find(|it| self.source.affects(it, None))?;
+        let last_row = first
+            .tables()
+            .find_map(|it| self.last_rows.get(&it.name.to_lowercase()));
+        session.seconds = seconds;
+        if session.time_zone == "SYSTEM" {
+            session.time_zone.clone_from(&self.source.system_time_zone);
+        }
+        let mut overridden = (0..statement_start(&tokens)).filter_map(|at| tokens.identifier(at));
+        session.has_unusual_mode |= overridden.any(|name| name.eq_ignore_ascii_case("sql_mode"));
+        Some(LoggedDdl {
+            position: self.end(),
+            at: Millis(
+                transaction
+                    .at_ms
+                    .unwrap_or_else(|| estimate_commit_ms(seconds)),
+            ),
+            gtid: transaction.gtid.clone(),
+            text: statement.text.chars().take(MAX_STATEMENT_CHARS).collect(),
+            session,
+            last_row: last_row.copied().unwrap_or_default(),
+            operations,
+        })
+    }
+}

@@ -1,0 +1,262 @@
+//! Traces a job's tables from their plans to the current catalog, by replaying the DDL in the binlog.
+//!
+//! The catalog has no snapshot, so the binlog's end is read before and after each inspection. An
+//! inspected definition is used only if no statement on its table lies between the two positions.
+//! Statement-based DML and unknown statements are left to the change stream.
+
+mod backfill;
+mod column_replay;
+mod ddl_scan;
+mod table_replay;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use common::base::id::TableNo;
+use common::cdc::LogOrder;
+use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
+use common::schema::{TableRef, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
+use connector_base::shared::connection::server_instance_pin::text_column;
+use connector_base::{Inspection, Result, Role, StreamRequest};
+
+use self::ddl_scan::{DdlScan, LoggedDdl, SourceSettings};
+use self::table_replay::TableReplay;
+use super::binlog::gtid_lookup::generation;
+use super::binlog::position::{BinlogCoordinates, BinlogPosition};
+use super::binlog::server_status::require_binlog_status;
+use super::statement_classifier::TableResolver;
+use super::{confirm_table_dropped, find_position, prerequisites};
+use crate::catalog::inspection::inspect;
+use crate::connection::session::{MysqlHost, SessionUse};
+
+/// The amount of binlog after which a scan ends if nothing suggests a schema change.
+const IDLE_SCAN_BYTES_MAX: usize = 64 << 20;
+/// The number of inspections after which a contradiction between the binlog and the catalog counts
+/// as real. MySQL logs DDL shortly before its catalog shows the result.
+const INSPECTIONS_MAX: u32 = 3;
+/// The time for which a trace waits for a pause in the DDL of the table that the reader needs next.
+const BUSY_TABLE_WAIT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// Traces schemas, and remembers the scanned part of the binlog between calls.
+#[derive(Clone, Default)]
+pub struct SchemaTracer(Arc<Mutex<DdlScan>>);
+
+impl SchemaTracer {
+    pub async fn trace(
+        &self,
+        host: &MysqlHost,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+        spec: &JobSpec,
+    ) -> Result<(SchemaTrace, Inspection)> {
+        let (source, after) = Box::pin(locate_reader(host, request)).await?;
+        let names = TableResolver::new(
+            &request.tables,
+            &host.database,
+            source.ignores_case,
+            Some(spec.clone()),
+        );
+        let mut scan = self.replace_scan(DdlScan::default());
+        scan.start_at(source, &after);
+        let trace = TraceRequest {
+            host,
+            request,
+            history,
+            names,
+            after,
+        };
+        let traced = Box::pin(trace.run(&mut scan, spec)).await?;
+        self.replace_scan(scan);
+        Ok(traced)
+    }
+
+    fn replace_scan(&self, scan: DdlScan) -> DdlScan {
+        let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::replace(&mut *stored, scan)
+    }
+}
+
+/// Returns the settings of the connected server, and the request's position in its binlog.
+async fn locate_reader(
+    host: &MysqlHost,
+    request: &StreamRequest,
+) -> Result<(SourceSettings, BinlogPosition)> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let mut after = BinlogPosition::parse(&request.after.text)?;
+    // The change stream compares the GTIDs, for which MariaDB reads the whole binlog file.
+    if after.generation == generation(host) && after.skip.is_empty() {
+        after.executed = None;
+    }
+    let after = find_position(host, &mut session, after, &request.identity).await?;
+    let sql = "SELECT @@lower_case_table_names, @@system_time_zone";
+    let row = session.query_row(sql).await?.unwrap_or_default();
+    let source = SourceSettings {
+        database: host.database.clone(),
+        generation: after.generation,
+        mariadb: session.info.mariadb,
+        ignores_case: text_column(&row, 0) != "0",
+        logs_cascades: prerequisites::logs_cascades(&mut session).await?,
+        system_time_zone: text_column(&row, 1),
+    };
+    Ok((source, after))
+}
+
+async fn binlog_end(host: &MysqlHost) -> Result<BinlogCoordinates> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    Ok(require_binlog_status(&mut session).await?.end)
+}
+
+struct TraceRequest<'a> {
+    host: &'a MysqlHost,
+    request: &'a StreamRequest,
+    history: &'a SchemaHistory,
+    names: TableResolver,
+    after: BinlogPosition,
+}
+
+struct ChangedTable<'a> {
+    no: TableNo,
+    replay: TableReplay<'a>,
+    /// The inspected table that continues the planned one.
+    current: Option<&'a TableSchema>,
+    /// The table's name according to the binlog, if the catalog does not list it.
+    unlisted_name: Option<&'a str>,
+}
+
+impl ChangedTable<'_> {
+    fn is_altered_after(&self, position: LogOrder) -> bool {
+        self.replay
+            .statements
+            .last()
+            .is_some_and(|it| it.position > position)
+    }
+
+    fn contradicts_catalog(&self) -> bool {
+        self.unlisted_name.is_some() || self.current.is_some_and(|it| self.replay.contradicts(it))
+    }
+}
+
+impl TraceRequest<'_> {
+    async fn run(&self, scan: &mut DdlScan, spec: &JobSpec) -> Result<(SchemaTrace, Inspection)> {
+        let (mut inspections, mut contradictions, mut waiting_since) = (0, 0, None);
+        loop {
+            let start = binlog_end(self.host).await?.order_in(self.after.generation);
+            let catalog = Box::pin(inspect(self.host, Role::Source, spec)).await?;
+            let end = binlog_end(self.host).await?;
+            if !scan.extend(self.host, &end, IDLE_SCAN_BYTES_MAX).await?
+                && !self.changed_tables(scan, &catalog.tables).is_empty()
+            {
+                scan.extend(self.host, &end, usize::MAX).await?;
+            }
+            let tables = self.changed_tables(scan, &catalog.tables);
+            let (busy, settled): (Vec<_>, Vec<_>) = tables
+                .into_iter()
+                .partition(|it| it.is_altered_after(start));
+            let has_contradiction = settled.iter().any(ChangedTable::contradicts_catalog);
+            inspections += 1;
+            contradictions += u32::from(has_contradiction);
+            let waits = !busy.is_empty()
+                && (inspections < INSPECTIONS_MAX || first_change(&busy) <= first_change(&settled))
+                && waiting_since.get_or_insert_with(Instant::now).elapsed() < BUSY_TABLE_WAIT;
+            if waits || (has_contradiction && contradictions < INSPECTIONS_MAX) {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+            drop(busy);
+            let mut trace = self.finish(settled, scan.end()).await?;
+            trace.objects.clone_from(&catalog.objects);
+            return Ok((trace, catalog));
+        }
+    }
+
+    /// Replays the scanned DDL, and returns the tables that it affects or that differ from their plans.
+    fn changed_tables<'a>(
+        &'a self,
+        scan: &'a DdlScan,
+        catalog: &'a [TableSchema],
+    ) -> Vec<ChangedTable<'a>> {
+        let key = |name: &str| self.names.normalize_case(name);
+        let catalog: HashMap<_, _> = catalog.iter().map(|it| (key(&it.name), it)).collect();
+        let listed = |name: &str| catalog.get(&key(name)).copied();
+        // After a failover, the position may precede transactions that the reader has passed.
+        let is_passed = |statement: &LoggedDdl| {
+            let gtids = self.after.executed.as_ref().zip(statement.gtid.as_ref());
+            gtids.is_some_and(|(executed, gtid)| executed.contains(gtid))
+        };
+        let (no_history, mut changed) = (TableHistory::default(), Vec::new());
+        for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
+            let since = self.request.since.get(&no).copied().unwrap_or_default();
+            if since == SKIP_ALL_CHANGES || plan.source.schema.is_some() {
+                continue;
+            }
+            let history = self.history.get(&no).unwrap_or(&no_history);
+            let after = since.max(self.request.after.order);
+            let mut replay = TableReplay::new(&scan.source, plan, history, after);
+            for statement in &scan.statements {
+                if statement.position > after.max(history.traced_to) && !is_passed(statement) {
+                    replay.apply(statement);
+                }
+            }
+            let new_name = replay
+                .name
+                .filter(|name| self.names.is_new(&self.host.database, name));
+            let current = listed(&plan.source.name).or_else(|| listed(new_name?));
+            let expected = new_name.or(replay
+                .name
+                .filter(|name| key(name) == key(&plan.source.name)));
+            if !current.is_some_and(|current| replay.is_unchanged(current)) {
+                let unlisted_name = expected.filter(|_| current.is_none());
+                changed.push(ChangedTable {
+                    no,
+                    replay,
+                    current,
+                    unlisted_name,
+                });
+            }
+        }
+        changed
+    }
+
+    async fn finish(&self, tables: Vec<ChangedTable<'_>>, end: LogOrder) -> Result<SchemaTrace> {
+        let reread_from = self.after.start().order_in(self.after.generation);
+        let oldest = self
+            .request
+            .kept_from
+            .map_or(reread_from, |it| it.min(reread_from));
+        let mut trace = SchemaTrace::default();
+        for table in tables {
+            if table.current.is_none() {
+                let name = table
+                    .unlisted_name
+                    .unwrap_or(&table.replay.planned.name)
+                    .to_owned();
+                Box::pin(confirm_table_dropped(
+                    self.host,
+                    &TableRef { schema: None, name },
+                ))
+                .await?;
+            }
+            if let Some(mut traced) = table.replay.finish(table.current, end) {
+                traced
+                    .history
+                    .layouts
+                    .retain(|layout| layout.until > oldest);
+                trace.changed.insert(table.no, traced);
+            }
+        }
+        Ok(trace)
+    }
+}
+
+/// Returns the position of the first statement on any of the tables, or the highest position.
+fn first_change(tables: &[ChangedTable<'_>]) -> LogOrder {
+    let firsts = tables.iter().filter_map(|it| it.replay.statements.first());
+    firsts
+        .map(|it| it.position)
+        .min()
+        .unwrap_or(SKIP_ALL_CHANGES)
+}
