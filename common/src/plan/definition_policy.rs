@@ -1,6 +1,7 @@
 //! Decides what a job may do to the definition of each target table.
 
 use super::mapping::find_existing_table;
+pub use super::mapping::patched_definition::patched_definition;
 use super::objects::is_other_product;
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;

@@ -3,8 +3,11 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::data_loss::{Loss, LossAcceptance};
 use super::{Plan, TablePlan};
+use crate::base::glob_pattern::escape;
 use crate::base::id::TableNo;
+use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
 use crate::schema::{InspectedTable, PartitionRole, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, index_rules};
@@ -73,6 +76,35 @@ impl Plan {
             spec.rules.push(rule);
         }
         spec
+    }
+}
+
+impl TablePlan {
+    /// Makes `spec` accept this table's accepted losses in its new source definition `now`, in which
+    /// the table and its columns may have other names.
+    pub fn carry_losses(&self, spec: &mut JobSpec, now: &TableSchema, origins: &ColumnOrigins) {
+        let table = now.full_name();
+        for (row, verdict) in self.rows().copied_columns().zip(&self.columns) {
+            let origin = ColumnOrigin::Kept(self.source_name(&row.name).to_owned());
+            let Some((name, _)) = origins.iter().find(|(_, it)| **it == origin) else {
+                continue;
+            };
+            // A cast is accepted only for the type that the user has seen.
+            let has_same_type = now
+                .column(name)
+                .is_some_and(|it| it.native_type == verdict.from);
+            let accepted = verdict
+                .losses
+                .iter()
+                .filter(|it| it.accepted && (has_same_type || it.loss != Loss::TypeCast));
+            spec.accept.extend(accepted.map(|it| LossAcceptance {
+                loss: it.loss,
+                column: escape(&format!("{table}.{name}")),
+            }));
+            if let Some(reverse) = spec.reverse.as_mut().filter(|_| verdict.unlike) {
+                reverse.unlike.push((table.clone(), name.clone()));
+            }
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod comments;
 mod conversions;
 mod existing_tables;
 mod name_validation;
+pub(super) mod patched_definition;
 #[cfg(test)]
 mod tests;
 mod type_compatibility;
@@ -67,9 +68,20 @@ pub fn map_tables(
 /// Like [`map_tables`], but adopts the definitions of tables that already exist on the target.
 pub fn map_tables_onto_existing(
     sources: &[&TableSchema],
+    sides: (&EndpointFacts, &EndpointFacts),
+    existing: &ExistingObjects,
+    spec: &JobSpec,
+) -> Result<MappedTables, Failure> {
+    map_planned_tables(sources, sides, existing, spec, false)
+}
+
+/// With `is_replan`, the columns of the job's accepted losses may have been dropped or renamed.
+pub(super) fn map_planned_tables(
+    sources: &[&TableSchema],
     (source, target): (&EndpointFacts, &EndpointFacts),
     existing: &ExistingObjects,
     spec: &JobSpec,
+    is_replan: bool,
 ) -> Result<MappedTables, Failure> {
     let context = MappingContext {
         from: source.engine,
@@ -115,7 +127,6 @@ pub fn map_tables_onto_existing(
         if !(onto && has_implied_losses) {
             allow_nulls_for_losses(to, &columns, &context, &mut mapping);
         }
-
         verdicts.push(columns);
     }
     withdraw_omitted_defaults(&converted_defaults, &mut mapping);
@@ -125,7 +136,7 @@ pub fn map_tables_onto_existing(
             .for_each(|table| context.to.dialect().rename_schemas(table, &renames));
     }
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.
-    if spec.reverse.is_none() && spec.reload.is_none() && !has_implied_losses {
+    if spec.reverse.is_none() && spec.reload.is_none() && !is_replan && !has_implied_losses {
         mapping.spec.extend(matcher.unused());
     }
     Ok(MappedTables {
