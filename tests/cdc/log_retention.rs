@@ -155,6 +155,73 @@ async fn notices_a_lost_log(from: Engine, to: Engine) {
     assert!(partitions["committed"].as_u64() < partitions["total"].as_u64());
 }
 
+/// The source discards the log of several migrations before CDC can apply them.
+async fn spools_schema_changes(from: Engine, to: Engine) {
+    let keys = FaultHold::new();
+    let fault = keys.at("foreign-keys-midway");
+    let setup = CdcSetup::new(from, to)
+        .drift("apply")
+        .workers(1)
+        .short_lease()
+        .worker_fault("w1", &fault);
+    let setup = setup.setup_sql(|source| {
+        let mut statements = table_with_a_foreign_key(source);
+        statements.extend([
+            "CREATE TABLE item (id int PRIMARY KEY, a int, b int)",
+            "CREATE TABLE price (id int PRIMARY KEY, amount decimal(5, 2))",
+        ]);
+        statements
+    });
+    let Some(mut fixture) = setup.start().await else {
+        return;
+    };
+    fixture.mark_servers_dirty();
+    fixture.until_logged("foreign-keys-midway").await;
+    let first = [
+        "BEGIN",
+        "INSERT INTO item VALUES (1, 2, 3)",
+        "ALTER TABLE item ADD c int NOT NULL DEFAULT 7, DROP a",
+        "INSERT INTO item VALUES (2, 4, 5)",
+        "COMMIT",
+        "INSERT INTO price VALUES (1, 1.25)",
+        "CREATE TABLE added (id int PRIMARY KEY)",
+        "INSERT INTO added VALUES (1)",
+    ];
+    fixture.source.exec(&first).await;
+    rotate_log(&fixture).await;
+    fixture.worker("w1").kill().await;
+    fixture.cluster.workers.clear();
+    let second = [
+        "UPDATE item SET b = 6 WHERE id = 2",
+        "ALTER TABLE item RENAME COLUMN b TO a",
+        "INSERT INTO item VALUES (3, 8, 9)",
+        "INSERT INTO price VALUES (2, 2.75)",
+        match from.kind() {
+            Kind::Postgres => "ALTER TABLE price ALTER amount TYPE int USING amount * 100",
+            _ => "ALTER TABLE price MODIFY amount int",
+        },
+        "INSERT INTO price VALUES (3, 3)",
+    ];
+    fixture.source.exec(&second).await;
+    // The foreign key already exists when its task runs again.
+    let fault = keys.at("worker-after-task");
+    fixture
+        .cluster
+        .start_worker("w2", &[("STERNA_FAULT", &fault)]);
+    rotate_log(&fixture).await;
+    assert_eq!(fixture.cluster.status(JOB).await["phase"], "Indexing");
+    keys.release();
+    fixture.until_reloaded().await;
+    fixture.until_following().await;
+    fixture.drain_and_compare().await;
+    let events = serde_json::json!(fixture.cluster.events(JOB).await).to_string();
+    assert!(
+        !events.contains("item"),
+        "neither synced nor reloaded: {events}"
+    );
+    fixture.complete().await;
+}
+
 pairs! {
     copy_outlasts_retention_postgres: outlasts_the_retention_limit, PostgresPrepared, PostgresPrepared;
     copy_outlasts_retention_mariadb: outlasts_the_retention_limit, Mariadb, Mariadb;

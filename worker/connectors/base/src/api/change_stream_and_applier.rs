@@ -246,6 +246,8 @@ pub const SCHEMA_HISTORY_LANE: u32 = 0xfffb;
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 
+/// The reserved lane number whose row stores the table definitions at the spool's end.
+pub const SPOOL_SCHEMA_LANE: u32 = 0xfff0;
 /// The reserved lane number whose row stores the state of the job's spool.
 pub const SPOOL_HEAD_LANE: u32 = 0xffff;
 /// The reserved lane numbers whose rows store spooled changes. [`StoredCheckpoints`] omits them.

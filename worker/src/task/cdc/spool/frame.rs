@@ -1,13 +1,19 @@
 //! The stored form of spooled changes. A frame is about a megabyte of events, as MessagePack in a
 //! checksummed Zstandard frame. Its Base64 text is divided among consecutive rows.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use common::base::error_code::Code;
 use common::base::id::{Millis, TableNo};
 use common::cdc::{ChangeBatch, ChangeOp, LogOrder, Position};
+use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::row::digest::RowHasher;
+use common::schema::CellForm;
+use common::schema::history::SchemaTrace;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SourceTransaction};
 use connector_base::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -22,9 +28,53 @@ pub struct Frame {
     /// The last position between two transactions that precedes the events.
     pub after: LogOrder,
     pub events: Vec<SpooledEvent>,
+    /// `None` for an older plan, whose spool ends at the first schema change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schema: Option<FrameSchema>,
 }
 
-/// A [`ChangeEvent`] other than a schema change, which ends the spool.
+/// The tables as the writer of a frame knew them. The reader may have other plans.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct FrameSchema {
+    pub table_count: u32,
+    /// The tables whose changes the writer skipped.
+    pub omitted: Vec<TableNo>,
+    /// The [`layout_hash`] of each table that has rows in the frame.
+    pub layouts: BTreeMap<TableNo, u64>,
+    /// A [`SpooledTrace`], in a frame without events. It is JSON, because definitions omit fields.
+    pub trace: Option<String>,
+}
+
+/// Schema changes that the target needs before the following frames.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct SpooledTrace {
+    pub trace: SchemaTrace,
+    /// The [`layout_hash`] from which each changed table was traced.
+    pub layouts: BTreeMap<TableNo, u64>,
+    /// The tables whose names, columns or rows have changed.
+    pub reshaped: BTreeSet<TableNo>,
+}
+
+/// Identifies the columns and the cell format of a table's spooled rows. Spools store the result.
+pub fn layout_hash(table: &TablePlan) -> u64 {
+    let mut hasher = RowHasher::default();
+    hasher.cell(
+        1,
+        &[table.form == CellForm::Native, table.binary].map(u8::from),
+    );
+    let shaped = table.shaped.iter().filter(|_| table.hides_data());
+    for column in shaped.chain([&table.source]).flat_map(|it| &it.columns) {
+        hasher.cell(
+            1 + u8::from(column.generated.is_some()),
+            column.name.as_bytes(),
+        );
+        hasher.cell(1, column.native_type.as_bytes());
+        hasher.cell(1, column.charset.as_deref().unwrap_or_default().as_bytes());
+    }
+    hasher.finish() as u64
+}
+
+/// A [`ChangeEvent`] other than a schema change.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum SpooledEvent {
     Begin(u64, LogOrder),
@@ -110,6 +160,22 @@ impl From<SpooledEvent> for ChangeEvent {
 }
 
 impl Frame {
+    pub fn new(after: LogOrder) -> Frame {
+        Frame {
+            after,
+            ..Frame::default()
+        }
+    }
+
+    /// Returns the tables that have rows in the frame.
+    pub fn tables(&self) -> BTreeSet<TableNo> {
+        let tables = self.events.iter().filter_map(|event| match event {
+            SpooledEvent::Rows(rows) => Some(rows.table),
+            _ => None,
+        });
+        tables.collect()
+    }
+
     pub fn to_rows(&self) -> Result<Vec<String>> {
         let compress = || -> std::io::Result<Vec<u8>> {
             let mut encoder = zstd::Encoder::new(Vec::new(), 1)?;
@@ -164,6 +230,14 @@ mod tests {
     }
 
     #[test]
+    fn a_frame_without_a_schema_has_the_released_form() {
+        let released =
+            rmp_serde::to_vec(&(LogOrder(1, 2), Vec::<SpooledEvent>::new())).expect("encoded");
+        let frame: Frame = rmp_serde::from_slice(&released).expect("decoded");
+        assert_eq!(rmp_serde::to_vec(&frame).expect("encoded"), released);
+    }
+
+    #[test]
     fn a_large_value_spans_rows_and_damage_is_detected() {
         let mut state = 1_u64;
         let noise = Vec::from_iter((0..1 << 20).map(|_| {
@@ -175,6 +249,7 @@ mod tests {
         let frame = Frame {
             after: LogOrder(1, 2),
             events: vec![SpooledEvent::Rows(Box::new(batch(&noise).into()))],
+            schema: None,
         };
         let mut rows = frame.to_rows().expect("encoded");
         assert!(rows.len() > 2 && rows.iter().all(|row| row.len() <= ROW_BYTES_MAX + 1));

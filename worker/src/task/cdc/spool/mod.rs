@@ -6,12 +6,15 @@
 //! - The spool continues the target's checkpoint without a gap, and ends between two transactions.
 //! - A position is confirmed to the source only after the spool or the checkpoint covers it.
 //! - The spool holds transformed rows of the tables whose rules hide data, and source rows of all others.
+//! - Each frame names the layouts of its rows and the tables that it omits. A reader never delivers
+//!   rows in another layout than its plan's, and never passes an omission that it needs.
 //! - Only the holder of the spool's fence appends. A spool is opened under the CDC fence, so a CDC
 //!   task that finds it closed knows that nothing reads the source on the job's behalf.
 
 mod frame;
 mod reader;
 pub mod retain_log;
+mod schema;
 mod writer;
 
 use std::sync::{Arc, OnceLock};
@@ -19,6 +22,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use common::cdc::{LogOrder, Position};
 use common::plan::Plan;
+use common::schema::history::{SchemaHistory, SchemaTrace};
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, SPOOL_HEAD_LANE, StoredCheckpoints,
 };
@@ -26,11 +30,43 @@ use connector_base::{ChangeStream, Connector, Result, StreamRequest};
 use tokio::task::JoinSet;
 
 use self::reader::SpoolReader;
+use self::schema::SpoolSchema;
 use self::writer::{SpoolHead, SpoolWriter};
 use crate::runtime::work_unit_context::TaskContext;
 
-/// The spool's last position, which is known once its replay has nearly reached it.
-pub type SpoolEnd = Arc<OnceLock<LogOrder>>;
+/// The way in which a replay ends, which is known once its reader has nearly got there.
+#[derive(Clone, Default)]
+pub struct SpoolEnd(Arc<OnceLock<ReplayEnd>>);
+
+enum ReplayEnd {
+    Replayed(LogOrder),
+    SchemaChange(Option<SchemaTrace>),
+}
+
+impl SpoolEnd {
+    /// Returns the spool's last position, unless a schema change precedes it.
+    pub fn get(&self) -> Option<&LogOrder> {
+        match self.0.get()? {
+            ReplayEnd::Replayed(end) => Some(end),
+            ReplayEnd::SchemaChange(_) => None,
+        }
+    }
+
+    /// Returns the trace to adopt for the replay's schema change. It is reported again until each of
+    /// its tables is suspended or has its history. Without a trace, the spool lacks rows of the
+    /// event's tables, which need a sync.
+    pub fn stored_trace(&self) -> Option<&SchemaTrace> {
+        match self.0.get()? {
+            ReplayEnd::Replayed(_) => None,
+            ReplayEnd::SchemaChange(trace) => trace.as_ref(),
+        }
+    }
+}
+
+/// Returns whether the stored `head` shows that the spool may have rows or a writer.
+pub fn is_open(head: Option<&String>) -> Result<bool> {
+    Ok(SpoolHead::parse(head)?.is_some_and(|head| head.is_open))
+}
 
 fn is_supported(ctx: &TaskContext) -> bool {
     ctx.plan()
@@ -40,15 +76,17 @@ fn is_supported(ctx: &TaskContext) -> bool {
 /// Takes over the spool, if `head` shows that it is open. Returns its changes after `request.after`,
 /// or closes it if it has none. The caller must hold the CDC fence.
 ///
-/// The spool keeps growing during its replay. The stream ends with an `Idle` event at the spool's
-/// end, after which the caller must commit and open another.
+/// With `appends`, the spool keeps growing during its replay. The stream ends with a schema change, or
+/// with an `Idle` event at the spool's end, after which the caller must commit and open another.
 pub async fn replay(
     ctx: &TaskContext,
     head: Option<&String>,
-    plan: &Plan,
+    plan: &Arc<Plan>,
     request: &StreamRequest,
+    history: &SchemaHistory,
+    appends: bool,
 ) -> Result<Option<(Box<dyn ChangeStream>, SpoolEnd)>> {
-    if !SpoolHead::parse(head)?.is_some_and(|head| head.is_open) {
+    if !is_open(head)? {
         return Ok(None);
     }
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
@@ -56,28 +94,30 @@ pub async fn replay(
         let end = writer.end().clone();
         return writer.close_at(&end).await.map(|()| None);
     }
-    let changes = writer
-        .open_source(ctx, &*ctx.source()?, plan, request)
-        .await?;
-    let (mut appending, lease) = (JoinSet::new(), ctx.lease);
-    appending.spawn(async move {
-        // The CDC task meets the same schema change or error when it reaches the spool's end.
-        if let Err(error) = writer.append(changes, |_| {}).await {
-            tracing::warn!(%lease, %error, "stopped spooling during the replay");
-        }
-    });
+    let mut appending = JoinSet::new();
+    if appends {
+        let mut schema = SpoolSchema::new(Arc::clone(plan), request.clone(), history.clone());
+        let changes = writer.open_source(ctx, &mut schema).await?;
+        let ctx = ctx.clone();
+        appending.spawn(async move {
+            // The CDC task meets the same change or error when it reaches the spool's end.
+            if let Err(error) = Box::pin(writer.append(&ctx, schema, changes, &|_| {})).await {
+                tracing::warn!(lease = %ctx.lease, %error, "stopped spooling during the replay");
+            }
+        });
+    }
     let end = SpoolEnd::default();
     let stream = Replay {
-        reader: SpoolReader::open(ctx, request).await?,
+        reader: SpoolReader::open(ctx, request, history).await?,
         appending: Some(appending),
-        end: Arc::clone(&end),
+        end: end.clone(),
     };
     Ok(Some((Box::new(stream), end)))
 }
 
 /// Takes the spool's fence and returns its end, if it is open. `stored` was read under the CDC fence.
 pub async fn final_end(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<Option<Position>> {
-    if !SpoolHead::parse(stored.lanes.get(&SPOOL_HEAD_LANE))?.is_some_and(|head| head.is_open) {
+    if !is_open(stored.lanes.get(&SPOOL_HEAD_LANE))? {
         return Ok(None);
     }
     let writer = SpoolWriter::claim(ctx, &Position::default()).await?;
@@ -108,13 +148,19 @@ struct Replay {
 #[async_trait]
 impl ChangeStream for Replay {
     async fn next(&mut self) -> Result<ChangeEvent> {
-        while self.end.get().is_none() {
+        while self.end.0.get().is_none() {
             if let Some(event) = self.reader.next().await? {
+                if matches!(event, ChangeEvent::Drift(_)) {
+                    let trace = self.reader.trace.take();
+                    self.end.0.get_or_init(|| ReplayEnd::SchemaChange(trace));
+                }
                 return Ok(event);
             }
             let Some(mut appending) = self.appending.take() else {
                 let position = self.reader.position().clone();
-                self.end.get_or_init(|| position.order);
+                self.end
+                    .0
+                    .get_or_init(|| ReplayEnd::Replayed(position.order));
                 return Ok(ChangeEvent::Idle { position });
             };
             // The writer may have a commit in progress, which must end before the last read.
@@ -133,18 +179,27 @@ impl ChangeStream for Replay {
 /// that applies none.
 pub async fn read_ahead(ctx: &TaskContext, request: StreamRequest) -> Result<Box<ReadAhead>> {
     let source = ctx.source()?;
+    let history = super::load_schema_history(ctx).await?;
     let (spool, changes) = if is_supported(ctx) {
-        (Some(SpoolReader::open(ctx, &request).await?), None)
+        let mut reader = SpoolReader::open(ctx, &request, &history).await?;
+        reader.reads_only_rows = true;
+        (Some(reader), None)
     } else {
         (
             None,
-            Some(source.followable()?.changes(request.clone()).await?),
+            Some(
+                source
+                    .followable()?
+                    .projected_changes(request.clone(), &history)
+                    .await?,
+            ),
         )
     };
     Ok(Box::new(ReadAhead {
         spool,
         source,
         request,
+        history,
         changes,
         stop: None,
     }))
@@ -154,6 +209,7 @@ pub struct ReadAhead {
     spool: Option<SpoolReader>,
     source: Box<dyn Connector>,
     request: StreamRequest,
+    history: SchemaHistory,
     changes: Option<Box<dyn ChangeStream>>,
     stop: Option<LogOrder>,
 }
@@ -181,7 +237,7 @@ impl ChangeStream for ReadAhead {
                 let mut changes = self
                     .source
                     .followable()?
-                    .changes(self.request.clone())
+                    .projected_changes(self.request.clone(), &self.history)
                     .await?;
                 if let Some(stop) = self.stop {
                     changes.tell_at(stop);

@@ -1,16 +1,23 @@
 //! Reads the spool from a position on, and fails rather than skip a missing or damaged part.
+//!
+//! The reader reports a schema change at a stored trace that the target still needs, and for tables
+//! whose rows the spool omits or has in another layout than the reader's plan.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::{LogOrder, Position};
+use common::plan::TablePlan;
+use common::schema::history::{SchemaHistory, SchemaTrace};
 use connector_base::api::change_stream_and_applier::{
-    ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS, is_change_skipped,
+    ChangeEvent, DdlEffect, DdlEvidence, SKIP_ALL_CHANGES, SPOOL_HEAD_LANE, SPOOL_ROWS,
+    SchemaChangeEvent, is_change_skipped,
 };
 use connector_base::{Error, Result, StreamRequest, TargetApplier};
 
-use super::frame::{CONTINUED, Frame};
+use super::frame::{CONTINUED, Frame, FrameSchema, SpooledTrace, layout_hash};
+use super::schema::is_superseded;
 use super::writer::SpoolHead;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
@@ -19,6 +26,17 @@ pub struct SpoolReader {
     session: Box<dyn TargetApplier>,
     /// See [`StreamRequest::since`].
     since: BTreeMap<TableNo, LogOrder>,
+    history: SchemaHistory,
+    /// The name and the [`layout_hash`] of each planned table.
+    tables: Vec<(String, u64)>,
+    /// Whether to report only the schema changes after which rows cannot be interpreted.
+    pub reads_only_rows: bool,
+    /// The stored trace behind the reported schema change, if it has one.
+    pub trace: Option<SchemaTrace>,
+    /// The tables that the current frame omits although they are not suspended.
+    omitted: Vec<TableNo>,
+    /// The tables that the current frame has in another layout.
+    mismatched: Vec<TableNo>,
     /// The position after the last transaction that was delivered or already applied.
     position: Position,
     /// The order of the transaction that is being delivered.
@@ -32,10 +50,21 @@ pub struct SpoolReader {
 }
 
 impl SpoolReader {
-    pub async fn open(ctx: &TaskContext, request: &StreamRequest) -> Result<SpoolReader> {
+    pub async fn open(
+        ctx: &TaskContext,
+        request: &StreamRequest,
+        history: &SchemaHistory,
+    ) -> Result<SpoolReader> {
+        let describe = |table: &TablePlan| (table.source.full_name(), layout_hash(table));
         Ok(SpoolReader {
             session: spool_session(ctx).await?,
             since: request.since.clone(),
+            history: history.clone(),
+            tables: request.tables.iter().map(describe).collect(),
+            reads_only_rows: false,
+            trace: None,
+            omitted: Vec::new(),
+            mismatched: Vec::new(),
             position: request.after.clone(),
             transaction: None,
             end: LogOrder::default(),
@@ -57,10 +86,14 @@ impl SpoolReader {
         Ok(())
     }
 
-    /// Returns the next event, or `None` at the present end of the spool.
+    /// Returns the next event, or `None` at the present end of the spool. The reader must not be used
+    /// after a schema change.
     pub async fn next(&mut self) -> Result<Option<ChangeEvent>> {
         loop {
             while let Some(event) = self.events.pop_front() {
+                if let Some(gap) = self.gap_at(&event) {
+                    return Ok(Some(gap));
+                }
                 if self.is_new(&event)? {
                     return Ok(Some(event));
                 }
@@ -106,7 +139,7 @@ impl SpoolReader {
                 }
                 is_later || was_delivered
             }
-            ChangeEvent::Drift(_) => return Err(self.damaged()),
+            ChangeEvent::Drift(_) => true,
         })
     }
 
@@ -139,11 +172,113 @@ impl SpoolReader {
             ChangeEvent::Rows(_) | ChangeEvent::Drift(_) => None,
         });
         // A frame in the middle of a transaction is covered together with the frame before it.
-        let covering = orders
+        let mut covering = orders
             .max()
             .unwrap_or(self.transaction.unwrap_or(frame.after));
+        if let Some(schema) = frame.schema {
+            // A checkpoint at the position of a trace may or may not include it.
+            covering.1 += u64::from(schema.trace.is_some());
+            self.compare_schema(schema, frame.after)?;
+        }
         self.untrimmed.push_back((covering, self.next_row));
         Ok(true)
+    }
+
+    /// Compares the plans with the tables of the frame that follows position `after`.
+    fn compare_schema(&mut self, schema: FrameSchema, after: LogOrder) -> Result<()> {
+        self.omitted = schema.omitted;
+        self.omitted
+            .extend((schema.table_count..self.tables.len() as u32).map(TableNo));
+        self.omitted.retain(|no| {
+            (no.0 as usize) < self.tables.len() && self.since.get(no) != Some(&SKIP_ALL_CHANGES)
+        });
+        self.mismatched = self.with_other_layouts(&schema.layouts);
+        let Some(text) = schema.trace.filter(|_| after == self.position.order) else {
+            return Ok(());
+        };
+        let SpooledTrace {
+            mut trace,
+            mut layouts,
+            reshaped,
+        } = serde_json::from_str(&text).map_err(|_| self.damaged())?;
+        trace.changed.retain(|no, table| {
+            let is_known = match table.definition {
+                Some(_) => is_superseded(&self.since, &self.history, *no, table.history.traced_to),
+                // A dropped table has no history.
+                None => is_change_skipped(&self.since, *no, after),
+            };
+            !is_known && (!self.reads_only_rows || reshaped.contains(no))
+        });
+        layouts.retain(|no, _| trace.changed.contains_key(no));
+        if let Some(gap) = self.gap(self.with_other_layouts(&layouts)) {
+            self.events.push_front(gap);
+        } else if let Some(first) = trace.changed.values().next() {
+            let (tables, why) = (
+                layouts.into_keys().collect(),
+                "the target table has the earlier definition",
+            );
+            let change = self.schema_change(tables, DdlEffect::Columns, &first.statement, why);
+            self.events.push_front(change);
+            self.trace = Some(trace);
+        }
+        Ok(())
+    }
+
+    fn with_other_layouts(&self, layouts: &BTreeMap<TableNo, u64>) -> Vec<TableNo> {
+        let differing = layouts.iter().filter(|(no, layout)| {
+            self.tables
+                .get(no.0 as usize)
+                .is_some_and(|(_, own)| own != *layout)
+        });
+        differing.map(|(no, _)| *no).collect()
+    }
+
+    /// Reports the tables whose changes would be lost or misread if `event` were delivered.
+    fn gap_at(&self, event: &ChangeEvent) -> Option<ChangeEvent> {
+        let (tables, order) = match event {
+            ChangeEvent::Begin(origin) => (self.omitted.as_slice(), origin.order),
+            ChangeEvent::Idle { position } => (self.omitted.as_slice(), position.order),
+            ChangeEvent::Rows(batch) if self.mismatched.contains(&batch.table) => {
+                (std::slice::from_ref(&batch.table), self.transaction?)
+            }
+            _ => return None,
+        };
+        let is_needed = |no: &TableNo| {
+            order > self.position.order && !is_change_skipped(&self.since, *no, order)
+        };
+        self.gap(tables.iter().copied().filter(is_needed).collect())
+    }
+
+    fn gap(&self, tables: Vec<TableNo>) -> Option<ChangeEvent> {
+        let (what, why) = (
+            "a change that could not be spooled",
+            "the spool lacks the table's later rows",
+        );
+        (!tables.is_empty()).then(|| self.schema_change(tables, DdlEffect::Rows, what, why))
+    }
+
+    fn schema_change(
+        &self,
+        tables: Vec<TableNo>,
+        effect: DdlEffect,
+        statement: &str,
+        why: &str,
+    ) -> ChangeEvent {
+        let planned = tables
+            .iter()
+            .filter_map(|no| self.tables.get(no.0 as usize));
+        let name = Vec::from_iter(planned.map(|(name, _)| name.as_str())).join(", ");
+        ChangeEvent::Drift(SchemaChangeEvent {
+            position: self.position.clone(),
+            tables,
+            new: Vec::new(),
+            effect,
+            added: None,
+            name,
+            statement: statement.to_owned(),
+            why: why.to_owned(),
+            evidence: DdlEvidence::Catalog,
+        })
     }
 
     fn damaged(&self) -> Error {

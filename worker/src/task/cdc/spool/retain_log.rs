@@ -13,6 +13,7 @@ use connector_base::{Connector, Error, Result};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::schema::SpoolSchema;
 use super::writer::{SpoolHead, SpoolWriter};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::open_for_spooling;
@@ -76,7 +77,7 @@ async fn retain(ctx: &TaskContext, source: &dyn Connector, task: &RetainLogTask)
     };
     let ended: Result<Infallible> = tokio::select! {
         ended = measuring => ended,
-        ended = Box::pin(keep_spooling(ctx, source, task, &needed)), if may_spool => ended,
+        ended = Box::pin(keep_spooling(ctx, task, &needed)), if may_spool => ended,
     };
     let Err(error) = ended;
     error
@@ -134,14 +135,13 @@ async fn measure(
 /// source still has the changes.
 async fn keep_spooling(
     ctx: &TaskContext,
-    source: &dyn Connector,
     task: &RetainLogTask,
     needed: &watch::Sender<Needed>,
 ) -> Result<Infallible> {
     let mut attempt: u16 = 0;
     let cause = loop {
         let before = needed.borrow().position.order;
-        let ended = spool(ctx, source, task, needed).await;
+        let ended = spool(ctx, task, needed).await;
         needed.send_modify(|needed| needed.is_read = false);
         let error = match ended {
             Ok(change) => break change,
@@ -176,15 +176,16 @@ async fn keep_spooling(
 
 async fn spool(
     ctx: &TaskContext,
-    source: &dyn Connector,
     task: &RetainLogTask,
     needed: &watch::Sender<Needed>,
 ) -> Result<String> {
-    let (mut cdc_session, request, plan) = open_for_spooling(ctx, &task.from, &task.apart).await?;
+    let (mut cdc_session, request, plan, history) =
+        open_for_spooling(ctx, &task.from, &task.apart).await?;
     let mut writer = SpoolWriter::claim(ctx, &request.after).await?;
     writer.announce(&mut *cdc_session).await?;
     drop(cdc_session);
-    let changes = writer.open_source(ctx, source, &plan, &request).await?;
+    let mut schema = SpoolSchema::new(plan, request, history);
+    let changes = writer.open_source(ctx, &mut schema).await?;
     let record = |position: &Position| {
         needed.send_replace(Needed {
             position: position.clone(),
@@ -193,5 +194,5 @@ async fn spool(
     };
     record(writer.end());
     warn(ctx, None);
-    writer.append(changes, record).await
+    Box::pin(writer.append(ctx, schema, changes, &record)).await
 }

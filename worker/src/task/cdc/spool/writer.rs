@@ -6,13 +6,15 @@ use std::time::Duration;
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::Position;
-use common::plan::Plan;
-use connector_base::api::change_stream_and_applier::{ChangeEvent, SPOOL_HEAD_LANE, SPOOL_ROWS};
-use connector_base::{ChangeStream, Connector, Error, Result, StreamRequest, TargetApplier};
+use connector_base::api::change_stream_and_applier::{
+    ChangeEvent, DdlEffect, SPOOL_HEAD_LANE, SPOOL_ROWS, SPOOL_SCHEMA_LANE, SchemaChangeEvent,
+};
+use connector_base::{ChangeStream, Error, Result, TargetApplier};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::frame::{Frame, SpooledEvent};
+use super::frame::{Frame, SpooledEvent, SpooledTrace};
+use super::schema::{SpoolSchema, TablesAhead};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::apply::buffer::spool_session;
 use crate::task::cdc::row_transform::{ReplicatedTable, ReplicatedTables};
@@ -22,6 +24,8 @@ const FRAME_BYTES: usize = 1 << 20;
 /// The approximate size of an event apart from its cells.
 const EVENT_BYTES: usize = 64;
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of traces for one schema change. A trace may omit a table that is being altered.
+const TRACES_MAX: u32 = 3;
 
 /// The stored state of a spool. It remains when the spool closes, so that row numbers never repeat.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,10 +55,32 @@ impl SpoolHead {
         Ok(SpoolHead::parse(text.as_ref())?.map(|head| head.end))
     }
 
-    async fn commit(&self, session: &mut dyn TargetApplier) -> Result<()> {
-        let text = serde_json::to_string(self).map_err(invalid_head)?;
-        session.commit(&[(SPOOL_HEAD_LANE, text)]).await
+    /// Commits the head, and `ahead` if it has changed.
+    async fn commit(
+        &self,
+        session: &mut dyn TargetApplier,
+        ahead: Option<&TablesAhead>,
+    ) -> Result<()> {
+        let mut lanes = vec![(SPOOL_HEAD_LANE, to_json(self)?)];
+        if let Some(ahead) = ahead {
+            lanes.push((SPOOL_SCHEMA_LANE, to_json(ahead)?));
+        }
+        session.commit(&lanes).await
     }
+}
+
+fn to_json(value: &impl Serialize) -> Result<String> {
+    serde_json::to_string(value).map_err(invalid_head)
+}
+
+/// The reason why the writer has left a change stream.
+enum Interruption {
+    /// The description of a change that must not be stored.
+    Unspoolable(String),
+    SchemaChange {
+        change: Box<SchemaChangeEvent>,
+        is_in_transaction: bool,
+    },
 }
 
 fn invalid_head(error: serde_json::Error) -> Error {
@@ -67,6 +93,9 @@ pub struct SpoolWriter {
     session: Box<dyn TargetApplier>,
     /// The state after the events that were received so far.
     head: SpoolHead,
+    committed: SpoolHead,
+    /// The entries that an earlier writer has stored, until the source is opened.
+    stored_ahead: TablesAhead,
     frame: Frame,
     frame_bytes: usize,
     /// The tables whose rules hide data.
@@ -81,7 +110,9 @@ impl SpoolWriter {
     /// Takes the spool's fence. The spool continues at its end or at `applied`, whichever is later.
     pub async fn claim(ctx: &TaskContext, applied: &Position) -> Result<SpoolWriter> {
         let mut session = spool_session(ctx).await?;
-        let stored = SpoolHead::parse(session.begin().await?.lanes.get(&SPOOL_HEAD_LANE))?;
+        let lanes = session.begin().await?.lanes;
+        let stored = SpoolHead::parse(lanes.get(&SPOOL_HEAD_LANE))?;
+        let ahead = lanes.get(&SPOOL_SCHEMA_LANE).map_or("{}", String::as_str);
         let next_row = stored
             .as_ref()
             .map_or(SPOOL_ROWS.start, |head| head.next_row);
@@ -89,21 +120,21 @@ impl SpoolWriter {
             .map(|head| head.end)
             .filter(|end| end.order > applied.order);
         let end = end.unwrap_or_else(|| applied.clone());
+        let head = SpoolHead {
+            is_open: true,
+            next_row,
+            end,
+        };
         Ok(SpoolWriter {
             session,
-            frame: Frame {
-                after: end.order,
-                events: Vec::new(),
-            },
+            committed: head.clone(),
+            stored_ahead: serde_json::from_str(ahead).map_err(invalid_head)?,
+            frame: Frame::new(head.end.order),
             frame_bytes: 0,
             hidden: BTreeMap::new(),
             deferred: BTreeSet::new(),
             unspoolable: BTreeMap::new(),
-            head: SpoolHead {
-                is_open: true,
-                next_row,
-                end,
-            },
+            head,
         })
     }
 
@@ -113,7 +144,7 @@ impl SpoolWriter {
 
     /// Records that the spool is open, through a session that holds the CDC fence.
     pub async fn announce(&mut self, cdc_session: &mut dyn TargetApplier) -> Result<()> {
-        self.head.commit(cdc_session).await
+        self.head.commit(cdc_session, None).await
     }
 
     /// Deletes all rows, which a checkpoint at `end` does not need.
@@ -121,17 +152,19 @@ impl SpoolWriter {
         self.session.trim_spool(self.head.next_row).await?;
         self.head.end.clone_from(end);
         self.head.is_open = false;
-        self.head.commit(&mut *self.session).await
+        let cleared = (!self.stored_ahead.is_empty()).then(TablesAhead::new);
+        self.head.commit(&mut *self.session, cleared.as_ref()).await
     }
 
     /// Opens the source's change log at the spool's end.
     pub async fn open_source(
         &mut self,
         ctx: &TaskContext,
-        source: &dyn Connector,
-        plan: &Plan,
-        request: &StreamRequest,
+        schema: &mut SpoolSchema,
     ) -> Result<Box<dyn ChangeStream>> {
+        schema.resume(std::mem::take(&mut self.stored_ahead));
+        (self.hidden, self.deferred, self.unspoolable) = Default::default();
+        let plan = &schema.plan;
         for (no, capabilities) in (0..).map(TableNo).zip(plan.capabilities(&ctx.job.spec)) {
             let table = plan.table(no);
             if plan.is_deferred(no) {
@@ -143,36 +176,130 @@ impl SpoolWriter {
                 self.hidden.insert(no, table);
             }
         }
-        let request = StreamRequest {
-            after: self.head.end.clone(),
-            ..request.clone()
-        };
-        source.followable()?.changes(request).await
+        let source = ctx.source()?;
+        schema.changes(source.followable()?, &self.head.end).await
     }
 
     /// Appends `changes` up to one that must not be stored, and describes that one. Calls `on_commit`
     /// with each new end of the spool.
     pub async fn append(
         mut self,
-        changes: Box<dyn ChangeStream>,
-        on_commit: impl Fn(&Position),
+        ctx: &TaskContext,
+        mut schema: SpoolSchema,
+        mut changes: Box<dyn ChangeStream>,
+        on_commit: &(dyn Fn(&Position) + Sync),
     ) -> Result<String> {
-        let mut reading = BackgroundReader::start(changes);
-        let (mut committed, mut committed_at) = (self.head.end.order, Instant::now());
+        let source = ctx.source()?;
+        let (mut previous, mut traces_left) = (None, 0);
+        loop {
+            let mut reading = BackgroundReader::start(changes);
+            let interruption = self.append_events(&schema, &mut reading, on_commit).await;
+            reading.close().await;
+            let (change, is_in_transaction) = match interruption? {
+                Interruption::Unspoolable(what) => return Ok(what),
+                Interruption::SchemaChange {
+                    change,
+                    is_in_transaction,
+                } => (change, is_in_transaction),
+            };
+            if is_in_transaction {
+                self.discard_open_transaction().await?;
+            }
+            self.write_frame(&schema, None).await?;
+            self.commit(None).await?;
+            on_commit(&self.head.end);
+            let place = Some((change.position.order, change.name.clone()));
+            if place != previous {
+                (previous, traces_left) = (place, TRACES_MAX);
+            }
+            let mut can_continue = false;
+            if traces_left == 0 {
+                can_continue = self.skip(&mut schema, &change, is_in_transaction);
+                self.write_frame(&schema, None).await?;
+            } else if let Some(spooled) =
+                Box::pin(schema.trace(ctx, source.followable()?, &self.head.end)).await?
+            {
+                let spooled = Some(&spooled).filter(|it| !it.trace.changed.is_empty());
+                traces_left = if change.tables.is_empty() {
+                    0
+                } else {
+                    traces_left - 1
+                };
+                self.write_frame(&schema, spooled).await?;
+                can_continue = true;
+            }
+            if !can_continue {
+                return Ok(format!("a schema change of {}", change.name));
+            }
+            self.commit(Some(&schema.ahead)).await?;
+            changes = self.open_source(ctx, &mut schema).await?;
+        }
+    }
+
+    /// Gets past a schema change that no trace explains. Returns false if that is impossible.
+    fn skip(
+        &mut self,
+        schema: &mut SpoolSchema,
+        change: &SchemaChangeEvent,
+        is_in_transaction: bool,
+    ) -> bool {
+        let end = self.head.end.order;
+        let can_advance = !is_in_transaction && change.position.order > end;
+        let mut has_changed = schema.ignore_unplanned(change);
+        if change.effect != DdlEffect::Beside || !can_advance {
+            has_changed |= schema.omit(&change.tables, end);
+        }
+        if can_advance {
+            self.push(SpooledEvent::Idle(change.position.clone()));
+        }
+        has_changed || can_advance
+    }
+
+    /// Removes the events of the open source transaction. If some of them are already written, the
+    /// spool returns to its last commit, after which the source still has everything.
+    async fn discard_open_transaction(&mut self) -> Result<()> {
+        let events = &mut self.frame.events;
+        if let Some(begin) = events
+            .iter()
+            .rposition(|it| matches!(it, SpooledEvent::Begin(..)))
+        {
+            events.truncate(begin);
+            return Ok(());
+        }
+        self.head.clone_from(&self.committed);
+        self.frame = Frame::new(self.head.end.order);
+        self.session.rollback().await
+    }
+
+    async fn commit(&mut self, ahead: Option<&TablesAhead>) -> Result<()> {
+        self.head.commit(&mut *self.session, ahead).await?;
+        self.committed.clone_from(&self.head);
+        Ok(())
+    }
+
+    async fn append_events(
+        &mut self,
+        schema: &SpoolSchema,
+        reading: &mut BackgroundReader,
+        on_commit: &(dyn Fn(&Position) + Sync),
+    ) -> Result<Interruption> {
+        let (mut is_in_transaction, mut committed_at) = (false, Instant::now());
+        reading.confirm(&self.committed.end);
         loop {
             let event = match reading.next().await? {
                 ChangeEvent::Begin(origin) => SpooledEvent::Begin(origin.xid, origin.order),
                 ChangeEvent::Rows(batch) if self.deferred.contains(&batch.table) => continue,
                 ChangeEvent::Rows(mut batch) => {
                     if let Some(name) = self.unspoolable.get(&batch.table) {
-                        return Ok(format!("a change of {name}, which cannot be spooled"));
+                        let what = format!("a change of {name}, which cannot be spooled");
+                        return Ok(Interruption::Unspoolable(what));
                     }
                     if let Some(table) = self.hidden.get_mut(&batch.table) {
                         if table.needs_source_keys(&batch) {
                             let name = table.plan.source.full_name();
-                            return Ok(format!(
-                                "a partial row of {name}, whose source key is hidden"
-                            ));
+                            let what =
+                                format!("a partial row of {name}, whose source key is hidden");
+                            return Ok(Interruption::Unspoolable(what));
                         }
                         batch = table.pretransform(&batch)?;
                     }
@@ -181,23 +308,25 @@ impl SpoolWriter {
                 }
                 ChangeEvent::Commit { position, at } => SpooledEvent::Commit(position, at),
                 ChangeEvent::Idle { position } => SpooledEvent::Idle(position),
-                // The source still has everything after the last commit.
                 ChangeEvent::Drift(change) => {
-                    return Ok(format!("a schema change of {}", change.name));
+                    return Ok(Interruption::SchemaChange {
+                        change: Box::new(change),
+                        is_in_transaction,
+                    });
                 }
             };
-            let is_between_transactions = self.push(event);
-            let is_due = is_between_transactions
-                && self.head.end.order > committed
+            is_in_transaction = !self.push(event);
+            let is_due = !is_in_transaction
+                && self.head.end.order > self.committed.end.order
                 && committed_at.elapsed() >= COMMIT_INTERVAL;
             if is_due || self.frame_bytes >= FRAME_BYTES {
-                self.write_frame().await?;
+                self.write_frame(schema, None).await?;
             }
             if is_due {
-                self.head.commit(&mut *self.session).await?;
+                self.commit(None).await?;
                 reading.confirm(&self.head.end);
                 on_commit(&self.head.end);
-                (committed, committed_at) = (self.head.end.order, Instant::now());
+                committed_at = Instant::now();
             }
         }
     }
@@ -216,15 +345,19 @@ impl SpoolWriter {
         position.map(|position| self.head.end = position).is_some()
     }
 
-    async fn write_frame(&mut self) -> Result<()> {
-        let next = Frame {
-            after: self.head.end.order,
-            events: Vec::new(),
-        };
-        let frame = std::mem::replace(&mut self.frame, next);
+    async fn write_frame(
+        &mut self,
+        schema: &SpoolSchema,
+        trace: Option<&SpooledTrace>,
+    ) -> Result<()> {
+        let mut frame = std::mem::replace(&mut self.frame, Frame::new(self.head.end.order));
         self.frame_bytes = 0;
-        if frame.events.is_empty() {
+        if frame.events.is_empty() && trace.is_none() {
             return Ok(());
+        }
+        frame.schema = schema.describe(frame.tables());
+        if let Some(described) = &mut frame.schema {
+            described.trace = trace.map(to_json).transpose()?;
         }
         for text in frame.to_rows()? {
             self.session.append_spool(self.head.next_row, &text).await?;
