@@ -3,6 +3,7 @@
 
 mod abort;
 mod active_side;
+mod altered_tables;
 mod deferred_tables;
 mod django_tenants;
 pub(crate) mod engine_pairs;

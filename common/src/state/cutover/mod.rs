@@ -431,3 +431,18 @@ fn already_in_progress(active: &CutoverAttempt, dry_run: bool) -> Rejected {
 fn wrong_state(what: impl Into<String>) -> Rejected {
     Rejected::WrongState(what.into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_failback_advises_reverse() {
+        for failure in [downtime_exceeded(1), cutover_refusal(&[])] {
+            assert_eq!(with_failback_remedy(failure.clone(), Side::Target), failure);
+            assert!(
+                with_failback_remedy(failure, Side::Source).fixes[0].contains("sterna reverse")
+            );
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Tables that are altered in place after a cutover, within one engine and between two.
+
+use serde_json::Value;
+use test_support::oracle::schema_dumps;
+use test_support::processes::sterna_command::TestDir;
+use test_support::test_env::Database;
+
+use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked, has_index};
+use super::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
+
+/// Runs `statements` on the active side, and switches as soon as the dry run passes.
+async fn deploy_and_switch(
+    fixture: &CutoverFixture,
+    active: &Database,
+    statements: &[&str],
+    verb: &str,
+) {
+    active.exec(statements).await;
+    fixture.until_ready(verb).await;
+    fixture.switch(verb).await;
+    assert_writes_blocked(active).await;
+}
+
+async fn table_changes(fixture: &CutoverFixture) -> Value {
+    fixture.run(&["status", "-o", "json"]).await.json()["table_changes"].take()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_on_postgres_are_translated_for_mariadb() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb, Engine::PostgresPrepared], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source.exec(&[
+        "CREATE TABLE tag (id int AUTO_INCREMENT PRIMARY KEY, uses mediumint unsigned, \
+         title varchar(9) CHARACTER SET latin1, unused int)",
+        "INSERT INTO tag VALUES (1, 1, 'a', 1)",
+        "CREATE TABLE visit (id int PRIMARY KEY, tag int, FOREIGN KEY (tag) REFERENCES tag (id))",
+        "INSERT INTO visit VALUES (1, 1)",
+    ]).await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift", "apply"]).await;
+    fixture.switch("cutover").await;
+    let on_postgres = [
+        "ALTER TABLE tag ADD shown boolean NOT NULL DEFAULT true, DROP unused",
+        "ALTER TABLE tag ALTER title TYPE varchar(30)",
+        "ALTER TABLE tag RENAME uses TO hits",
+        "ALTER TABLE tag RENAME TO label",
+        "INSERT INTO label (hits, title, shown) VALUES (2, 'a much longer title', false)",
+        "CREATE UNIQUE INDEX one_title ON label (title)",
+        "DROP TABLE visit",
+        "CREATE TABLE note (id serial PRIMARY KEY, label int REFERENCES label, body text)",
+        "INSERT INTO note (label, body) VALUES (2, 'new')",
+    ];
+    deploy_and_switch(&fixture, target, &on_postgres, "reverse").await;
+    let columns = "SELECT concat_ws(' ', column_name, column_type, character_set_name) FROM \
+        information_schema.columns WHERE table_schema = DATABASE() AND table_name = 'label' ORDER BY 1";
+    assert_eq!(
+        query_strings(source, columns).await,
+        [
+            "hits mediumint(8) unsigned",
+            "id int(11)",
+            "shown tinyint(1)",
+            "title varchar(30) latin1"
+        ]
+    );
+    assert!(has_index(source, "one_title").await);
+    let on_mariadb = [
+        // The old copy of `visit` references this row.
+        "DELETE FROM label WHERE id = 1",
+        "DROP TABLE visit",
+        "ALTER TABLE note ADD stars int DEFAULT 5",
+        "RENAME TABLE note TO remark",
+        "INSERT INTO remark (label, body) VALUES (2, 'newer')",
+    ];
+    deploy_and_switch(&fixture, source, &on_mariadb, "cutover").await;
+    target
+        .exec(&["INSERT INTO remark (body) VALUES ('newest')"])
+        .await;
+    pair.run_writes(target, INITIAL_LAST_ID).await;
+    pair.until_equal().await;
+    let changes = table_changes(&fixture).await;
+    assert!(
+        changes["reloaded"] == 0 && changes["added"] == 1,
+        "{changes}"
+    );
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&[
+            "CREATE TABLE tag (id serial PRIMARY KEY, title text, unused int)",
+            "CREATE SEQUENCE ticket AS int",
+            "CREATE VIEW tags AS SELECT * FROM tag",
+            "INSERT INTO tag (title) VALUES ('a')",
+        ])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    source
+        .exec(&["CREATE PUBLICATION warehouse FOR TABLE tag"])
+        .await;
+    let deployment = [
+        "DROP VIEW tags",
+        "ALTER TABLE tag DROP unused, ALTER id TYPE bigint, ALTER title SET NOT NULL",
+        "ALTER TABLE tag RENAME TO label",
+        "CREATE VIEW tags AS SELECT * FROM label",
+        "ALTER SEQUENCE tag_id_seq AS bigint",
+        "ALTER SEQUENCE ticket AS bigint RESTART 3000000000",
+        "INSERT INTO label (id, title) VALUES (5, 'b')",
+    ];
+    deploy_and_switch(&fixture, target, &deployment, "reverse").await;
+    let published = "SELECT concat_ws(' ', tablename, nextval('ticket')) FROM pg_publication_tables \
+        WHERE pubname = 'warehouse'";
+    assert_eq!(query_strings(source, published).await, ["label 3000000000"]);
+    source.exec(&["DROP PUBLICATION warehouse"]).await;
+    assert_eq!(table_changes(&fixture).await["reloaded"], 0);
+    let dir = fixture.complete().await;
+    let allowed = [("VALUE of", "sequence values move only at a switch")];
+    schema_dumps::assert_same(source, target, &allowed).await;
+    pair.tear_down().await;
+    drop(dir);
+}
