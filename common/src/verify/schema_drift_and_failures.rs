@@ -14,7 +14,8 @@ use crate::cdc::refresh_planned_objects;
 use crate::plan::naming::{is_shadow_table, shell_word};
 use crate::plan::{self, Plan, TablePlan};
 use crate::protocol::task::CompareResult;
-use crate::schema::{CanonicalType, Catalog, Column, ExistingObjects, Index, TableSchema};
+use crate::schema::difference::{TableChange, TableDifference};
+use crate::schema::{Catalog, ExistingObjects, TableSchema};
 use crate::spec::job::JobSpec;
 
 /// Maximum number of objects or rows listed in an error.
@@ -50,11 +51,20 @@ pub fn source_schema_changes(
     );
     // Between engines, another version of Sterna or other sampled values can translate a table
     // differently.
+    let is_untranslated = |change: &TableChange| {
+        matches!(
+            change,
+            TableChange::Generation(_) | TableChange::Options | TableChange::Partitioning
+        )
+    };
     let is_unchanged = |source: &&TableSchema| {
         now.source.engine != now.target.engine
-            && present
-                .get(&source.full_name())
-                .is_some_and(|it| has_same_definition(source, it))
+            && present.get(&source.full_name()).is_some_and(|it| {
+                TableDifference::by_name(now.source.engine, source, it)
+                    .changes
+                    .iter()
+                    .all(is_untranslated)
+            })
     };
     let unchanged = BTreeSet::from_iter(
         tables
@@ -77,44 +87,6 @@ pub fn source_schema_changes(
         }
     }
     found
-}
-
-/// Returns whether two inspections show the same declaration, whatever was inferred from it.
-fn has_same_definition(before: &TableSchema, now: &TableSchema) -> bool {
-    let declared = |table: &TableSchema| {
-        let columns = table.columns.iter().map(|it| {
-            let labels =
-                matches!(it.canonical, CanonicalType::Enum { .. }).then(|| it.canonical.clone());
-            let declared = Column::new(
-                &it.name,
-                &it.native_type,
-                labels.unwrap_or(CanonicalType::Any),
-            );
-            (
-                declared,
-                it.nullable,
-                it.auto_increment,
-                it.default.clone(),
-                it.comment.clone(),
-            )
-        });
-        let indexes = table.indexes.iter().map(|it| Index {
-            partial: None,
-            ..it.clone()
-        });
-        (Vec::from_iter(columns), Vec::from_iter(indexes))
-    };
-    (
-        &before.primary_key,
-        &before.foreign_keys,
-        &before.checks,
-        &before.comment,
-    ) == (
-        &now.primary_key,
-        &now.foreign_keys,
-        &now.checks,
-        &now.comment,
-    ) && declared(before) == declared(now)
 }
 
 /// Builds the difference for an object that was dropped on the source but still exists on the

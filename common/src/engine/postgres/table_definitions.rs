@@ -27,7 +27,7 @@ impl TableDefinitions for PostgresDefinitions {
 
     fn index_body(&self, native: &str) -> String {
         let body = |statement: &str| match top_level_words(SYNTAX, statement).as_slice() {
-            ["ALTER", "INDEX", _, "ATTACH", ..] => String::new(),
+            [.., "ATTACH", "PARTITION", _] => String::new(),
             ["ALTER", "INDEX", _, rest @ ..]
             | [
                 "ALTER",

@@ -80,7 +80,12 @@ pub(super) fn diff_with_existing(
     }
     if same_flavor {
         found.extend(hierarchy_differences(target.engine, tables, existing));
-        found.extend(object_differences(target.engine, objects, existing_objects));
+        let mut differences = object_differences(target.engine, objects, existing_objects);
+        if tables.iter().any(TablePlan::has_filter) {
+            // See `without_identity_options`.
+            differences.retain(|it| it.kind != "sequence" || it.found.is_none());
+        }
+        found.extend(differences);
     }
     found
 }
@@ -241,7 +246,10 @@ fn object_differences(
         };
         let other = by_name.get(&(&object.kind, &object.name)).copied();
         let other = other.or_else(|| existing.iter().find(respelled));
-        let statements = |object: &SchemaObject| object.statements.join(";\n");
+        let statements = |object: &SchemaObject| match object.statements.first() {
+            Some(create) if object.kind == "sequence" => normalize::sequence_limits(create),
+            _ => object.statements.join(";\n"),
+        };
         let (expected, existing) = match other {
             None => (format!("a {}", object.kind), None),
             // Its other options may differ on purpose, for example between tenants.

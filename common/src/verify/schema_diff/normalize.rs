@@ -37,6 +37,20 @@ pub fn ddl_with_unquoted_name(table: &TableSchema) -> Option<String> {
     ))
 }
 
+/// Returns the clauses of CREATE SEQUENCE that determine its further values. The limits imply the
+/// data type, which not every server version prints.
+pub fn sequence_limits(create: &str) -> String {
+    let create = create.to_ascii_uppercase();
+    let words = Vec::from_iter(create.split_whitespace());
+    let clauses = (0..words.len()).filter_map(|start| match &words[start..] {
+        ["INCREMENT", "BY", step, ..] => Some(format!("INCREMENT BY {step}")),
+        [limit @ ("MINVALUE" | "MAXVALUE"), value, ..] => Some(format!("{limit} {value}")),
+        ["CYCLE", ..] => Some("CYCLE".to_owned()),
+        _ => None,
+    });
+    Vec::from_iter(clauses).join(" ")
+}
+
 /// Returns the lines that occur only in `left` and those that occur only in `right`.
 pub fn differing_lines(left: &str, right: &str) -> (String, String) {
     let lines = |text: &str| -> Vec<String> {

@@ -27,7 +27,7 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     }
     let found = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
     if !ctx.job.spec.allow_changing_source {
-        schema_drift::ensure_same_columns(ctx, &found, false)?;
+        schema_drift::ensure_same_columns(ctx, &found)?;
     }
     schema_drift::ensure_same_types(ctx, &found)?;
     Ok(TaskResult::Settled(WriteDetectionResult::Unknown))

@@ -8,6 +8,7 @@ use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{FollowMode, UnreplicatedTables};
 use common::plan::{Plan, TablePlan, mapping};
+use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{CanonicalType, Column, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Inspection, Result, Role};
@@ -16,7 +17,7 @@ use crate::runtime::work_unit_context::TaskContext;
 
 /// Replaces a permanent error with a specific one if the table was altered after planning, or if
 /// two partitions read the same unique value at different times. Both causes produce many different
-/// server errors. With CDC, only this table needs a reload.
+/// server errors. With CDC, only this table needs a sync or a reload.
 pub async fn explain_table_error(
     ctx: &TaskContext,
     plan: &TablePlan,
@@ -41,12 +42,11 @@ pub async fn explain_table_error(
         && follows
         && ctx.job.spec.makes_tables()
         // A server gets the unique keys of a new table only after the copy.
-        && ctx.plan().is_ok_and(|it| it.target.engine.facts().is_file)
-        && plan.shaped.is_none()
-        && have_same_columns(&plan.source, &plan.target);
+        && ctx.plan().is_ok_and(|it| it.target.engine.facts().is_file && !TableDifference::by_name(it.target.engine, &plan.source, &plan.target).changes_layout())
+        && plan.shaped.is_none();
     let what = match tables.find(|table| table.full_name() == name) {
-        Some(now) if !have_same_columns(now, &plan.source) => "was altered",
         Some(now) if now.primary_key != plan.source.primary_key => "had its primary key changed",
+        Some(now) if is_redefined(ctx, plan, now) => "was altered",
         Some(_) if is_duplicate && syncs_after_duplicate(ctx, plan) => {
             let mut failure = Failure::new(Code::ReplayMismatch, error.failure.what);
             failure.table = Some(name);
@@ -103,7 +103,7 @@ pub async fn explain_snapshot_error(ctx: &TaskContext, error: Error) -> Error {
     let Ok(seen) = source.inspect(Role::Source, &ctx.job.spec).await else {
         return error;
     };
-    match ensure_same_columns(ctx, &seen.tables, false) {
+    match ensure_same_columns(ctx, &seen.tables) {
         Ok(()) => ensure_same_types(ctx, &seen.tables).err().unwrap_or(error),
         Err(changed) => Error::refused(changed.failure.remedy(Action::Recreate)),
     }
@@ -129,21 +129,11 @@ fn other_altered_tables(
     let spec = &ctx.job.spec;
     let stops = spec.drift == DriftMode::Stop && spec.reload.is_none();
     let present = by_name(tables);
-    // Ignore the canonical type, which may be inferred from values or set by a cast.
-    let declared = |table: &TableSchema| {
-        let columns = table.columns.iter();
-        Vec::from_iter(columns.map(|item| (item.name.clone(), item.native_type.clone())))
-    };
-    let planned = plan
-        .tables
-        .iter()
-        .filter(|_| stops)
-        .map(|item| &item.source);
-    let changed = planned.filter(|table| {
-        let now = present.get(&table.full_name());
-        now.is_none_or(|now| declared(now) != declared(table))
+    let changed = plan.tables.iter().filter(|table| {
+        let now = present.get(&table.source.full_name());
+        stops && now.is_none_or(|now| is_redefined(ctx, table, now))
     });
-    let names = changed.map(TableSchema::full_name);
+    let names = changed.map(|table| table.source.full_name());
     names
         .filter(|other| other != name && !spec.excludes(other))
         .collect()
@@ -165,14 +155,35 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
     tables.iter().map(|one| (one.full_name(), one)).collect()
 }
 
-/// Returns whether both tables have the same columns. Also compares canonical types, because a new
-/// enum value does not change the declared type.
-fn have_same_columns(a: &TableSchema, b: &TableSchema) -> bool {
-    let same = |(a, b): (&Column, &Column)| {
-        (&a.name, &a.native_type, &a.charset) == (&b.name, &b.native_type, &b.charset)
-            && (a.canonical == b.canonical || a.stored_as.or(b.stored_as).is_some())
+/// Returns what has changed between a table's plan and its inspected definition `now`, with columns
+/// matched by name. The adjustments that planning makes are not changes.
+pub fn difference_from_plan(
+    ctx: &TaskContext,
+    planned: &TablePlan,
+    now: &TableSchema,
+) -> Result<TableDifference> {
+    let (from, to) = (ctx.plan()?.source.engine, ctx.plan()?.target.engine);
+    let mut now = now.clone();
+    omit_unplanned_row_number(ctx, planned, &mut now);
+    mapping::prepare_canonical_read(&mut now, &ctx.job.spec, from, to);
+    let mut difference = TableDifference::by_name(from, &planned.source, &now);
+    // Between engines, planning decides which generated columns the target computes.
+    difference
+        .changes
+        .retain(|change| from == to || !matches!(change, TableChange::Generation(_)));
+    Ok(difference)
+}
+
+/// Returns whether the table's current rows may not be readable, or not fit the target, as planned.
+pub fn is_redefined(ctx: &TaskContext, planned: &TablePlan, now: &TableSchema) -> bool {
+    let affects_rows = |change: &TableChange| {
+        change.changes_layout()
+            || matches!(
+                change,
+                TableChange::DropNotNull(_) | TableChange::DropCheck(_)
+            )
     };
-    a.columns.len() == b.columns.len() && a.columns.iter().zip(&b.columns).all(same)
+    difference_from_plan(ctx, planned, now).is_ok_and(|it| it.changes.iter().any(affects_rows))
 }
 
 /// Returns true if the job's tables and objects on the source are identical to the planned ones,
@@ -213,23 +224,21 @@ pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
     Ok(same_tables && plan.former.is_none() && (same_objects || !migrates_objects))
 }
 
-/// Fails if the column names of a source table differ from the plan. `after_snapshot` allows
-/// changes that cannot have affected a snapshot read: appended columns and dropped tables.
-pub fn ensure_same_columns(
-    ctx: &TaskContext,
-    tables: &[TableSchema],
-    after_snapshot: bool,
-) -> Result<()> {
-    let names = |table: &TableSchema| -> Vec<String> {
-        { table.columns.iter().map(|column| column.name.clone()) }.collect()
+/// Fails if a planned table was dropped, or has gained or lost a column.
+pub fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
+    let (plan, present) = (ctx.plan()?, by_name(tables));
+    let changes_columns = |change: &TableChange| {
+        matches!(
+            change,
+            TableChange::AddColumn { .. } | TableChange::DropColumn(_)
+        )
     };
-    let present: BTreeMap<_, _> = tables.iter().map(|table| (table.place(), table)).collect();
-    for planned in ctx.plan()?.tables.iter().map(|table| &table.source) {
-        let fits = match present.get(&planned.place()).copied().map(names) {
-            now if after_snapshot => now.is_none_or(|now| now.starts_with(&names(planned))),
-            now => now == Some(names(planned)),
-        };
-        if !fits {
+    for planned in plan.tables.iter().map(|table| &table.source) {
+        let is_altered = present.get(&planned.full_name()).is_none_or(|now| {
+            let difference = TableDifference::by_name(plan.source.engine, planned, now);
+            difference.changes.iter().any(changes_columns)
+        });
+        if is_altered {
             let what = format!(
                 "table {} was altered on the source during the copy: its columns differ from \
                  the plan",

@@ -7,3 +7,4 @@ pub(crate) mod keyless_table_snapshot;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
 pub(crate) mod source_write_detection;
+mod table_identity;

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
-use common::base::limits;
 use common::protocol::snapshot_task::TableCount;
 use common::row::batch::RowBatch;
 use common::schema::{Engine, TableSchema};
@@ -29,6 +28,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::reader::{MysqlReader, ReadConnection};
+use super::table_identity::TableIdentities;
 use crate::connection::bulk_read_client::TextProtocolClient;
 use crate::connection::capacity;
 use crate::connection::quote::table_name;
@@ -59,6 +59,7 @@ type Reply<T> = oneshot::Sender<Result<T>>;
 /// A pool of sessions that each hold a consistent snapshot open.
 pub struct MysqlSnapshot {
     host: MysqlHost,
+    identities: Arc<TableIdentities>,
     pool: Arc<SnapshotPool<SessionSlot>>,
     /// The sessions that replace the pool after the protected tables have been read.
     successors: Option<Arc<SnapshotPool<SessionSlot>>>,
@@ -78,6 +79,7 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
         / 2;
     let keeps_locks = session.info.mariadb
         && session.query_value("SELECT @@log_bin").await?.as_deref() == Some("1");
+    let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     drop(session);
     let mut conns = vec![connect(host).await?];
     let more = 1..i64::from(request.sessions).min(spare + 1);
@@ -117,6 +119,7 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
     }
     Ok(MysqlSnapshot {
         host: host.clone(),
+        identities,
         pool: new_pool(conns, keeps_locks || has_protected).await?,
         successors,
         is_synchronized,
@@ -175,13 +178,7 @@ async fn snapshot_position(link: &mut ReadConnection) -> Result<Vec<Option<Strin
                variable_name), MAX(IF(variable_name LIKE 'INNODB%', variable_value, NULL)) FROM \
                information_schema.session_status WHERE variable_name IN ('BINLOG_SNAPSHOT_FILE', \
                'BINLOG_SNAPSHOT_POSITION', 'INNODB_MAX_TRX_ID')";
-    match link {
-        ReadConnection::Direct(rows) => {
-            rows.row_with_timeout(sql, 2, limits::STATEMENT_DEADLINE_MS)
-                .await
-        }
-        ReadConnection::Driver(session) => Ok(session.query_row(sql).await?.unwrap_or_default()),
-    }
+    link.cells(sql, 2).await
 }
 
 async fn connect(host: &MysqlHost) -> Result<ReadConnection> {
@@ -255,10 +252,11 @@ fn lock_definition_sql(host: &MysqlHost, table: &TableSchema) -> String {
     format!("SELECT 1 FROM {name} LIMIT 1 INTO @sterna_row")
 }
 
-/// Counts small tables in three round trips. Returns `None` after any error.
+/// Counts small tables in a few round trips. Returns `None` after any error.
 async fn count_together(
     slot: &mut SessionSlot,
     host: &MysqlHost,
+    identities: &TableIdentities,
     requests: &[ReadRequest],
 ) -> Option<Vec<u64>> {
     let mut link = slot.link.take()?;
@@ -267,16 +265,17 @@ async fn count_together(
             .iter()
             .map(|request| lock_definition_sql(host, &request.table)),
     );
-    let counts = match link.run_all(&locks).await {
-        Ok(()) => link.count_tables(host, requests).await,
-        Err(error) => Err(error),
+    let tables = Vec::from_iter(requests.iter().map(|request| &request.table));
+    let counting = async {
+        link.run_all(&locks).await?;
+        identities.verify(&mut link, &tables).await?;
+        link.count_tables(host, requests).await
     };
+    let counts = Box::pin(counting).await;
     // After a timeout, the response could still arrive and be taken for that of another statement.
-    if counts
-        .as_ref()
-        .err()
-        .is_none_or(|error| error.failure.server_error().is_some())
-    {
+    if counts.as_ref().err().is_none_or(|error| {
+        error.failure.server_error().is_some() || error.failure.code == Code::SnapshotLost
+    }) {
         return_connection(slot, link).await;
     }
     counts.ok()
@@ -300,10 +299,16 @@ async fn return_connection(slot: &mut SessionSlot, mut link: ReadConnection) {
 async fn open_reader(
     slot: &mut SessionSlot,
     host: &MysqlHost,
+    identities: &TableIdentities,
     request: &ReadRequest,
 ) -> Result<MysqlReader> {
     let mut link = slot.link.take().ok_or_else(session_closed_error)?;
-    if let Err(error) = lock_definition(&mut link, host, &request.table).await {
+    let locking = async {
+        lock_definition(&mut link, host, &request.table).await?;
+        identities.verify(&mut link, &[&request.table]).await
+    };
+    let locked = Box::pin(locking).await;
+    if let Err(error) = locked {
         return_connection(slot, link).await;
         return Err(error);
     }
@@ -320,10 +325,11 @@ async fn open_reader(
 async fn serve_reads(
     mut slot: BorrowedSession<SessionSlot>,
     host: MysqlHost,
+    identities: Arc<TableIdentities>,
     request: ReadRequest,
     opened: Reply<SnapshotReadHandle>,
 ) {
-    let mut reader = match open_reader(&mut slot, &host, &request).await {
+    let mut reader = match open_reader(&mut slot, &host, &identities, &request).await {
         Ok(reader) => reader,
         Err(error) => return drop(opened.send(Err(error))),
     };
@@ -393,9 +399,10 @@ impl MysqlSnapshot {
         if requests.len() > 1 {
             let mut slot = self.pool.borrow().await?;
             let (host, requests) = (self.host.clone(), requests.to_vec());
+            let identities = Arc::clone(&self.identities);
             let (reply, counts) = oneshot::channel();
             self.spawn(async move {
-                drop(reply.send(count_together(&mut slot, &host, &requests).await))
+                drop(reply.send(count_together(&mut slot, &host, &identities, &requests).await))
             });
             if let Ok(Some(counts)) = counts.await {
                 return Ok(counts);
@@ -427,7 +434,8 @@ impl Snapshot for MysqlSnapshot {
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let slot = self.pool.borrow().await?;
         let (opened, reader) = oneshot::channel();
-        self.spawn(serve_reads(slot, self.host.clone(), request, opened));
+        let (host, identities) = (self.host.clone(), Arc::clone(&self.identities));
+        self.spawn(serve_reads(slot, host, identities, request, opened));
         Ok(Box::new(reader.await.map_err(|_| session_closed_error())??))
     }
 

@@ -10,3 +10,4 @@ pub(crate) mod range_condition;
 pub(crate) mod reader;
 pub(crate) mod snapshot;
 pub(crate) mod source_write_detection;
+mod table_identity;

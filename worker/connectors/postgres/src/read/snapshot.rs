@@ -4,7 +4,8 @@
 //!
 //! TRUNCATE and table rewrites are not MVCC-safe: afterwards an older snapshot sees an empty table.
 //! Locking every table for the whole copy would queue the application behind any DDL statement, so
-//! each read checks its table instead. Protected tables are locked until they have been read.
+//! each read checks the identity of its table and columns instead, and follows their renames.
+//! Protected tables are locked until they have been read.
 //! The holding session reads those, because another session would wait behind blocked DDL.
 //!
 //! An older standby can export a snapshot without its transactions in progress. An importing session
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use common::base::error_code::{Code, ErrorClass};
 use common::protocol::snapshot_task::TableCount;
 use common::schema::TableSchema;
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
@@ -28,8 +30,11 @@ use tokio::time::sleep;
 
 use super::bulk_read_client::PgBulkConnection;
 use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
+use super::table_identity::{
+    qualified_name, same_columns_condition, snapshot_oid, with_current_names,
+};
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
-use crate::connection::quote::{qualified, quote_literal};
+use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::{Feature, ServerVersion};
 use crate::load::large_objects;
@@ -126,10 +131,6 @@ fn import_sql(id: &str) -> String {
     )
 }
 
-fn qualified_name(host: &PgEndpoint, table: &TableSchema) -> String {
-    qualified(host.schema_of(table.schema.as_deref()), &table.name)
-}
-
 impl PostgresSnapshot {
     async fn holding_session(&self) -> Result<BorrowedSession<PgSession>> {
         let mut session = self.holder.borrow().await?;
@@ -157,34 +158,43 @@ impl PostgresSnapshot {
 
     /// Returns a query that locks the table and its partitions, and compares the catalog rows that
     /// the snapshot sees with the current catalog, which `regclass` and the functions see.
-    /// [`is_covered`] interprets its result.
-    fn table_check_query(&self, request: &ReadRequest) -> String {
-        let table = &request.table;
-        let name = qualified_name(&self.host, table);
-        let (oid, relname) = (
-            format!("{}::regclass::oid", quote_literal(&name)),
-            quote_literal(&table.name),
+    /// `planned` has the names in the snapshot, and `request` the current ones. [`is_covered`]
+    /// interprets the result.
+    fn table_check_query(&self, planned: &TableSchema, request: &ReadRequest) -> String {
+        let name = qualified_name(&self.host, &request.table);
+        let oid = format!("{}::regclass::oid", quote_literal(&name));
+        let same_table = format!(
+            "{oid} = {} AND {}",
+            snapshot_oid(&self.host, planned),
+            same_columns_condition(&self.host, planned, &request.table)
         );
         let same_file = "(c.relkind IN ('p', 'f') OR c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0))";
         if !request.includes_partitions() {
             return format!(
-                "SELECT (c.relname = {relname} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \
+                "SELECT ({same_table} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \
                  {name} LIMIT 0) FROM pg_catalog.pg_class c WHERE c.oid = {oid}"
             );
         }
         format!(
-            "WITH RECURSIVE was(oid) AS (SELECT oid FROM pg_catalog.pg_class WHERE oid = {oid} AND relname = \
-             {relname} UNION SELECT i.inhrelid FROM pg_catalog.pg_inherits i JOIN was ON i.inhparent = was.oid) SELECT \
+            "WITH RECURSIVE was(oid) AS (SELECT oid FROM pg_catalog.pg_class WHERE oid = {oid} AND \
+             {same_table} UNION SELECT i.inhrelid FROM pg_catalog.pg_inherits i JOIN was ON i.inhparent = was.oid) SELECT \
              bool_and(was.oid IS NOT NULL AND tree.relid IS NOT NULL AND {same_file})::text, bool_and(c.relkind <> \
              'f')::text, (SELECT 1 FROM {name} LIMIT 0) FROM was FULL JOIN pg_catalog.pg_partition_tree({oid}) tree ON \
              tree.relid::oid = was.oid JOIN pg_catalog.pg_class c ON c.oid = coalesce(was.oid, tree.relid::oid)"
         )
     }
 
-    async fn check_table(&self, session: &mut PgSession, request: &ReadRequest) -> Result<bool> {
-        let row = session.row(&self.table_check_query(request)).await?;
+    async fn check_table(
+        &self,
+        session: &mut PgSession,
+        planned: &TableSchema,
+        request: &ReadRequest,
+    ) -> Result<bool> {
+        let row = session
+            .row(&self.table_check_query(planned, request))
+            .await?;
         self.compare_partitions(session, request).await?;
-        is_covered(request, &row.unwrap_or_default())
+        is_covered(planned, &row.unwrap_or_default())
     }
 
     /// Returns whether [`Self::table_check_query`] misses table partitions that were attached or
@@ -214,6 +224,51 @@ impl PostgresSnapshot {
         ))
     }
 
+    async fn open_reader(
+        &self,
+        planned: &TableSchema,
+        request: &ReadRequest,
+    ) -> Result<Box<dyn SourceReader>> {
+        let host = &self.host;
+        let Some(id) = &self.id else {
+            let mut session = self.holding_session().await?;
+            self.check_table(&mut session, planned, request).await?;
+            return Ok(Box::new(
+                PostgresReader::on_session(session, host, request, true).await?,
+            ));
+        };
+        let reader = if !self.must_compare_partitions(request)
+            && let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await
+        {
+            rows.defer(&import_sql(id));
+            let check = self.table_check_query(planned, request);
+            match rows
+                .row_within(&check, common::base::limits::TRANSFER_DEADLINE_MS)
+                .await
+            {
+                Ok(checked) => is_covered(planned, &checked)?,
+                Err(error) => return Err(self.import_failed(error).await),
+            };
+            PostgresReader::on_bulk(rows, host, request, true).await?
+        } else {
+            let mut session = self.imported_session(id).await?;
+            self.check_table(&mut session, planned, request).await?;
+            PostgresReader::on_session(Box::new(session), host, request, true).await?
+        };
+        Ok(Box::new(reader))
+    }
+
+    async fn follow_renames(&self, request: &ReadRequest) -> Result<Option<ReadRequest>> {
+        let Some(id) = &self.id else {
+            let mut holder = self.holding_session().await?;
+            return with_current_names(&mut holder, &self.host, request).await;
+        };
+        let mut session = self.imported_session(id).await?;
+        let renamed = with_current_names(&mut session, &self.host, request).await?;
+        session.run("COMMIT").await?;
+        Ok(renamed)
+    }
+
     async fn count_tables(
         &self,
         session: &mut PgSession,
@@ -222,7 +277,7 @@ impl PostgresSnapshot {
         let checks = Vec::from_iter(
             requests
                 .iter()
-                .map(|request| self.table_check_query(request)),
+                .map(|request| self.table_check_query(&request.table, request)),
         );
         let checked = session
             .run_statements(&checks, deadline_ms(&requests[0]))
@@ -230,7 +285,7 @@ impl PostgresSnapshot {
         let covered: Vec<bool> = requests
             .iter()
             .zip(checked)
-            .map(|(request, checked)| is_covered(request, &checked.rows.concat()))
+            .map(|(request, checked)| is_covered(&request.table, &checked.rows.concat()))
             .collect::<Result<_>>()?;
         for request in requests {
             self.compare_partitions(session, request).await?;
@@ -245,12 +300,12 @@ impl PostgresSnapshot {
 
 /// Returns whether the snapshot covers all rows of the table, which is false if some are in foreign
 /// tables. Fails if the table was truncated, rewritten or replaced after the snapshot.
-fn is_covered(request: &ReadRequest, checked: &[Option<String>]) -> Result<bool> {
+fn is_covered(table: &TableSchema, checked: &[Option<String>]) -> Result<bool> {
     let is_true = |at: usize| checked.get(at).and_then(Option::as_deref) == Some("true");
     if !is_true(0) {
         return Err(table_invalidated_error(
-            &request.table,
-            "it was truncated, rewritten or replaced",
+            table,
+            "it was truncated, rewritten or replaced, or a column was replaced",
         ));
     }
     Ok(is_true(1))
@@ -267,42 +322,33 @@ impl Snapshot for PostgresSnapshot {
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
-        let host = &self.host;
-        let Some(id) = &self.id else {
-            let mut session = self.holding_session().await?;
-            self.check_table(&mut session, &request).await?;
-            return Ok(Box::new(
-                PostgresReader::on_session(session, host, &request, true).await?,
-            ));
-        };
-        let reader = if !self.must_compare_partitions(&request)
-            && let Some(mut rows) = PgBulkConnection::open(host, Role::Source).await
-        {
-            rows.defer(&import_sql(id));
-            let check = self.table_check_query(&request);
-            match rows
-                .row_within(&check, common::base::limits::TRANSFER_DEADLINE_MS)
-                .await
+        let error = match Box::pin(self.open_reader(&request.table, &request)).await {
+            Err(error)
+                if error.class == ErrorClass::Permanent
+                    || error.failure.code == Code::SnapshotLost =>
             {
-                Ok(checked) => is_covered(&request, &checked)?,
-                Err(error) => return Err(self.import_failed(error).await),
-            };
-            PostgresReader::on_bulk(rows, host, &request, true).await?
-        } else {
-            let mut session = self.imported_session(id).await?;
-            self.check_table(&mut session, &request).await?;
-            PostgresReader::on_session(Box::new(session), host, &request, true).await?
+                error
+            }
+            opened => return opened,
         };
-        Ok(Box::new(reader))
+        match Box::pin(self.follow_renames(&request)).await {
+            Ok(Some(renamed)) => Box::pin(self.open_reader(&request.table, &renamed)).await,
+            _ => Err(error),
+        }
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
         let mut counts = Vec::with_capacity(requests.len());
+        // A count depends on no column.
+        let mut requests = requests.to_vec();
+        for request in &mut requests {
+            request.table.columns.clear();
+        }
         let mut imported = match &self.id {
             Some(id) => Some(self.imported_session(id).await?),
             None => None,
         };
-        for batch in batches(requests, |request| &request.table) {
+        for batch in batches(&requests, |request| &request.table) {
             counts.extend(match &mut imported {
                 Some(session) => self.count_tables(session, batch).await?,
                 None => {

@@ -179,9 +179,11 @@ async fn probe(
     let (marker, since) = (source.mark().await?, Instant::now());
     let is_unchanged = snapshot.is_some() && marker.as_ref() == snapshot;
     if !is_unchanged || !schema_as_planned {
-        // Reads use the current definition of a table, not that of the snapshot.
+        // Each read has checked the identity of its columns, but not their types.
         let tables = source.inspect(Role::Source, &ctx.job.spec).await?.tables;
-        schema_drift::ensure_same_columns(ctx, &tables, schema_as_planned)?;
+        if !schema_as_planned {
+            schema_drift::ensure_same_columns(ctx, &tables)?;
+        }
         schema_drift::ensure_same_types(ctx, &tables)?;
     }
     if is_unchanged {

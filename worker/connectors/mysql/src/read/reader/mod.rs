@@ -98,6 +98,17 @@ impl ReadConnection {
         Ok(())
     }
 
+    /// Runs a query with a small result, and returns the cells of all its rows.
+    pub async fn cells(&mut self, sql: &str, columns: usize) -> Result<Vec<Option<String>>> {
+        match self {
+            ReadConnection::Direct(rows) => {
+                rows.row_with_timeout(sql, columns, limits::STATEMENT_DEADLINE_MS)
+                    .await
+            }
+            ReadConnection::Driver(session) => Ok(session.query_rows(sql).await?.concat()),
+        }
+    }
+
     /// Counts the rows of small tables in one round trip.
     pub async fn count_tables(
         &mut self,
