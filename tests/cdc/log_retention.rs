@@ -203,8 +203,6 @@ async fn spools_schema_changes(from: Engine, to: Engine) {
         "INSERT INTO price VALUES (3, 3)",
     ];
     fixture.source.exec(&second).await;
-    // The foreign key already exists when its task runs again.
-    let fault = keys.at("worker-after-task");
     fixture
         .cluster
         .start_worker("w2", &[("STERNA_FAULT", &fault)]);
@@ -223,6 +221,8 @@ async fn spools_schema_changes(from: Engine, to: Engine) {
 }
 
 pairs! {
+    schema_changes_are_spooled_postgres: spools_schema_changes, PostgresPrepared, PostgresPrepared;
+    schema_changes_are_spooled_mariadb: spools_schema_changes, Mariadb, Mariadb;
     copy_outlasts_retention_postgres: outlasts_the_retention_limit, PostgresPrepared, PostgresPrepared;
     copy_outlasts_retention_mariadb: outlasts_the_retention_limit, Mariadb, Mariadb;
     copy_outlasts_retention_mysql9: outlasts_the_retention_limit, Mysql9, Mysql9;

@@ -30,28 +30,10 @@ impl KnownBug {
 
 pub const KNOWN_BUGS: &[KnownBug] = &[
     KnownBug {
-        summary: "a reload erases the columns that only the target has",
-        trigger: "target-column reload|alter-table",
-        example: "sqlite postgres follow truncate target-column reload",
-        symptoms: "target-column changed",
-    },
-    KnownBug {
-        summary: "a reload drops the indexes that only the target has",
-        trigger: "target-index reload|alter-table",
-        example: "sqlite sqlite apply target-index reload",
-        symptoms: "target-index changed",
-    },
-    KnownBug {
         summary: "a rule gives a serial column a second sequence",
         trigger: "from-postgres same-engine serial-key rename-rule|mask-rule",
         example: "postgres postgres copy rename-rule serial-key",
         symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a reload removes its table from the user's publications",
-        trigger: "target-publication reload|alter-table",
-        example: "postgres postgres follow target-publication reload",
-        symptoms: "target-publication changed",
     },
     KnownBug {
         summary: "a restore to a moment omits a table that was created or renamed before it",
@@ -64,12 +46,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",
         symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a reload after a cutover removes its table from the source's publications",
-        trigger: "source-publication cutover reload|alter-table",
-        example: "postgres postgres follow source-publication cutover reload",
-        symptoms: "source-publication changed",
     },
     KnownBug {
         summary: "a rule changes the types and constraint names of a SQLite table",

@@ -306,7 +306,10 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow excluded-parent cutover",
         "mariadb sqlite follow excluded-parent",
         "mariadb mariadb follow external-parent cutover",
-        "sqlite postgres follow truncate target-column",
+        "sqlite postgres follow truncate target-column reload",
+        "sqlite sqlite apply target-index reload",
+        "postgres postgres follow target-publication reload",
+        "postgres postgres follow source-publication cutover reload",
         "postgres postgres follow append row-filter target-rows",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));

@@ -8,3 +8,4 @@ mod indexes_and_constraints;
 mod one_time_copy;
 mod reload;
 mod reload_handover;
+mod target_only;

@@ -164,7 +164,8 @@ impl SpoolSchema {
         }
         for (no, mut table) in std::mem::take(&mut trace.changed) {
             let (before, plan) = (self.plan.table(no), plans.remove(&no));
-            if before.hides_data() && !redact(before, plan.as_ref(), &mut table) {
+            let hides_data = plan.iter().chain([before]).any(TablePlan::hides_data);
+            if hides_data && !redact(plan.as_ref(), &mut table) {
                 self.omit(&[no], from);
                 continue;
             }
@@ -228,29 +229,35 @@ impl SpoolSchema {
     }
 }
 
-/// Removes hidden values from the trace of a table whose rule hides data. Returns false unless the
-/// rule of the new `plan` certainly hides the same data.
-fn redact(before: &TablePlan, plan: Option<&TablePlan>, table: &mut TableTrace) -> bool {
+/// Removes hidden values from the trace of a table whose rule hides data. Returns false if that is
+/// impossible, because no new `plan` tells which columns are hidden.
+fn redact(plan: Option<&TablePlan>, table: &mut TableTrace) -> bool {
     // A statement may contain row values.
     "its definition changed".clone_into(&mut table.statement);
     if let Some(reason) = &mut table.unlogged_rows {
         "its rows may have changed without being logged".clone_into(reason);
     }
-    hide_backfills(before, &mut table.history);
-    let (Some(old), Some(new)) = (&before.rule, plan.and_then(|it| it.rule.as_ref())) else {
+    let Some(plan) = plan else {
+        table.history.backfills.clear();
         return table.definition.is_none();
     };
-    let is_kept =
-        |name: &String| table.origins.get(name) == Some(&ColumnOrigin::Kept(name.clone()));
-    (&old.filter, &old.columns) == (&new.filter, &new.columns)
-        && old.columns.iter().all(|it| is_kept(&it.column))
+    hide_backfills(plan, &mut table.history);
+    for rule in plan.rule.iter().flat_map(|rule| &rule.columns) {
+        if let Some(ColumnOrigin::Added(backfill @ Backfill::Value(_))) =
+            table.origins.get_mut(&rule.column)
+        {
+            *backfill = Backfill::Unknown;
+        }
+    }
+    true
 }
 
 fn hide_backfills(plan: &TablePlan, history: &mut TableHistory) {
     let rules = plan.rule.iter().filter(|_| plan.hides_data());
     for rule in rules.flat_map(|rule| &rule.columns) {
         let id = history.column_ids.get(&rule.column);
-        if let Some(backfill) = id.and_then(|id| history.backfills.get_mut(id)) {
+        if let Some(backfill @ Backfill::Value(_)) = id.and_then(|id| history.backfills.get_mut(id))
+        {
             *backfill = Backfill::Unknown;
         }
     }
