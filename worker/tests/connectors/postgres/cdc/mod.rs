@@ -5,6 +5,7 @@ mod data_types;
 mod generated_columns;
 mod replication_slots;
 mod schema_poll;
+mod schema_trace;
 mod statement_effects;
 
 use std::collections::BTreeMap;

@@ -1,17 +1,17 @@
 //! Tests how CDC classifies statements on a PostgreSQL source, and generates the matching section
 //! of docs/reference/ddl-statements.md.
 
-use common::schema::CellForm;
-use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect};
-use connector_base::{CdcSource, ChangeStream};
-use tokio::time::timeout;
+use common::schema::difference::{ChangeAction, TableDifference};
+use common::schema::{CellForm, Engine};
+use connector_base::api::change_stream_and_applier::ChangeEvent;
 
-use super::{TIMEOUT, cdc_server, changes, establish_start, open_stream, table_plans};
-use crate::postgres::support::{connector, new_job_id};
+use super::changes;
+use super::schema_trace::TracedJob;
 use crate::support::ddl_statements_page::{StatementGroup, assert_section_up_to_date};
 
-const COLUMNS: &str = "**column change**";
-const RELOAD: &str = "**reload**";
+const IN_PLACE: &str = "in place";
+const SYNC: &str = "**sync**";
+const REBUILD: &str = "**rebuild**";
 const IGNORED: &str = "ignored";
 
 const STATEMENTS: &[StatementGroup] = &[
@@ -22,61 +22,64 @@ const STATEMENTS: &[StatementGroup] = &[
             ("UPDATE t SET id = id + 10", "applied"),
             ("DELETE FROM t WHERE id = 1", "applied"),
             ("TRUNCATE t", "truncated"),
-            ("ALTER TABLE t ADD n int DEFAULT 7", COLUMNS),
+            ("ALTER TABLE t ADD n int DEFAULT 7", IN_PLACE),
             (
                 "BEGIN; INSERT INTO t VALUES (4, 40); ALTER TABLE t ADD n int; UPDATE t SET n = 1; COMMIT",
-                COLUMNS,
+                IN_PLACE,
             ),
-            ("ALTER TABLE t ADD n float DEFAULT random()", RELOAD),
-            ("ALTER TABLE t DROP v", RELOAD),
-            ("ALTER TABLE t DROP v, ADD v int", RELOAD),
-            ("ALTER TABLE t RENAME v TO n", RELOAD),
-            ("ALTER TABLE t ALTER v TYPE bigint", RELOAD),
-            ("ALTER TABLE t ALTER v TYPE int USING v * 100", RELOAD),
+            ("ALTER TABLE t ADD n float DEFAULT random()", SYNC),
+            ("ALTER TABLE t ADD n date DEFAULT now()", IN_PLACE),
+            ("ALTER TABLE t ADD n int DEFAULT 7; VACUUM FULL t", SYNC),
+            ("ALTER TABLE t DROP v", IN_PLACE),
+            ("ALTER TABLE t DROP v, ADD v int", IN_PLACE),
+            ("ALTER TABLE t RENAME v TO n", IN_PLACE),
+            ("ALTER TABLE t ALTER v TYPE bigint", SYNC),
+            ("ALTER TABLE t ALTER v TYPE int USING v * 100", SYNC),
             (
                 "ALTER TABLE t ALTER v SET DEFAULT 5, ALTER v SET NOT NULL",
-                IGNORED,
+                IN_PLACE,
             ),
-            ("ALTER TABLE t ADD UNIQUE (v), ADD CHECK (v > 0)", IGNORED),
-            ("ALTER TABLE t REPLICA IDENTITY FULL", IGNORED),
-            ("CREATE INDEX ON t (v)", IGNORED),
+            ("ALTER TABLE t ADD UNIQUE (v), ADD CHECK (v > 0)", IN_PLACE),
+            ("ALTER TABLE t REPLICA IDENTITY FULL", IN_PLACE),
+            ("CREATE INDEX ON t (v)", IN_PLACE),
             ("CREATE VIEW w AS SELECT * FROM t", IGNORED),
             ("GRANT SELECT ON t TO PUBLIC", IGNORED),
-            ("COMMENT ON TABLE t IS 'x'", IGNORED),
+            ("COMMENT ON TABLE t IS 'x'", IN_PLACE),
             ("VACUUM FULL t", IGNORED),
             ("CLUSTER t USING t_pkey", IGNORED),
             ("REINDEX TABLE CONCURRENTLY t", IGNORED),
-            ("ALTER TABLE t DROP CONSTRAINT t_pkey", RELOAD),
+            ("ALTER TABLE t DROP CONSTRAINT t_pkey", REBUILD),
             (
                 "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)",
-                RELOAD,
+                REBUILD,
             ),
             (
                 "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (v)",
-                RELOAD,
+                REBUILD,
             ),
             (
                 "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id)",
-                RELOAD,
+                SYNC,
             ),
-            ("ALTER TABLE t RENAME TO u", RELOAD),
+            ("ALTER TABLE t RENAME TO u", IN_PLACE),
             (
                 "ALTER TABLE t RENAME TO u; ALTER TABLE u RENAME TO t",
                 IGNORED,
             ),
-            ("CREATE SCHEMA s; ALTER TABLE t SET SCHEMA s", RELOAD),
-            ("DROP TABLE t", RELOAD),
+            ("CREATE SCHEMA s; ALTER TABLE t SET SCHEMA s", IN_PLACE),
+            ("DROP TABLE t", "dropped"),
             (
                 "DROP TABLE t; CREATE TABLE t (id int PRIMARY KEY, v int)",
-                RELOAD,
+                SYNC,
             ),
         ],
     ),
     (
-        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE TABLE t (id int PRIMARY KEY, v mood)",
+        "CREATE TYPE mood AS ENUM ('sad', 'ok'); CREATE TABLE t (id int PRIMARY KEY, v mood, s varchar(5))",
         &[
-            ("ALTER TYPE mood ADD VALUE 'new'", IGNORED),
-            ("ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'", COLUMNS),
+            ("ALTER TABLE t ALTER s TYPE text", IN_PLACE),
+            ("ALTER TYPE mood ADD VALUE 'new'", IN_PLACE),
+            ("ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'", SYNC),
         ],
     ),
     (
@@ -93,46 +96,52 @@ const STATEMENTS: &[StatementGroup] = &[
             ),
             (
                 "INSERT INTO c VALUES (21); ALTER TABLE t ATTACH PARTITION c FOR VALUES FROM (20) TO (30)",
-                RELOAD,
+                SYNC,
             ),
-            ("ALTER TABLE t DETACH PARTITION a", RELOAD),
-            ("DROP TABLE a", RELOAD),
-            ("TRUNCATE a", RELOAD),
+            ("ALTER TABLE t DETACH PARTITION a", SYNC),
+            ("DROP TABLE a", SYNC),
+            ("TRUNCATE a", SYNC),
             ("TRUNCATE t", "truncated"),
         ],
     ),
 ];
 
-/// Reads the stream up to `end` and returns the label of the observed effect.
-async fn observed_effect(
-    stream: &mut dyn ChangeStream,
-    end: common::cdc::LogOrder,
-) -> &'static str {
-    let mut effect = IGNORED;
-    loop {
-        match stream.next().await.expect("an event") {
-            ChangeEvent::Drift(drift) if drift.effect == DdlEffect::Columns => return COLUMNS,
-            ChangeEvent::Drift(_) => return RELOAD,
-            ChangeEvent::Rows(batch) => {
-                effect = if changes(&batch).iter().all(|(_, rows)| rows.is_empty()) {
-                    "truncated"
-                } else {
-                    "applied"
-                }
-            }
-            ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position }
-                if position.order >= end =>
-            {
-                return effect;
+/// Returns the label of what a target needs after the job's statements.
+async fn observed_effect(job: &mut TracedJob) -> &'static str {
+    let is_reported = matches!(job.events().await.last(), Some(ChangeEvent::Drift(_)));
+    let (before, mut effect) = (job.request.tables[0].source.clone(), IGNORED);
+    if let Some(traced) = job.adopt().await {
+        let Some(after) = &traced.definition else {
+            assert!(is_reported);
+            return "dropped";
+        };
+        let difference =
+            TableDifference::between(Engine::Postgres, &before, after, &traced.origins);
+        let affects_rows = difference.changes_layout() || traced.unlogged_rows.is_some();
+        assert!(is_reported || !affects_rows, "{traced:?}");
+        match difference.action() {
+            ChangeAction::Rebuild => return REBUILD,
+            ChangeAction::AlterAndSync => return SYNC,
+            _ if traced.unlogged_rows.is_some() => return SYNC,
+            _ if difference.is_empty() => {}
+            _ => effect = IN_PLACE,
+        }
+    }
+    for event in job.events().await {
+        match event {
+            ChangeEvent::Drift(_) => return SYNC,
+            ChangeEvent::Rows(batch) if effect == IGNORED => {
+                let has_rows = changes(&batch).iter().any(|(_, rows)| !rows.is_empty());
+                effect = if has_rows { "applied" } else { "truncated" };
             }
             _ => {}
         }
     }
+    effect
 }
 
 #[tokio::test]
 async fn each_statement_has_its_documented_effect() {
-    let server = cdc_server();
     for (group, (before, statements)) in STATEMENTS.iter().enumerate() {
         // For other engines, table partitions are read through their root. For a PostgreSQL target,
         // each is a separate table.
@@ -143,28 +152,10 @@ async fn each_statement_has_its_documented_effect() {
         };
         for (no, (sql, expected)) in statements.iter().enumerate() {
             let name = format!("statement_{group}_{no}");
-            server.create(&name);
-            server.sql(&name, before);
-            let source = connector(&server.url(&name));
-            let mut plans = table_plans(&source, &server.url(&name), form).await;
-            plans.retain(|plan| plan.source.name == "t");
-            let job = new_job_id();
-            let from = establish_start(&source, &job, &plans).await;
-            server.sql(&name, sql);
-            let mut stream = open_stream(&source, &job, &plans, &from).await;
-            let end = source
-                .log_end()
-                .await
-                .expect("the end position is known")
-                .order;
-            let effect = timeout(TIMEOUT, observed_effect(stream.as_mut(), end)).await;
-            assert_eq!(
-                effect.expect("the stream reaches the end position"),
-                *expected,
-                "{sql}"
-            );
-            drop(stream);
-            source.release(&job).await.expect("released");
+            let mut job = TracedJob::start(&name, before, form).await;
+            job.sql(sql);
+            assert_eq!(observed_effect(&mut job).await, *expected, "{sql}");
+            job.release().await;
         }
     }
 }
