@@ -2,6 +2,7 @@
 //! position and reports schema changes.
 
 mod row_images;
+mod schema_trace;
 mod server_conditions;
 mod start_position;
 mod statement_effects;
@@ -91,7 +92,11 @@ impl BinlogFixture {
     }
 
     pub async fn open(&self, after: &Position) -> connector_base::Result<Box<dyn ChangeStream>> {
-        let request = StreamRequest {
+        self.source.changes(self.request(after)).await
+    }
+
+    pub fn request(&self, after: &Position) -> StreamRequest {
+        StreamRequest {
             job: self.job.clone(),
             tables: self.tables.clone(),
             after: after.clone(),
@@ -100,8 +105,7 @@ impl BinlogFixture {
             choice: None,
             strangers: Default::default(),
             kept_from: None,
-        };
-        self.source.changes(request).await
+        }
     }
 
     /// Returns all transactions from a position to the current end of the binlog, and the final

@@ -1,11 +1,15 @@
 //! Tests how the binlog stream classifies the statements in `statements.txt`. Each runs on a real
 //! server and must have its listed effect. No statement that changes rows may go unnoticed.
+//! An effect may be followed by a colon and the outcome of a schema trace.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use common::base::id::TableNo;
 use common::cdc::Position;
 use common::plan::TablePlan;
+use common::schema::Engine;
+use common::schema::difference::{ChangeAction, TableDifference};
+use common::schema::history::{SchemaHistory, TableTrace};
 use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, StreamRequest};
 use connector_base::{CdcSource, Connector, Role};
 use mysql_async::Conn;
@@ -91,14 +95,8 @@ async fn table_rows(conn: &mut Conn, table: &str) -> Option<Vec<(String, Option<
 /// Returns the effect that the stream reports between two binlog positions.
 async fn observed_effect(fixture: &BinlogFixture, after: Position, end: &Position) -> String {
     let request = StreamRequest {
-        job: fixture.job.clone(),
-        tables: fixture.tables.clone(),
-        after,
-        identity: fixture.identity.clone(),
-        since: BTreeMap::new(),
         choice: Some(spec()),
-        strangers: Default::default(),
-        kept_from: None,
+        ..fixture.request(&after)
     };
     let mut stream = fixture.source.changes(request).await.expect("opened");
     let mut found = "nothing".to_owned();
@@ -132,6 +130,21 @@ async fn observed_effect(fixture: &BinlogFixture, after: Position, end: &Positio
     }
 }
 
+/// Returns what a table of the same engine needs after the stream has reported `effect`.
+fn outcome(plan: &TablePlan, trace: Option<&TableTrace>, effect: &str) -> &'static str {
+    let Some(trace) = trace else {
+        return if effect == "rows" { ": sync" } else { "" };
+    };
+    let Some(current) = &trace.definition else {
+        return ": dropped";
+    };
+    match TableDifference::between(Engine::Mysql, &plan.source, current, &trace.origins).action() {
+        ChangeAction::Rebuild => ": rebuild",
+        ChangeAction::Ignore | ChangeAction::Alter if trace.unlogged_rows.is_none() => ": in place",
+        _ => ": sync",
+    }
+}
+
 async fn check_every_statement(port: u16, is_mysql: bool) {
     let (mut fixture, _) = BinlogFixture::begin(port, "stated", &[]).await;
     let database = fixture.database.clone();
@@ -150,19 +163,35 @@ async fn check_every_statement(port: u16, is_mysql: bool) {
     let inspected = inspected.expect("inspected");
     let tables = inspected.tables.iter();
     let plans: Vec<TablePlan> = tables.map(|t| plan_of(&inspected, &t.name)).collect();
-    let mut wrong = Vec::new();
+    let (mut observed, mut wrong) = (Vec::new(), Vec::new());
+    let first = fixture.source.log_end().await.expect("known");
     for line in &all {
         let of_line = |plan: &&TablePlan| line.tables.contains(&plan.source.name);
         fixture.tables = plans.iter().filter(of_line).cloned().collect();
         let before = table_rows(&mut conn, &line.tables[0]).await;
         let start = fixture.source.log_end().await.expect("known");
         let mut session = connect_at(port, &database).await;
+        run(&mut session, "SET sql_mode = 'STRICT_ALL_TABLES'").await;
         run(&mut session, &line.sql).await;
         let end = fixture.source.log_end().await.expect("known");
         let found = observed_effect(&fixture, start, &end).await;
         let changed = table_rows(&mut conn, &line.tables[0]).await != before;
+        observed.push((found, changed));
+    }
+    fixture.tables.clone_from(&plans);
+    let trace = fixture.adopt_trace(&first, &mut SchemaHistory::new()).await;
+    for (line, (mut found, changed)) in all.iter().zip(observed) {
         let expected = &line.expected[usize::from(is_mysql)];
         let missed = changed && ["nothing", "metadata", "columns"].contains(&found.as_str());
+        let no = plans
+            .iter()
+            .position(|plan| plan.source.name == line.tables[0])
+            .expect("planned");
+        found.push_str(outcome(
+            &plans[no],
+            trace.changed.get(&TableNo(no as u32)),
+            &found,
+        ));
         if found != *expected || missed {
             let rows = if changed {
                 "rows changed"

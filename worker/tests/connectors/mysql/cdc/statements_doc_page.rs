@@ -15,21 +15,16 @@ const END: &str = "<!-- end -->\n";
 
 /// Returns the page's label for an effect.
 fn effect_label(effect: &str) -> String {
-    let (effect, new) = effect.split_once('+').unwrap_or((effect, ""));
-    let effect = match effect.trim() {
-        "changes" => "applied",
-        "truncated" => "truncated",
-        "nothing" => "ignored",
-        "columns" => "**column change**",
-        "metadata" => "**metadata change**",
-        "rows" => "**reload**",
-        "-" => "n/a",
-        _ => "**new table**",
-    };
-    if new.is_empty() || effect.contains("new") {
-        effect.to_owned()
-    } else {
-        format!("{effect}, **new table**")
+    let (effect, outcome) = effect.split_once(": ").unwrap_or((effect, ""));
+    match (effect, outcome) {
+        ("changes", _) => "applied".to_owned(),
+        ("truncated", _) => "truncated".to_owned(),
+        ("-", _) => "n/a".to_owned(),
+        ("nothing", "") => "ignored".to_owned(),
+        (_, "") => "**new table**".to_owned(),
+        (_, "in place") => outcome.to_owned(),
+        _ if effect.contains('+') => format!("**{outcome}**, **new table**"),
+        _ => format!("**{outcome}**"),
     }
 }
 

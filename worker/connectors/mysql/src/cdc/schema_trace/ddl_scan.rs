@@ -195,6 +195,9 @@ impl DdlScan {
         }
         let mut overridden = (0..statement_start(&tokens)).filter_map(|at| tokens.identifier(at));
         session.has_unusual_mode |= overridden.any(|name| name.eq_ignore_ascii_case("sql_mode"));
+        // The lexer decodes only the escape sequences that the catalog prints.
+        let has_rare_escape = |part: &str| [r"\b", r"\%", r"\_"].iter().any(|it| part.contains(it));
+        session.has_unusual_mode |= statement.text.split(r"\\").any(has_rare_escape);
         Some(LoggedDdl {
             position: self.end(),
             at: Millis(

@@ -15,8 +15,9 @@ use std::time::{Duration, Instant};
 
 use common::base::id::TableNo;
 use common::cdc::LogOrder;
-use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
-use common::schema::{TableRef, TableSchema};
+use common::schema::difference::{Backfill, ColumnOrigin};
+use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory, TableTrace};
+use common::schema::{CellForm, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::connection::server_instance_pin::text_column;
@@ -66,10 +67,11 @@ impl SchemaTracer {
             host,
             request,
             history,
+            spec,
             names,
             after,
         };
-        let traced = Box::pin(trace.run(&mut scan, spec)).await?;
+        let traced = Box::pin(trace.run(&mut scan)).await?;
         self.replace_scan(scan);
         Ok(traced)
     }
@@ -114,6 +116,7 @@ struct TraceRequest<'a> {
     host: &'a MysqlHost,
     request: &'a StreamRequest,
     history: &'a SchemaHistory,
+    spec: &'a JobSpec,
     names: TableResolver,
     after: BinlogPosition,
 }
@@ -141,11 +144,11 @@ impl ChangedTable<'_> {
 }
 
 impl TraceRequest<'_> {
-    async fn run(&self, scan: &mut DdlScan, spec: &JobSpec) -> Result<(SchemaTrace, Inspection)> {
+    async fn run(&self, scan: &mut DdlScan) -> Result<(SchemaTrace, Inspection)> {
         let (mut inspections, mut contradictions, mut waiting_since) = (0, 0, None);
         loop {
             let start = binlog_end(self.host).await?.order_in(self.after.generation);
-            let catalog = Box::pin(inspect(self.host, Role::Source, spec)).await?;
+            let catalog = Box::pin(inspect(self.host, Role::Source, self.spec)).await?;
             let end = binlog_end(self.host).await?;
             if !scan.extend(self.host, &end, IDLE_SCAN_BYTES_MAX).await?
                 && !self.changed_tables(scan, &catalog.tables).is_empty()
@@ -245,6 +248,10 @@ impl TraceRequest<'_> {
                     .history
                     .layouts
                     .retain(|layout| layout.until > oldest);
+                let form = self.request.tables[table.no.0 as usize].form;
+                if form == CellForm::Native && !self.spec.target.is_archive() {
+                    omit_generated_backfills(&mut traced);
+                }
                 trace.changed.insert(table.no, traced);
             }
         }
@@ -259,4 +266,14 @@ fn first_change(tables: &[ChangedTable<'_>]) -> LogOrder {
         .map(|it| it.position)
         .min()
         .unwrap_or(SKIP_ALL_CHANGES)
+}
+
+/// Marks added generated columns as needing no values, for a target that computes them.
+fn omit_generated_backfills(trace: &mut TableTrace) {
+    let columns = trace.definition.iter().flat_map(|table| &table.columns);
+    for column in columns.filter(|column| column.generated.is_some()) {
+        if let Some(ColumnOrigin::Added(backfill)) = trace.origins.get_mut(&column.name) {
+            *backfill = Backfill::Null;
+        }
+    }
 }
