@@ -22,7 +22,7 @@ fn effect_label(effect: &str) -> String {
         ("-", _) => "n/a".to_owned(),
         ("nothing", "") => "ignored".to_owned(),
         (_, "") => "**new table**".to_owned(),
-        (_, "in place") => outcome.to_owned(),
+        (_, "in place" | "dropped") => outcome.to_owned(),
         _ if effect.contains('+') => format!("**{outcome}**, **new table**"),
         _ => format!("**{outcome}**"),
     }

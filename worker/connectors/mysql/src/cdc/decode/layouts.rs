@@ -76,7 +76,7 @@ impl LayoutCursor {
     }
 }
 
-enum CellSource {
+enum ProjectedCell {
     /// An index into the decoded cells of a row.
     Decoded(usize, CellRewrite),
     Constant(Option<Vec<u8>>),
@@ -86,7 +86,7 @@ enum CellSource {
 pub struct LayoutProjection {
     /// The indexes of the layout's columns that must be decoded, in ascending order.
     pub decoded: Vec<usize>,
-    cells: Vec<CellSource>,
+    cells: Vec<ProjectedCell>,
 }
 
 impl LayoutProjection {
@@ -100,7 +100,7 @@ impl LayoutProjection {
         decoded.sort_unstable();
         let cell = |column: &Column| match index(column) {
             // The trace gives a column a new identifier if its values may have changed.
-            Some(index) => Some(CellSource::Decoded(
+            Some(index) => Some(ProjectedCell::Decoded(
                 decoded.binary_search(&index).ok()?,
                 CellRewrite::between(&layout.columns[index].1, column, plan.form, true)?,
             )),
@@ -108,8 +108,8 @@ impl LayoutProjection {
                 .backfills
                 .get(history.column_ids.get(&column.name)?)?
             {
-                Backfill::Null => Some(CellSource::Constant(None)),
-                Backfill::Value(value) => Some(CellSource::Constant(Some(value.clone()))),
+                Backfill::Null => Some(ProjectedCell::Constant(None)),
+                Backfill::Value(value) => Some(ProjectedCell::Constant(Some(value.clone()))),
                 _ => None,
             },
         };
@@ -125,8 +125,8 @@ impl LayoutProjection {
         for row in Vec::from_iter(decoded.cells()).chunks_exact(self.decoded.len()) {
             for source in &self.cells {
                 let (cell, rewrite) = match source {
-                    CellSource::Decoded(index, rewrite) => (row[*index], rewrite),
-                    CellSource::Constant(value) => (value.as_deref(), &CellRewrite::Unchanged),
+                    ProjectedCell::Decoded(index, rewrite) => (row[*index], rewrite),
+                    ProjectedCell::Constant(value) => (value.as_deref(), &CellRewrite::Unchanged),
                 };
                 match cell {
                     Some(cell) => rows.push_with(|out| rewrite.write(cell, out)),

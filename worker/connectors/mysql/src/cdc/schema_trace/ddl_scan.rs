@@ -193,8 +193,10 @@ impl DdlScan {
         if session.time_zone == "SYSTEM" {
             session.time_zone.clone_from(&self.source.system_time_zone);
         }
-        let mut overridden = (0..statement_start(&tokens)).filter_map(|at| tokens.identifier(at));
-        session.has_unusual_mode |= overridden.any(|name| name.eq_ignore_ascii_case("sql_mode"));
+        let overrides = (0..statement_start(&tokens)).filter_map(|at| tokens.identifier(at));
+        session.has_unusual_mode |= overrides
+            .map(str::to_lowercase)
+            .any(|name| matches!(name.as_str(), "sql_mode" | "time_zone" | "timestamp"));
         // The lexer decodes only the escape sequences that the catalog prints.
         let has_rare_escape = |part: &str| [r"\b", r"\%", r"\_"].iter().any(|it| part.contains(it));
         session.has_unusual_mode |= statement.text.split(r"\\").any(has_rare_escape);
