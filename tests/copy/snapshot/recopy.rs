@@ -156,6 +156,55 @@ async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn replaced_and_renamed_tables_and_columns_keep_their_values() {
+    const REPLACE_COLUMN: &str = "ALTER TABLE entry ADD cents int; UPDATE entry SET cents = amount; \
+        ALTER TABLE entry DROP amount; ALTER TABLE entry RENAME COLUMN cents TO amount";
+    const FILL: &str = "INSERT INTO batch.entry SELECT * FROM entry";
+    let postgres = (
+        "CREATE TABLE batch.entry (account int, amount int); GRANT SELECT ON batch.entry TO auditor",
+        "DROP TABLE entry; ALTER TABLE batch.entry SET SCHEMA public",
+    );
+    let mysql = (
+        "CREATE TABLE batch.entry (account int, amount int); GRANT SELECT ON batch.* TO auditor",
+        "RENAME TABLE entry TO batch.old, batch.entry TO entry",
+    );
+    let lab = TestEnv::new(&[]).await.expect("available");
+    for (kind, (create, swap)) in [
+        (Kind::Postgres, postgres),
+        (Kind::Mariadb, mysql),
+        (Kind::Mysql9, mysql),
+    ] {
+        let Some(bank) = Bank::open(&lab, kind).await else {
+            continue;
+        };
+        bank.db.exec(&["CREATE SCHEMA batch", create]).await;
+        transfer(&bank.db, 1, 2).await;
+        let harmless = match kind {
+            Kind::Postgres => [
+                "ALTER TABLE account RENAME id TO number",
+                "ALTER TABLE entry RENAME TO posting",
+            ],
+            _ => [
+                "ALTER TABLE entry ADD note int",
+                "CREATE TABLE later (id int)",
+            ],
+        };
+        let mut steps = vec![vec![FILL, swap], vec![REPLACE_COLUMN]];
+        // MySQL itself refuses to read a table that has gained a column.
+        steps.extend((kind != Kind::Mysql9).then(|| harmless.to_vec()));
+        for (step, statements) in steps.iter().enumerate() {
+            let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}-{step}")));
+            let mut backup = bank.command(&lab, BACKUP, &archive);
+            if kind == Kind::Postgres && step == 0 {
+                backup = backup.args(&["-x", "batch.*"]);
+            }
+            change_midway(&bank, backup, statements).await;
+            assert_balanced(&restore(&lab, &archive).await).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sessions_that_an_administrator_ends_cost_a_new_snapshot() {
     let lab = TestEnv::new(&[]).await.expect("available");
     let terminate =

@@ -1,6 +1,8 @@
 //! The typed difference between two definitions of one table.
 
 mod comparison;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 

@@ -220,14 +220,6 @@ fn tables_with_ddl<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> BTr
     defined.map(TableSchema::full_name).collect()
 }
 
-/// Ranks the declared type of a sequence.
-fn sequence_width(sequence: &SchemaObject) -> Option<usize> {
-    let create = sequence.statements.first()?;
-    [" AS smallint ", " AS integer ", " AS bigint "]
-        .into_iter()
-        .position(|it| create.contains(it))
-}
-
 /// Finds views, routines, triggers, types and sequences that are missing or defined differently.
 fn object_differences(
     engine: Engine,
@@ -252,12 +244,6 @@ fn object_differences(
         };
         let (expected, existing) = match other {
             None => (format!("a {}", object.kind), None),
-            // Its other options may differ on purpose, for example between tenants.
-            Some(other)
-                if object.kind == "sequence" && sequence_width(other) >= sequence_width(object) =>
-            {
-                continue;
-            }
             Some(other) => {
                 let (left, right) = (statements(object), statements(other));
                 if normalize_sql(&left) == normalize_sql(&right)

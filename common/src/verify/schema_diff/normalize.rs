@@ -92,3 +92,17 @@ pub fn same_type(same_flavor: bool, left: &Column, right: &Column) -> bool {
         names_match || left.canonical == right.canonical
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sequence_is_compared_without_its_start_and_cache() {
+        let create = "CREATE SEQUENCE s AS smallint START WITH 5 INCREMENT BY 2 MINVALUE 1 MAXVALUE 32767 CACHE 9 CYCLE";
+        assert_eq!(
+            sequence_limits(create),
+            "INCREMENT BY 2 MINVALUE 1 MAXVALUE 32767 CYCLE"
+        );
+    }
+}
