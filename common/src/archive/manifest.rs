@@ -21,7 +21,11 @@ use crate::schema::Engine;
 
 /// The newest manifest format that this version can read. The format written depends on
 /// [`Manifest::required_format`].
-pub const MANIFEST_FORMAT: u32 = 3;
+pub const MANIFEST_FORMAT: u32 = 4;
+
+/// The format of an incremental backup that continues a table across its creation or alteration. Only
+/// the schema file shows whether a backup needs it.
+pub const IN_PLACE_FORMAT: u32 = 4;
 
 /// Start of the line that holds the manifest's own checksum.
 const CHECKSUM_LINE_PREFIX: &str = "  \"sha256\": \"";
@@ -191,7 +195,9 @@ struct ManifestHeader {
 impl Manifest {
     /// Returns the oldest format whose readers restore this backup correctly.
     pub fn required_format(&self) -> u32 {
-        if self.table_changes.is_empty() {
+        if self.format == IN_PLACE_FORMAT {
+            IN_PLACE_FORMAT
+        } else if self.table_changes.is_empty() {
             self.kind.format()
         } else {
             3
@@ -354,7 +360,9 @@ impl Manifest {
                 .map(|table| table.name.clone())
                 .collect()
         };
-        let has_same_tables = self.table_changes.copy.is_none() && parent.table_changes.is_empty();
+        let has_same_tables = self.table_changes.copy.is_none()
+            && parent.table_changes.is_empty()
+            && self.format < IN_PLACE_FORMAT;
         let wrong = [
             (
                 self.kind == BackupKind::Full,

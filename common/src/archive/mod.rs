@@ -16,8 +16,8 @@ pub use self::backup_names_and_layout::{
 };
 pub use self::backup_scope::{BackupScope, BackupSelection};
 pub use self::manifest::{
-    AbandonedMarker, BackupKind, BackupSource, DataObject, MANIFEST_FORMAT, Manifest,
-    ManifestTable, StoredObject, parse_abandoned_marker,
+    AbandonedMarker, BackupKind, BackupSource, DataObject, IN_PLACE_FORMAT, MANIFEST_FORMAT,
+    Manifest, ManifestTable, StoredObject, parse_abandoned_marker,
 };
 pub use self::schema_changes::{
     COPIES_FOLDER, SchemaChange, SchemaChangeEffect, TableChanges, TableCopy,

@@ -1,7 +1,7 @@
 //! Schema changes within a chain of incremental backups.
 //!
-//! A table's changes are stored up to the DDL that alters or drops it. An altered or new table is then
-//! *outdated* until a later incremental backup continues it from a [`TableCopy`].
+//! If a table's stored rows do not determine its rows after DDL, its changes end there. The table is
+//! then *outdated* until a later incremental backup continues it from a [`TableCopy`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub const COPIES_FOLDER: &str = "copies";
 /// A schema change on the source that an incremental backup found.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SchemaChange {
-    /// The source names of the affected tables.
+    /// The source names of the affected tables, or the title of another object.
     pub tables: BTreeSet<String>,
     pub effect: SchemaChangeEffect,
     /// The start of the DDL statement, or a description if the change log contains no DDL.

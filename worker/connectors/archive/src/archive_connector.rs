@@ -44,7 +44,6 @@ use crate::backup::two_phase_commit_records::{
 use crate::backup::{finalize, merge_changes};
 use crate::incremental::parent_validation;
 use crate::parquet_file::decode::ParquetProjection;
-use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::restore::integrity_check::IntegrityLevel;
 use crate::restore::open_backup::{self, OpenBackup};
 use crate::restore::read_request::{
@@ -275,19 +274,18 @@ impl ArchiveConnector {
         }
         let mut files = Vec::new();
         for table in tables {
-            let layout =
-                ParquetLayout::new(&table.schema, table.form, schema.engine, &schema.objects)?;
+            let layout = backup.data_layout(table)?;
             files.push(TableFileSet {
                 folder: backup.data_folder(&table.schema.full_name()),
                 projection: Arc::new(ParquetProjection {
                     form: request.form,
-                    columns: column_indexes(&layout, &request.canonical)?,
+                    columns: column_indexes(&layout.restored, &request.canonical)?,
                 }),
                 layout: Arc::new(layout),
                 objects: backup
                     .data_files(table, requested_partitions(request))
                     .await?,
-                changes: backup.changes_since_full(table),
+                changes: backup.changes_since_full(table)?,
             });
         }
         let runs = match request.key.as_slice() {

@@ -5,7 +5,7 @@ use common::plan::mapping;
 use common::schema::table_index::TableIndex;
 use common::schema::{Catalog, CdcAvailability, Engine, InspectedTable, KeySample, TableSchema};
 use common::spec::job::JobSpec;
-use connector_archive::incremental::parent_validation::layout_difference;
+use connector_archive::incremental::parent_validation::stored_layout_difference;
 
 use super::table_selection::remove_dangling_keys;
 
@@ -19,14 +19,16 @@ pub fn layout_change(
     if engine.dialect().log_gap(planned).is_some() != engine.dialect().log_gap(now).is_some() {
         return Some("started or stopped logging its changes".to_owned());
     }
-    layout_difference(planned, now)?;
+    stored_layout_difference(engine, planned, now)?;
     let mut now = now.clone();
     mapping::prepare_canonical_read(&mut now, spec, engine, engine);
     // The expression of a generated column that a rule renames or drops is not recorded.
     for (column, planned) in now.columns.iter_mut().zip(&planned.columns) {
-        column.generated.take_if(|_| planned.generated.is_none());
+        if column.generated.is_some() && (planned.generated.is_none() || !spec.rules.is_empty()) {
+            column.generated.clone_from(&planned.generated);
+        }
     }
-    layout_difference(planned, &now)
+    stored_layout_difference(engine, planned, &now)
 }
 
 /// Keeps those of the source's `tables` that `base` has with the same layout. Only these are checked.

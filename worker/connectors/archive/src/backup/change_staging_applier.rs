@@ -33,6 +33,7 @@ use super::staged_change_encoding;
 use super::two_phase_commit_records::BackupJobRecords;
 use crate::incremental::change_file_writer::{ChangeFileSet, ChangeFileWriter};
 use crate::store::object_operations::ObjectCreateOutcome;
+use crate::store::schema_timeline::{SchemaTimeline, TIMELINE_LANE};
 
 const COMMITS_PREFIX: &str = "job/changes";
 const STAGED_CHANGES_PREFIX: &str = "job/rows";
@@ -49,6 +50,9 @@ struct ApplyCommitRecord {
     pieces: Vec<StagedChangeObject>,
     #[serde(default)]
     journaled: ChangeFileSet,
+    /// The object that holds the [`SchemaTimeline`] at the checkpoint.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeline: Option<StoredObject>,
 }
 
 /// A staging object that holds changes in apply order, and the tables that they affect.
@@ -73,6 +77,7 @@ pub struct ArchiveApplier {
     buffer: Vec<u8>,
     buffered_tables: BTreeSet<TableNo>,
     staged_objects: Vec<StagedChangeObject>,
+    timeline: Option<StoredObject>,
 }
 
 fn commit_path(no: u32) -> String {
@@ -102,6 +107,49 @@ pub async fn committed_change_files(records: &BackupJobRecords) -> Result<Change
         all.extend(require_commit(records, no).await?.journaled);
     }
     Ok(all)
+}
+
+/// Returns the timeline at the last checkpoint, if one was committed.
+pub(crate) async fn read_timeline(records: &BackupJobRecords) -> Result<Option<SchemaTimeline>> {
+    let Some(last) = count_commits(records).await?.checked_sub(1) else {
+        return Ok(None);
+    };
+    match require_commit(records, last).await?.timeline {
+        Some(stored) => SchemaTimeline::parse(&records.0.read(&stored).await?).map(Some),
+        None => Ok(None),
+    }
+}
+
+/// Records in `timeline` how many change files each altered table had before the commit that altered
+/// it. `tables` holds the final names by table number.
+pub(crate) async fn count_earlier_files(
+    records: &BackupJobRecords,
+    tables: &[String],
+    timeline: &mut SchemaTimeline,
+) -> Result<()> {
+    let (mut stored, mut then) = (None, SchemaTimeline::default());
+    for no in 0..count_commits(records).await? {
+        if then.altered.len() == timeline.altered.len() {
+            break;
+        }
+        let commit = require_commit(records, no).await?;
+        for (table, files) in &commit.journaled.tables {
+            let name = tables
+                .get(table.0 as usize)
+                .filter(|name| !then.altered.contains_key(*name));
+            if let Some(earlier) = name.and_then(|name| timeline.altered.get_mut(name)) {
+                earlier.files += files.len();
+            }
+        }
+        if let Some(object) = commit
+            .timeline
+            .filter(|object| stored.as_ref() != Some(object))
+        {
+            then = SchemaTimeline::parse(&records.0.read(&object).await?)?;
+            stored = Some(object);
+        }
+    }
+    Ok(())
 }
 
 /// Returns the number of commit records.
@@ -158,6 +206,7 @@ impl ArchiveApplier {
             buffer: Vec::new(),
             buffered_tables: BTreeSet::new(),
             staged_objects: Vec::new(),
+            timeline: None,
         }
     }
 
@@ -167,18 +216,23 @@ impl ArchiveApplier {
         if self.buffer.is_empty() {
             return Ok(());
         }
+        let data = Bytes::from(std::mem::take(&mut self.buffer));
+        let stored = self.stage(data).await?;
+        self.staged_objects.push(StagedChangeObject {
+            stored,
+            tables: std::mem::take(&mut self.buffered_tables),
+        });
+        Ok(())
+    }
+
+    async fn stage(&mut self, data: Bytes) -> Result<StoredObject> {
         let path = format!(
             "{STAGED_CHANGES_PREFIX}/{}-{:06}",
             self.work.fence().0,
             self.objects_written
         );
-        let data = Bytes::from(std::mem::take(&mut self.buffer));
         self.objects_written += 1;
-        self.staged_objects.push(StagedChangeObject {
-            stored: self.records.0.write(&path, data).await?,
-            tables: std::mem::take(&mut self.buffered_tables),
-        });
-        Ok(())
+        self.records.0.write(&path, data).await
     }
 
     /// Claims the next commit number so that an applier with an older epoch can no longer commit.
@@ -197,6 +251,7 @@ impl ArchiveApplier {
                 by: fence,
                 mark: checkpoint.clone(),
                 pieces: Vec::new(),
+                timeline: self.timeline.clone(),
                 journaled: ChangeFileSet {
                     next,
                     ..ChangeFileSet::default()
@@ -271,6 +326,7 @@ impl TargetApplier for ArchiveApplier {
             Some(last) => read_commit(&self.records, last).await?,
             None => None,
         };
+        self.timeline = last.as_ref().and_then(|last| last.timeline.clone());
         if start.parent.is_some() {
             let next = last.as_ref().map_or(0, |last| last.journaled.next);
             let opening = ChangeFileWriter::open(&self.records, self.engine, &self.work, next);
@@ -327,7 +383,11 @@ impl TargetApplier for ArchiveApplier {
                 "cannot commit changes without a checkpoint",
             ));
         };
+        if let Some((_, text)) = checkpoints.iter().find(|(lane, _)| *lane == TIMELINE_LANE) {
+            self.timeline = Some(self.stage(Bytes::from(text.clone())).await?);
+        }
         let record = ApplyCommitRecord {
+            timeline: self.timeline.clone(),
             by: self.work.fence(),
             mark: checkpoint.clone(),
             pieces: std::mem::take(&mut self.staged_objects),

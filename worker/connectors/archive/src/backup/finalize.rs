@@ -12,6 +12,7 @@ use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::base::id::{Millis, PartitionNo, TableNo};
 use common::cdc::Checkpoint;
+use common::plan::TablePlan;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
@@ -24,7 +25,7 @@ use super::{change_staging_applier, schema_cache};
 use crate::error::unless_denied;
 use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
-use crate::store::schema_file::BackupSchema;
+use crate::store::schema_file::{ArchivedTable, BackupSchema};
 
 /// Runs the resolve task of a backup job and returns the numbers of committed and aborted
 /// partitions. Idempotent.
@@ -109,11 +110,22 @@ async fn complete_backup(records: &BackupJobRecords, work: &ResolveRequest) -> R
     }
 }
 
-/// Returns the initial schema, updated with the final auto-increment values and schema objects,
-/// which the change log does not carry.
-async fn final_schema(records: &BackupJobRecords, stored: &StoredObject) -> Result<BackupSchema> {
+/// Returns the initial schema, updated with the `altered` tables, and with the final auto-increment
+/// values and schema objects, which the change log does not carry.
+async fn final_schema(
+    records: &BackupJobRecords,
+    stored: &StoredObject,
+    altered: Option<&BTreeMap<TableNo, TablePlan>>,
+) -> Result<BackupSchema> {
     let text = records.0.read(stored).await?;
     let mut schema = BackupSchema::parse(&stored.path, &text)?;
+    for (no, plan) in altered.into_iter().flatten() {
+        let table = ArchivedTable::from_plan(plan);
+        match schema.tables.get_mut(no.0 as usize) {
+            Some(planned) => *planned = table,
+            None => schema.tables.push(table),
+        }
+    }
     for table in &mut schema.tables {
         if table.schema.auto_increment.is_some() {
             let next = records.next_value(&table.folder).await?;
@@ -264,23 +276,49 @@ fn covered_until(kind: BackupKind, checkpoint: &Checkpoint) -> Option<ArchiveTim
     }))
 }
 
-async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
-    let Some(start) = records.start_record().await? else {
-        return Err(missing_record_error(records, "job/open"));
-    };
-    let mut schema = final_schema(records, &start.schema).await?;
+/// Writes the schema file. Also returns the manifest format that its timeline requires, if any.
+async fn write_schema(
+    records: &BackupJobRecords,
+    work: &ResolveRequest,
+    schema: &BackupSchema,
+) -> Result<(StoredObject, Option<u32>)> {
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
     let path = match work.epoch.0 {
         0 | 1 => SCHEMA_FILE.to_owned(),
         epoch => format!("schema-{epoch}.json"),
     };
+    let (text, format) = match change_staging_applier::read_timeline(records).await? {
+        Some(mut timeline) => {
+            let names =
+                Vec::from_iter(schema.tables.iter().map(|table| table.source().full_name()));
+            change_staging_applier::count_earlier_files(records, &names, &mut timeline).await?;
+            (
+                timeline.to_schema_file(schema)?,
+                timeline.affects_rows().then_some(archive::IN_PLACE_FORMAT),
+            )
+        }
+        None => (schema.to_json()?, None),
+    };
+    Ok((records.0.write(&path, text.into()).await?, format))
+}
+
+async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+    let Some(start) = records.start_record().await? else {
+        return Err(missing_record_error(records, "job/open"));
+    };
     let checkpoint = change_staging_applier::read_checkpoint(records).await?;
+    let altered = start
+        .parent
+        .as_ref()
+        .and(checkpoint.as_ref())
+        .map(|it| &it.altered);
+    let mut schema = final_schema(records, &start.schema, altered).await?;
     let table_changes = record_schema_changes(&mut schema, &start, checkpoint.as_ref());
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
-    let stored = records.0.write(&path, schema.to_json()?.into()).await?;
+    let (stored, format) = Box::pin(write_schema(records, work, &schema)).await?;
     let tables = schema.tables.iter().zip(objects);
     let tables = tables.map(|(table, objects)| archive::ManifestTable {
         name: table.schema.full_name(),
@@ -294,7 +332,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         (checkpoint.identity, Some(checkpoint.position))
     });
     let mut manifest = Manifest {
-        format: kind.format(),
+        format: format.unwrap_or(kind.format()),
         sterna: env!("CARGO_PKG_VERSION").to_owned(),
         kind,
         parent: start.parent,
@@ -343,7 +381,6 @@ mod tests {
     use connector_base::{ApplierRequest, LeaseCheck, TargetApplier};
 
     use super::*;
-    use crate::store::schema_file::ArchivedTable;
 
     fn work() -> ResolveRequest {
         ResolveRequest {

@@ -65,7 +65,8 @@ pub type InsertedRowsPage = (Vec<(i64, Vec<CellOverride>)>, Option<u128>);
 pub struct ChainNetChangesBuilder {
     db: Connection,
     identity: ArchivedRowIdentity,
-    column_names: Vec<String>,
+    /// The names by which the next change records list unchanged columns.
+    pub(crate) column_names: Vec<String>,
     hasher: RowKeyHasher,
     /// Whether the table was truncated, which deletes all rows of the full backup.
     truncated: bool,

@@ -9,14 +9,18 @@ use common::base::id::Millis;
 use common::cdc::StartPosition;
 use common::engine::archive;
 use common::plan::naming;
-use common::schema::{Column, Index, TableSchema};
+use common::schema::difference::{TableChange, TableDifference};
+use common::schema::{CellForm, Engine, TableSchema};
 use common::spec::job::{Endpoint, IncrementalBase, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::{Error, Result};
 
-use crate::backup::backup_catalog;
+use super::net_changes::ArchivedRowIdentity;
+use crate::backup::two_phase_commit_records::BackupJobRecords;
+use crate::backup::{backup_catalog, change_staging_applier};
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::SchemaTimeline;
 
 /// Opens a job's archive, ignoring the parts that the plan added to its URL.
 pub(super) fn open_archive(endpoint: &Endpoint, secrets: &Secrets) -> Result<StoreFolder> {
@@ -133,13 +137,15 @@ pub async fn find_table_copy(archive: &StoreFolder, parent: &str) -> Result<Opti
 }
 
 /// Returns the parent's manifest, and its schema with the tables whose changes the new backup stores:
-/// those that are still valid in the parent, and those of the new copy.
+/// those that are still valid in the parent, and those of the new copy. The timeline has their histories.
 async fn read_base(
     archive: &StoreFolder,
     base: &IncrementalBase,
-) -> Result<(Manifest, BackupSchema)> {
+) -> Result<(Manifest, BackupSchema, SchemaTimeline)> {
     let manifest = backup_catalog::require_manifest(archive, &base.backup).await?;
-    let mut schema = BackupSchema::read(&archive.within(&base.backup), &manifest).await?;
+    let (mut schema, timeline) =
+        SchemaTimeline::read(&archive.within(&base.backup), &manifest).await?;
+    let mut histories = timeline.unwrap_or_default().histories;
     schema.tables.retain(|table| {
         manifest
             .table_changes
@@ -148,13 +154,40 @@ async fn read_base(
     if let Some(copy) = &base.copy {
         let copies = copies_folder(archive, &base.backup);
         let copied = backup_catalog::require_manifest(&copies, &copy.backup).await?;
-        let copied = BackupSchema::read(&copies.within(&copy.backup), &copied).await?;
+        let (copied, timeline) =
+            SchemaTimeline::read(&copies.within(&copy.backup), &copied).await?;
+        for name in copy.tables.values() {
+            histories.remove(name);
+        }
+        histories.extend(timeline.unwrap_or_default().histories);
         schema
             .tables
             .retain(|table| !copy.tables.contains_key(&table.schema.full_name()));
         schema.tables.extend(copied.tables);
     }
-    Ok((manifest, schema))
+    Ok((
+        manifest,
+        schema,
+        SchemaTimeline {
+            histories,
+            ..SchemaTimeline::default()
+        },
+    ))
+}
+
+/// Returns the schema from which the unfinished incremental backup `name` starts, and the timeline at
+/// its checkpoint.
+pub async fn read_schema_progress(
+    endpoint: &Endpoint,
+    secrets: &Secrets,
+    base: &IncrementalBase,
+    name: &str,
+) -> Result<(BackupSchema, SchemaTimeline)> {
+    let archive = open_archive(endpoint, secrets)?;
+    let (_, schema, inherited) = read_base(&archive, base).await?;
+    let committed =
+        change_staging_applier::read_timeline(&BackupJobRecords(archive.within(name))).await?;
+    Ok((schema, committed.unwrap_or(inherited)))
 }
 
 /// Returns the source definitions of the tables whose changes the job stores, as of the parent backup.
@@ -167,7 +200,7 @@ pub async fn read_base_tables(
     let Some(base) = spec.since() else {
         return Ok(None);
     };
-    let (manifest, schema) = read_base(&open_archive(&spec.target, secrets)?, base).await?;
+    let (manifest, schema, _) = read_base(&open_archive(&spec.target, secrets)?, base).await?;
     let is_transformed = !spec.rules.is_empty()
         || !spec.casts.is_empty()
         || !naming::schema_renames(spec).is_empty();
@@ -185,7 +218,7 @@ pub async fn check_tables(
     (spec, base): (&JobSpec, &IncrementalBase),
     now: &BackupSchema,
 ) -> Result<()> {
-    let (parent, (_, before)) = (&base.backup, read_base(archive, base).await?);
+    let (parent, (_, before, _)) = (&base.backup, read_base(archive, base).await?);
     let found = schema_differences(&before, now);
     if found.is_empty() {
         return Ok(());
@@ -227,40 +260,51 @@ fn schema_differences(before: &BackupSchema, now: &BackupSchema) -> Vec<String> 
         let changed = known.and_then(|known| {
             let other_form =
                 (known.form != table.form).then(|| "different transformation rules".to_owned());
-            layout_difference(&known.schema, &table.schema).or(other_form)
+            stored_layout_difference(now.engine, &known.schema, &table.schema).or(other_form)
         });
         found.extend(changed.map(|what| format!("table {name} has {what}")));
     }
     found
 }
 
-/// Describes a difference in columns or key between two versions of a table, if there is one.
-pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
-    let is_same = |(left, right): (&Column, &Column)| {
-        left.name == right.name
-            && left.native_type == right.native_type
-            && left.canonical == right.canonical
-            && left.charset == right.charset
-            && left.collation == right.collation
-            && left.generated.is_some() == right.generated.is_some()
+/// Describes why the stored rows of the definition `old` are not rows of `new`, if they are not.
+pub fn stored_layout_difference(
+    engine: Engine,
+    old: &TableSchema,
+    new: &TableSchema,
+) -> Option<String> {
+    const OTHER_KEY: &str = "a different primary or unique key";
+    let changes = TableDifference::by_name(engine, old, new).changes;
+    let column = match changes.iter().find(|change| change.changes_layout()) {
+        Some(TableChange::PrimaryKey) => return Some(OTHER_KEY.to_owned()),
+        Some(
+            TableChange::AddColumn { name, .. }
+            | TableChange::DropColumn(name)
+            | TableChange::WidenType(name)
+            | TableChange::ChangeType(name)
+            | TableChange::Generation(name),
+        ) => Some(name),
+        Some(_) => return Some("a different column order".to_owned()),
+        // The canonical type, which may be inferred, selects the Parquet type.
+        None => old
+            .columns
+            .iter()
+            .zip(&new.columns)
+            .find(|(old, new)| old.canonical != new.canonical)
+            .map(|(old, _)| &old.name),
     };
-    let mut pairs = old.columns.iter().zip(&new.columns);
-    let changed = pairs.find(|pair| !is_same(*pair)).map(|(column, _)| column);
-    let added = new.columns.get(old.columns.len());
-    let dropped = old.columns.get(new.columns.len());
-    if let Some(column) = changed.or(added).or(dropped) {
-        return Some(format!(
-            "different columns (first difference: {})",
-            column.name
-        ));
+    if let Some(name) = column {
+        return Some(format!("different columns (first difference: {name})"));
     }
-    // Without a primary key, a unique index identifies the rows.
-    let unique = |table: &TableSchema| -> Vec<Index> {
-        let unique = table.indexes.iter().filter(|index| index.unique);
-        unique.cloned().collect()
-    };
-    let is_keyed = !new.primary_key.is_empty();
-    let has_other_key =
-        old.primary_key != new.primary_key || (!is_keyed && unique(old) != unique(new));
-    has_other_key.then(|| "a different primary or unique key".to_owned())
+    let [old, new] = [old, new].map(|table| ArchivedRowIdentity::new(table, CellForm::Native));
+    ((old.key, old.keyless) != (new.key, new.keyless)).then(|| OTHER_KEY.to_owned())
+}
+
+/// Like [`stored_layout_difference`], for definitions of any engine.
+pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String> {
+    let [old, new] = [old, new].map(|table| TableSchema {
+        native_ddl: None,
+        ..table.clone()
+    });
+    stored_layout_difference(Engine::ALL[0], &old, &new)
 }

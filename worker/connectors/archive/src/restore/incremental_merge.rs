@@ -14,15 +14,17 @@ use tokio::sync::OnceCell;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::decoded_batch_channel::{DecodedBatchSink, run_blocking};
+use super::stored_layout::StoredLayout;
 use crate::backup::change_compaction::{RowKeyHasher, iter_rows};
 use crate::incremental::net_changes::{
     ArchivedRowIdentity, BaseRowAction, CellOverride, ChainNetChanges, ChainNetChangesBuilder,
     KeylessDeleteCounter,
 };
 use crate::parquet_file::decode::{self, ParquetProjection};
-use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
+use crate::parquet_file::schema_and_writer_settings::{CHANGE_COLUMNS, ParquetLayout};
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::EarlierDefinition;
 
 /// Stored size of change files per slice of the key hash space.
 const SLICE_BYTES: u64 = 4 << 20;
@@ -44,8 +46,8 @@ pub struct IncrementalChanges {
     pub cache_key: String,
     pub schema: Arc<BackupSchema>,
     pub table: ArchivedTable,
-    /// The change files in apply order. Files of the last backup may have a transaction limit.
-    pub files: Vec<ChainChangeFile>,
+    /// The change files in apply order, each with the table's later alterations, newest first.
+    pub files: Vec<(ChainChangeFile, Arc<[EarlierDefinition]>)>,
     /// Numbers of the key hash slices to read.
     pub slices: Vec<u32>,
 }
@@ -59,8 +61,8 @@ pub struct ChainChangeFile {
 }
 
 /// Returns the number of key hash slices for these change files.
-pub fn slice_count(files: &[ChainChangeFile]) -> u32 {
-    let bytes: u64 = files.iter().map(|file| file.object.stored.bytes).sum();
+pub fn slice_count(files: &[(ChainChangeFile, Arc<[EarlierDefinition]>)]) -> u32 {
+    let bytes: u64 = files.iter().map(|(file, _)| file.object.stored.bytes).sum();
     u32::try_from(1 + bytes / SLICE_BYTES).unwrap_or(u32::MAX)
 }
 
@@ -101,21 +103,25 @@ impl IncrementalChanges {
 
     async fn load_net_changes(&self) -> Result<Arc<ChainNetChanges>> {
         let ArchivedTable { form, schema, .. } = &self.table;
-        let (engine, objects) = (self.schema.engine, &self.schema.objects);
-        let layout = Arc::new(ParquetLayout::for_changes(schema, *form, engine, objects)?);
-        let changes = self.files.iter().map(|file| file.object.rows).sum();
+        let changes = self.files.iter().map(|(file, _)| file.object.rows).sum();
         let mut builder = ChainNetChangesBuilder::new(schema, *form, changes)?;
-        for file in &self.files {
+        for (file, alterations) in &self.files {
             let data = file.folder.read(&file.object.stored).await?;
-            let (layout, path) = (Arc::clone(&layout), file.object.stored.path.clone());
-            let until = file.transaction_limit;
+            let layout = StoredLayout::new(
+                &self.schema,
+                &self.table,
+                alterations,
+                ParquetLayout::for_changes,
+            )?;
+            let (path, until) = (file.object.stored.path.clone(), file.transaction_limit);
+            builder.column_names = layout.stored_names().split_off(CHANGE_COLUMNS);
             builder = run_blocking(move || {
                 let projection = ParquetProjection {
-                    form: layout.form,
-                    columns: (0..layout.columns.len()).collect(),
+                    form: layout.restored.form,
+                    columns: (0..layout.restored.columns.len()).collect(),
                 };
                 let mut taken = Ok(true);
-                decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
+                layout.decode(&projection, &path, data, &mut |batch| {
                     taken = builder.add_batch(&batch, until);
                     matches!(taken, Ok(true))
                 })?;
@@ -163,7 +169,7 @@ impl ChainMerger {
     /// number of rows read from the file.
     pub fn merge_file(
         &mut self,
-        (layout, projection): (&ParquetLayout, &ParquetProjection),
+        (layout, projection): (&StoredLayout, &ParquetProjection),
         path: &str,
         data: Bytes,
         sink: &mut DecodedBatchSink,
@@ -173,7 +179,7 @@ impl ChainMerger {
             updates: changes,
         } = self.row_actions(layout, path, data.clone())?;
         let (mut at, mut refused) = (0, None);
-        let read = decode::decode_file(layout, projection, path, data, &mut |batch| {
+        let read = layout.decode(projection, path, data, &mut |batch| {
             let range = at..at + batch.rows();
             at = range.end;
             let is_changed = changes.range(range.clone()).next().is_some();
@@ -186,8 +192,12 @@ impl ChainMerger {
                     _ if deleted[no] => {}
                     None => push_row(&mut left, row.into_iter()),
                     Some(cells) => {
-                        let changed =
-                            push_updated_row(layout, projection, (&row, cells), &mut left);
+                        let changed = push_updated_row(
+                            &layout.restored,
+                            projection,
+                            (&row, cells),
+                            &mut left,
+                        );
                         refused = refused.take().or(changed.err());
                     }
                 }
@@ -200,16 +210,16 @@ impl ChainMerger {
     /// Reads the keys of a file and determines which rows are deleted or updated.
     fn row_actions(
         &mut self,
-        layout: &ParquetLayout,
+        layout: &StoredLayout,
         path: &str,
         data: Bytes,
     ) -> Result<FileRowActions> {
         let keys = ParquetProjection {
-            form: layout.form,
+            form: layout.restored.form,
             columns: self.net_changes.identity.key.clone(),
         };
         let (mut actions, mut result) = (FileRowActions::default(), Ok(()));
-        decode::decode_file(layout, &keys, path, data, &mut |batch| {
+        layout.decode(&keys, path, data, &mut |batch| {
             let hashes = iter_rows(&batch).map(|key| self.hasher.hash_key(key.into_iter()));
             let hashes: Vec<u128> = hashes.collect();
             let first = actions.deleted.len();

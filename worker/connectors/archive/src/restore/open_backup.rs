@@ -2,6 +2,7 @@
 //! and a backup in progress by its job records.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use common::archive::{DataObject, Manifest, StoredObject};
@@ -15,14 +16,18 @@ use connector_base::{Error, Result};
 
 use super::incremental_merge::{self, ChainChangeFile, IncrementalChanges};
 use super::integrity_check::{IntegrityLevel, require_intact};
-use super::schema_at_point::{self, SchemaGaps};
+use super::schema_at_point;
+use super::schema_gaps::SchemaGaps;
+use super::stored_layout::StoredLayout;
 use crate::backup::backup_catalog::{self, ChainLink, backup_folder};
 use crate::backup::schema_cache::{self, CACHED_BACKUPS_MAX};
 use crate::backup::two_phase_commit_records::BackupJobRecords;
 use crate::backup::{change_staging_applier, finalize};
 use crate::incremental::parent_validation::copies_folder;
+use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::{EarlierDefinition, SchemaTimeline};
 
 static COMPLETE_BACKUP_CACHE: Mutex<BTreeMap<String, OpenBackup>> = Mutex::new(BTreeMap::new());
 
@@ -42,55 +47,40 @@ pub struct OpenBackup {
     /// For a point-in-time restore, the number of transactions to read from the last incremental
     /// backup.
     transaction_limit: Option<u64>,
-    /// The copy from which a table continues, if a schema change outdated its rows in the full backup.
-    copies: Arc<BTreeMap<String, Arc<OpenCopy>>>,
+    /// The created and altered tables of each incremental backup.
+    timelines: Arc<Vec<SchemaTimeline>>,
+    /// The copies from which tables continue, by the index of the incremental backup that names them.
+    copies: Arc<BTreeMap<usize, OpenCopy>>,
     pub gaps: Arc<SchemaGaps>,
 }
 
 /// A [`common::archive::TableCopy`] with its manifest.
 struct OpenCopy {
-    /// Index of the incremental backup whose changes follow the copy.
-    first_incremental: usize,
     parent: String,
     name: String,
     manifest: Manifest,
 }
 
-/// Reads the manifest of the latest copy of each table in `schema` that has one.
-async fn open_copies(
-    incrementals: &[ChainLink],
-    schema: &BackupSchema,
-    gaps: &SchemaGaps,
-) -> Result<BTreeMap<String, Arc<OpenCopy>>> {
-    let mut pending =
-        BTreeSet::from_iter(schema.tables.iter().map(|table| table.schema.full_name()));
-    let mut copies = BTreeMap::new();
-    for (first_incremental, link) in incrementals.iter().enumerate().rev() {
-        let (Some(copy), Some(parent)) = (&link.manifest.table_changes.copy, &link.manifest.parent)
-        else {
-            continue;
-        };
-        let is_last = first_incremental + 1 == incrementals.len();
-        let usable = copy
-            .tables
-            .keys()
-            .filter(|table| !is_last || !gaps.copied_later.contains(*table));
-        let tables = Vec::from_iter(usable.filter_map(|table| pending.take(table)));
-        if tables.is_empty() {
-            continue;
-        }
-        let copy = Arc::new(OpenCopy {
-            first_incremental,
-            parent: parent.clone(),
-            name: copy.backup.clone(),
-            manifest: backup_catalog::require_table_copy(
-                &copies_folder(&link.folder, parent).within(&copy.backup),
-            )
-            .await?,
-        });
-        copies.extend(tables.into_iter().map(|table| (table, Arc::clone(&copy))));
-    }
-    Ok(copies)
+/// The places in a chain that hold the rows of one table.
+#[derive(Default)]
+struct TableLineage {
+    /// The table's name in its full backup or copy; `None` if it was created empty within the chain.
+    base_name: Option<String>,
+    /// The key of its copy in [`OpenBackup::copies`].
+    copy: Option<usize>,
+    /// The alterations since its full backup, copy or creation, newest first.
+    alterations: Arc<[EarlierDefinition]>,
+    /// Its change files, newest first.
+    runs: Vec<ChangeFileRun>,
+}
+
+/// Consecutive change files of a table that have one layout.
+struct ChangeFileRun {
+    /// The index of the incremental backup, and the table's name in that manifest.
+    link: usize,
+    name: String,
+    files: Range<usize>,
+    alterations: Arc<[EarlierDefinition]>,
 }
 
 impl OpenBackup {
@@ -128,11 +118,12 @@ impl OpenBackup {
                 manifest: None,
                 incrementals: Arc::default(),
                 transaction_limit: None,
+                timelines: Arc::default(),
                 copies: Arc::default(),
                 gaps: Arc::default(),
             });
         }
-        let backup = OpenBackup::open_chain(archive, BackupRef { backup, part }).await?;
+        let backup = Box::pin(OpenBackup::open_chain(archive, BackupRef { backup, part })).await?;
         let mut known = known();
         if known.len() >= CACHED_BACKUPS_MAX {
             known.clear();
@@ -149,11 +140,19 @@ impl OpenBackup {
                 "the backup chain is empty",
             ));
         };
-        let schema = BackupSchema::read(&last.folder, &last.manifest).await?;
+        let (schema, timeline) = SchemaTimeline::read(&last.folder, &last.manifest).await?;
         let (schema, gaps) = match (named.part, links.as_slice()) {
             (Some(part), [.., parent, _]) => {
-                let before = BackupSchema::read(&parent.folder, &parent.manifest).await?;
-                schema_at_point::within((before, &parent.manifest), schema, part.schema_changes)
+                let (before, earlier) =
+                    SchemaTimeline::read(&parent.folder, &parent.manifest).await?;
+                let is_dated = earlier.is_some() && timeline.is_some();
+                let last = (schema, &last.manifest, &timeline.unwrap_or_default());
+                schema_at_point::within(
+                    (before, &parent.manifest),
+                    last,
+                    part.schema_changes,
+                    is_dated,
+                )
             }
             _ => schema_at_point::at_end(schema, &last.manifest),
         };
@@ -163,31 +162,115 @@ impl OpenBackup {
         }
         .to_string();
         let full = links.remove(0);
-        Ok(OpenBackup {
+        let mut timelines = Vec::new();
+        for link in &links {
+            timelines.push(SchemaTimeline::read_lineage(&link.folder, &link.manifest).await?);
+        }
+        let mut backup = OpenBackup {
             name,
-            copies: Arc::new(open_copies(&links, &schema, &gaps).await?),
+            timelines: Arc::new(timelines),
+            copies: Arc::default(),
             schema: Arc::new(schema),
             gaps: Arc::new(gaps),
             folder: full.folder,
             manifest: Some(Arc::new(full.manifest)),
             incrementals: Arc::new(links),
             transaction_limit: named.part.map(|part| part.transactions),
-        })
+        };
+        backup.copies = Arc::new(backup.open_copies().await?);
+        Ok(backup)
+    }
+
+    /// Reads the manifest of the latest copy of each table that has one.
+    async fn open_copies(&self) -> Result<BTreeMap<usize, OpenCopy>> {
+        let used = BTreeSet::from_iter(
+            self.schema
+                .tables
+                .iter()
+                .filter_map(|table| self.lineage(&table.schema.full_name()).copy),
+        );
+        let mut copies = BTreeMap::new();
+        for no in used {
+            let link = &self.incrementals[no];
+            if let (Some(copy), Some(parent)) =
+                (&link.manifest.table_changes.copy, &link.manifest.parent)
+            {
+                let folder = copies_folder(&link.folder, parent).within(&copy.backup);
+                let manifest = backup_catalog::require_table_copy(&folder).await?;
+                copies.insert(
+                    no,
+                    OpenCopy {
+                        parent: parent.clone(),
+                        name: copy.backup.clone(),
+                        manifest,
+                    },
+                );
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Follows the table `name` back through the chain, across renames.
+    fn lineage(&self, name: &str) -> TableLineage {
+        let mut lineage = TableLineage::default();
+        let final_name = self.gaps.altered_later.get(name);
+        let mut name = final_name.map_or(name, String::as_str).to_owned();
+        for (link, timeline) in self.timelines.iter().enumerate().rev() {
+            let is_last = link + 1 == self.timelines.len();
+            let earlier = timeline.altered.get(&name);
+            let split = earlier.map_or(0, |earlier| earlier.files);
+            let run = |files: Range<usize>, alterations: &Arc<[EarlierDefinition]>| ChangeFileRun {
+                link,
+                name: name.clone(),
+                files,
+                alterations: Arc::clone(alterations),
+            };
+            if !is_last || final_name.is_none() {
+                lineage
+                    .runs
+                    .push(run(split..usize::MAX, &lineage.alterations));
+                if earlier.is_some() {
+                    lineage.alterations =
+                        lineage.alterations.iter().chain(earlier).cloned().collect();
+                }
+            }
+            if let Some(earlier) = earlier {
+                lineage.runs.push(run(0..split, &lineage.alterations));
+                name = earlier.table.full_name();
+            }
+            if timeline.created.contains(&name) {
+                return lineage;
+            }
+            let copy = &self.incrementals[link].manifest.table_changes.copy;
+            if copy
+                .as_ref()
+                .is_some_and(|copy| copy.tables.contains_key(&name))
+                && !(is_last && self.gaps.copied_later.contains(&name))
+            {
+                lineage.copy = Some(link);
+                break;
+            }
+        }
+        lineage.base_name = Some(name);
+        lineage
+    }
+
+    fn copy_of(&self, lineage: &TableLineage) -> Option<&OpenCopy> {
+        self.copies.get(&lineage.copy?)
     }
 
     /// Returns the folder that holds the data files of the table `name`.
     pub fn data_folder(&self, name: &str) -> StoreFolder {
-        match self.copies.get(name) {
+        match self.copy_of(&self.lineage(name)) {
             Some(copy) => copies_folder(&self.folder, &copy.parent).within(&copy.name),
             None => self.folder.clone(),
         }
     }
 
-    /// Returns the index of the first incremental backup whose changes apply to the table `name`.
-    fn first_incremental(&self, name: &str) -> usize {
-        self.copies
-            .get(name)
-            .map_or(0, |copy| copy.first_incremental)
+    /// Returns the layout of the data files of `table`.
+    pub fn data_layout(&self, table: &ArchivedTable) -> Result<StoredLayout> {
+        let alterations = self.lineage(&table.schema.full_name()).alterations;
+        StoredLayout::new(&self.schema, table, &alterations, ParquetLayout::new)
     }
 
     /// Checks the data files of the job's tables, in every backup of the chain.
@@ -200,46 +283,55 @@ impl OpenBackup {
             self.schema.engine,
             self.schema.tables.iter().map(|table| &table.schema),
         );
-        let mut by_copy: BTreeMap<Option<usize>, BTreeSet<String>> = BTreeMap::new();
+        let mut data: BTreeMap<Option<usize>, (StoreFolder, Vec<StoredObject>)> = BTreeMap::new();
+        let mut changes: Vec<Vec<StoredObject>> = vec![Vec::new(); self.incrementals.len()];
         for name in &chosen {
-            let copy = self.copies.get(name).map(|copy| copy.first_incremental);
-            by_copy.entry(copy).or_default().insert(name.clone());
+            let lineage = self.lineage(name);
+            let (_, files) = data
+                .entry(lineage.copy)
+                .or_insert_with(|| (self.data_folder(name), Vec::new()));
+            files.extend(
+                self.base_files(full, &lineage)?
+                    .iter()
+                    .map(|file| file.stored.clone()),
+            );
+            for run in &lineage.runs {
+                changes[run.link]
+                    .extend(self.run_files(run)?.iter().map(|file| file.stored.clone()));
+            }
         }
-        for tables in by_copy.values() {
-            let any = tables.first().map_or("", String::as_str);
-            let manifest = self.copies.get(any).map_or(&**full, |copy| &copy.manifest);
-            require_intact(
-                &self.data_folder(any),
-                self.files_of(manifest, tables)?,
-                level,
-            )
-            .await?;
+        for (folder, files) in data.into_values() {
+            require_intact(&folder, files, level).await?;
         }
-        for (no, link) in self.incrementals.iter().enumerate() {
-            let mut tables = chosen.clone();
-            tables.retain(|name| self.first_incremental(name) <= no);
-            let folder = backup_folder(&self.folder, &link.name);
-            require_intact(&folder, self.files_of(&link.manifest, &tables)?, level).await?;
+        for (link, files) in self.incrementals.iter().zip(changes) {
+            require_intact(&backup_folder(&self.folder, &link.name), files, level).await?;
         }
         Ok(())
     }
 
-    fn files_of(
-        &self,
-        manifest: &Manifest,
-        tables: &BTreeSet<String>,
-    ) -> Result<Vec<StoredObject>> {
-        let listed: BTreeMap<_, _> = manifest
-            .tables
-            .iter()
-            .map(|table| (&table.name, &table.objects))
-            .collect();
-        let mut files = Vec::new();
-        for name in tables {
-            let objects = listed.get(name).ok_or_else(|| self.missing_table(name))?;
-            files.extend(objects.iter().map(|object| object.stored.clone()));
+    fn base_files<'a>(
+        &'a self,
+        full: &'a Manifest,
+        lineage: &TableLineage,
+    ) -> Result<&'a [DataObject]> {
+        match &lineage.base_name {
+            Some(name) => self.files_of(
+                self.copy_of(lineage).map_or(full, |copy| &copy.manifest),
+                name,
+            ),
+            None => Ok(&[]),
         }
-        Ok(files)
+    }
+
+    fn run_files(&self, run: &ChangeFileRun) -> Result<&[DataObject]> {
+        let files = self.files_of(&self.incrementals[run.link].manifest, &run.name)?;
+        let files = files.get(run.files.start..run.files.end.min(files.len()));
+        files.ok_or_else(|| self.missing_table(&run.name))
+    }
+
+    fn files_of<'a>(&self, manifest: &'a Manifest, name: &str) -> Result<&'a [DataObject]> {
+        let table = manifest.tables.iter().find(|table| table.name == name);
+        Ok(&table.ok_or_else(|| self.missing_table(name))?.objects)
     }
 
     fn missing_table(&self, name: &str) -> Error {
@@ -272,7 +364,9 @@ impl OpenBackup {
         let mut by_time: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for table in self.schema.deferred_tables() {
             let name = table.schema.full_name();
-            let copy = self.copies.get(&name).map_or(full, |copy| &copy.manifest);
+            let copy = self
+                .copy_of(&self.lineage(&name))
+                .map_or(full, |copy| &copy.manifest);
             by_time
                 .entry(copy.began.to_string())
                 .or_default()
@@ -289,29 +383,28 @@ impl OpenBackup {
     }
 
     /// Returns the changes to `table` since its full backup or copy, or `None` if there are none.
-    pub fn changes_since_full(&self, table: &ArchivedTable) -> Option<IncrementalChanges> {
+    pub fn changes_since_full(&self, table: &ArchivedTable) -> Result<Option<IncrementalChanges>> {
         let name = table.schema.full_name();
         let mut files = Vec::new();
-        let links = self.incrementals.iter().enumerate();
-        for (no, link) in links.skip(self.first_incremental(&name)) {
-            let tables = { link.manifest.tables.iter() }.filter(|table| table.name == name);
-            files.extend(tables.flat_map(|table| &table.objects).map(|object| {
-                ChainChangeFile {
-                    folder: backup_folder(&self.folder, &link.name),
+        for run in self.lineage(&name).runs.iter().rev() {
+            for object in self.run_files(run)? {
+                let file = ChainChangeFile {
+                    folder: backup_folder(&self.folder, &self.incrementals[run.link].name),
                     object: object.clone(),
                     transaction_limit: self
                         .transaction_limit
-                        .filter(|_| no + 1 == self.incrementals.len()),
-                }
-            }));
+                        .filter(|_| run.link + 1 == self.incrementals.len()),
+                };
+                files.push((file, Arc::clone(&run.alterations)));
+            }
         }
-        (!files.is_empty()).then(|| IncrementalChanges {
+        Ok((!files.is_empty()).then(|| IncrementalChanges {
             cache_key: format!("{}/{}/{name}", self.folder.url(), self.name),
             schema: Arc::clone(&self.schema),
             table: table.clone(),
             slices: (0..incremental_merge::slice_count(&files)).collect(),
             files,
-        })
+        }))
     }
 
     /// Returns the data files of `table`. For a backup in progress, `part` restricts the result to
@@ -322,16 +415,8 @@ impl OpenBackup {
         part: Option<PartitionRun>,
     ) -> Result<Vec<DataObject>> {
         if let Some(manifest) = &self.manifest {
-            let name = table.schema.full_name();
-            let manifest = self
-                .copies
-                .get(&name)
-                .map_or(&**manifest, |copy| &copy.manifest);
-            let found = manifest.tables.iter().find(|found| found.name == name);
-            return Ok(found
-                .ok_or_else(|| self.missing_table(&name))?
-                .objects
-                .clone());
+            let lineage = self.lineage(&table.schema.full_name());
+            return Ok(self.base_files(manifest, &lineage)?.to_vec());
         }
         let records = BackupJobRecords(self.folder.clone());
         let is_this = |other: &ArchivedTable| other.folder == table.folder;

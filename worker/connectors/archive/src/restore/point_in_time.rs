@@ -70,6 +70,24 @@ impl RestorePoint {
         }
     }
 
+    /// Returns how many `changes` precede this point, which lies between the two transactions.
+    fn count_passed(
+        self,
+        changes: &[SchemaChange],
+        last: Option<&ArchivedCommit>,
+        next: Option<&ArchivedCommit>,
+    ) -> usize {
+        let is_passed = |change: &SchemaChange| {
+            let precedes = |commit: &ArchivedCommit| change.position.order < commit.order;
+            last.is_some_and(precedes)
+                || (next.is_none_or(precedes) && !self.is_before_change(change))
+        };
+        changes
+            .iter()
+            .rposition(is_passed)
+            .map_or(0, |last| last + 1)
+    }
+
     fn is_before_change(self, change: &SchemaChange) -> bool {
         match self {
             RestorePoint::Time(time) => time < change.at,
@@ -216,7 +234,7 @@ async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Opt
         return Ok(None);
     }
     let mut at = full.manifest.until();
-    for link in &links[1..] {
+    for (no, link) in links.iter().enumerate().skip(1) {
         let (until, to) = (link.manifest.until(), link.manifest.to.as_ref());
         if matches!(point, RestorePoint::Position(order) if to.is_some_and(|to| to.order == order))
         {
@@ -232,21 +250,18 @@ async fn find_stop_point(links: &[ChainLink], point: RestorePoint) -> Result<Opt
             .iter()
             .fold(at, |at, commit| at.max(commit.committed_at));
         let stops = !excluded.is_empty() || point.is_covered_by(until, to);
-        if !stops && link.manifest.table_changes.is_empty() {
+        // A schema change can follow the time that its backup covers.
+        let next = links.get(no + 1).map(|next| &next.manifest);
+        if !stops
+            && link.manifest.table_changes.is_empty()
+            && next.is_some_and(|next| point.is_after(next.until(), next.to.as_ref()))
+        {
             continue;
         }
         let changes = BackupSchema::read(&link.folder, &link.manifest)
             .await?
             .changes;
-        let is_passed = |change: &SchemaChange| {
-            let precedes = |commit: &ArchivedCommit| change.position.order < commit.order;
-            included.last().is_some_and(precedes)
-                || (excluded.first().is_none_or(precedes) && !point.is_before_change(change))
-        };
-        let schema_changes = changes
-            .iter()
-            .rposition(is_passed)
-            .map_or(0, |last| last + 1);
+        let schema_changes = point.count_passed(&changes, included.last(), excluded.first());
         if stops || schema_changes < changes.len() {
             let at = match point {
                 RestorePoint::Time(time) => time.to_string(),

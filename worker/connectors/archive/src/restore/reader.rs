@@ -14,15 +14,15 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::decoded_batch_channel::{DecodedBatchSink, run_blocking};
 use super::incremental_merge::{ChainMerger, IncrementalChanges};
+use super::stored_layout::StoredLayout;
 use crate::parquet_file::decode::{self, ParquetProjection};
-use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::object_operations::StoreFolder;
 
 /// The backup files to read for one table, with their layout and the requested columns.
 pub struct TableFileSet {
     /// The folder that holds `objects`.
     pub folder: StoreFolder,
-    pub layout: Arc<ParquetLayout>,
+    pub layout: Arc<StoredLayout>,
     pub projection: Arc<ParquetProjection>,
     pub objects: Vec<DataObject>,
     /// Changes from incremental backups to merge into the rows.
@@ -117,9 +117,7 @@ async fn read_files(
                     Some(merger) => {
                         merger.merge_file((&layout, &projection), &path, data, &mut sink)
                     }
-                    None => decode::decode_file(&layout, &projection, &path, data, &mut |batch| {
-                        sink.send(batch)
-                    }),
+                    None => layout.decode(&projection, &path, data, &mut |batch| sink.send(batch)),
                 };
                 Ok((rows?, merger, sink))
             })
@@ -141,7 +139,11 @@ async fn read_files(
         };
         sink = run_blocking(move || {
             for no in changes.slices {
-                merger.send_inserted_rows(no, (&table.layout, &table.projection), &mut sink)?;
+                merger.send_inserted_rows(
+                    no,
+                    (&table.layout.restored, &table.projection),
+                    &mut sink,
+                )?;
                 if !sink.is_open() {
                     return Ok(sink);
                 }

@@ -1,91 +1,19 @@
 //! Determines the tables and schema objects of a restore from an incremental backup.
 //!
-//! Definitions are known only as of the end of each backup. A point between two backups gets those of
-//! the earlier one, adjusted by the schema changes up to that point and so that the rows fit.
+//! Definitions are known only as of the end of each backup. Between two backups, a table has the earlier
+//! definition before its first schema change, the later one after its last, and an unknown one otherwise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::archive::{Manifest, SchemaChange, SchemaChangeEffect};
-use common::base::error_code::{Code, Failure};
-use common::plan::naming::shell_word;
-use common::schema::{ObjectStage, SchemaObject, TableSchema};
-use common::spec::job::{JobSpec, exact_pattern};
-use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{Error, Result};
+use common::archive::{ArchiveTimestamp, Manifest, SchemaChange, SchemaChangeEffect};
+use common::base::id::Millis;
+use common::schema::difference::{TableChange, TableDifference};
+use common::schema::{Engine, ForeignKey, TableSchema};
 
-use crate::store::schema_file::BackupSchema;
-
-/// The schema changes that limit a restore.
-#[derive(Debug, Default)]
-pub struct SchemaGaps {
-    /// The source names of tables whose rows at the recovery point are not in the archive.
-    outdated: BTreeSet<String>,
-    /// Changes that the restore omits although they may precede the recovery point.
-    uncertain: Vec<SchemaChange>,
-    /// The tables and other objects whose definitions changed at an unknown time between the two backups.
-    redefined: Vec<String>,
-    /// The tables that the change log does not cover, and whose copy in the last backup follows the
-    /// recovery point. They are restored from the copy before it.
-    pub(super) copied_later: BTreeSet<String>,
-}
-
-impl SchemaGaps {
-    /// Fails if the job selects an outdated table. Otherwise, returns notes for the user.
-    pub fn check(
-        &self,
-        schema: &BackupSchema,
-        spec: &JobSpec,
-        backup: &str,
-    ) -> Result<Vec<String>> {
-        let chosen = spec.choose(
-            schema.engine,
-            schema.tables.iter().map(|table| &table.schema),
-        );
-        let archived = schema
-            .tables
-            .iter()
-            .map(|table| (table.source().full_name(), table.schema.full_name()));
-        let archived = BTreeMap::from_iter(archived);
-        let selected = |table: &String| match archived.get(table) {
-            Some(name) => chosen.get(name).cloned(),
-            None => (!spec.select(&[table]).0.is_empty()).then(|| table.clone()),
-        };
-        let outdated = Vec::from_iter(self.outdated.iter().filter_map(selected));
-        if !outdated.is_empty() {
-            let what = format!(
-                "{backup} lacks the rows of these tables, which were altered or created before that \
-                 point and not copied again until later: {}; nothing was restored",
-                format_name_list(&outdated)
-            );
-            let excluded = outdated
-                .iter()
-                .map(|name| format!("-x {}", shell_word(&exact_pattern(name))));
-            let failure = Failure::new(Code::NoSuchBackup, what)
-                .fix("choose a time before the schema change or after the new copy; `sterna backup log` lists both")
-                .fix(format!("to restore the other tables, add {}", Vec::from_iter(excluded).join(" ")));
-            return Err(Error::refused(failure));
-        }
-        let notes = self.uncertain.iter().filter_map(|change| {
-            let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
-            (!tables.is_empty()).then(|| {
-                format!(
-                    "{} is restored without this schema change, whose time is not in the change log \
-                     and may precede the recovery point: {}",
-                    format_name_list(&tables),
-                    change.statement
-                )
-            })
-        });
-        let redefined = (!self.redefined.is_empty()).then(|| {
-            format!(
-                "these definitions changed between the backups before and after the recovery point, and \
-                 may be restored in the other version: {}",
-                format_name_list(&self.redefined)
-            )
-        });
-        Ok(notes.chain(redefined).collect())
-    }
-}
+use super::objects_at_point::ObjectEvidence;
+use super::schema_gaps::{RestorableTimes, SchemaGaps};
+use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::SchemaTimeline;
 
 /// Returns the schema at the end of a backup.
 pub fn at_end(mut schema: BackupSchema, manifest: &Manifest) -> (BackupSchema, SchemaGaps) {
@@ -94,79 +22,240 @@ pub fn at_end(mut schema: BackupSchema, manifest: &Manifest) -> (BackupSchema, S
         .tables
         .retain(|table| !changes.dropped.contains(&table.source().full_name()));
     let gaps = SchemaGaps {
-        outdated: changes.outdated.clone(),
+        outdated: changes
+            .outdated
+            .iter()
+            .map(|name| (name.clone(), RestorableTimes::default()))
+            .collect(),
         ..SchemaGaps::default()
     };
     (schema, gaps)
 }
 
-/// Returns the schema after the first `passed` schema changes of an incremental backup.
+/// A recovery point within an incremental backup.
+struct RecoveryPoint<'a> {
+    engine: Engine,
+    /// The backup's schema changes before the point, and after it.
+    passed: &'a [SchemaChange],
+    pending: &'a [SchemaChange],
+    timeline: &'a SchemaTimeline,
+    manifest: &'a Manifest,
+    parent_until: ArchiveTimestamp,
+    parent_tables: BTreeMap<String, &'a TableSchema>,
+    copied: BTreeSet<String>,
+    /// The source names that the backup's tables lose through a drop or a rename.
+    vacated: BTreeSet<String>,
+    is_dated: bool,
+}
+
+/// Returns the schema after the first `passed` schema changes of an incremental backup. `is_dated` is
+/// false if an older Sterna version wrote either backup; an unknown definition is then only noted.
 pub fn within(
     (parent, parent_manifest): (BackupSchema, &Manifest),
-    mut schema: BackupSchema,
+    (mut schema, manifest, timeline): (BackupSchema, &Manifest, &SchemaTimeline),
     passed: usize,
+    is_dated: bool,
 ) -> (BackupSchema, SchemaGaps) {
     let changes = std::mem::take(&mut schema.changes);
-    let (earlier, later) = changes.split_at(passed.min(changes.len()));
-    let copied = tables_with(&changes, SchemaChangeEffect::Copied);
-    let dropped = tables_with(earlier, SchemaChangeEffect::Dropped);
-    let mut pending = &copied - &tables_with(earlier, SchemaChangeEffect::Copied);
-    let copied_later = revert_deferred((&parent, parent_manifest), &mut schema, &mut pending);
-    let outdated = outdated_after(&parent_manifest.table_changes.outdated | &pending, earlier);
-    schema
-        .tables
-        .retain(|table| !dropped.contains(&table.source().full_name()));
-
-    let redefined = [earlier, later].map(|changes| tables_with(changes, SchemaChangeEffect::None));
-    let before = BTreeMap::from_iter(
-        parent
+    let (passed, pending) = changes.split_at(passed.min(changes.len()));
+    let renamed = timeline
+        .altered
+        .values()
+        .map(|earlier| earlier.table.full_name());
+    let renamed = renamed.filter(|name| !timeline.altered.contains_key(name));
+    let point = RecoveryPoint {
+        engine: schema.engine,
+        passed,
+        pending,
+        timeline,
+        manifest,
+        parent_until: parent_manifest.until(),
+        parent_tables: parent
             .tables
             .iter()
-            .map(|table| (table.schema.full_name(), &table.schema)),
-    );
-    let mut has_later_definitions = false;
-    let mut gaps = SchemaGaps {
-        outdated,
-        copied_later,
-        uncertain: later
-            .iter()
-            .filter(|change| !change.is_exact)
-            .cloned()
+            .map(|table| (table.schema.full_name(), &table.schema))
             .collect(),
-        redefined: changed_objects(&parent.objects, &schema.objects),
+        copied: tables_with(&changes, SchemaChangeEffect::Copied),
+        vacated: renamed
+            .chain(manifest.table_changes.dropped.clone())
+            .collect(),
+        is_dated,
     };
-    for table in &mut schema.tables {
-        let name = table.source().full_name();
-        let before = before
-            .get(&table.schema.full_name())
-            .filter(|_| !copied.contains(&name));
-        let before = before.filter(|before| {
-            match redefined.each_ref().map(|tables| tables.contains(&name)) {
-                [false, true] => true,
-                [true, false] => false,
-                _ => {
-                    gaps.redefined.extend(
-                        (!has_same_definition(before, &table.schema))
-                            .then(|| format!("table {name}")),
-                    );
-                    !drops_constraint(before, &table.schema)
-                }
+    let mut uncopied = tables_with(pending, SchemaChangeEffect::Copied);
+    let copied_later = revert_deferred((&parent, parent_manifest), &mut schema, &mut uncopied);
+    let mut gaps = point.find_gaps(&parent_manifest.table_changes.outdated | &uncopied);
+    gaps.copied_later = copied_later;
+    let [passed_names, pending_names] = [passed, pending].map(|changes| {
+        BTreeSet::from_iter(changes.iter().flat_map(|change| change.tables.clone()))
+    });
+    let mut evidence = ObjectEvidence {
+        passed: passed_names,
+        pending: pending_names,
+        reshaped: BTreeSet::new(),
+        has_later_tables: false,
+    };
+    let dropped = tables_with(passed, SchemaChangeEffect::Dropped);
+    schema.tables.retain_mut(|table| {
+        !dropped.contains(&table.source().full_name())
+            && point.select_version(table, &mut gaps, &mut evidence)
+    });
+    let (objects, undated) = evidence.select(&parent.objects, &schema.objects);
+    schema.objects = objects;
+    gaps.redefined.extend(undated);
+    // Privileges name tables and columns.
+    if evidence.reshaped.is_empty() || schema.accounts.is_none() {
+        schema.accounts = parent.accounts.clone().or(schema.accounts);
+    }
+    (schema, gaps)
+}
+
+impl RecoveryPoint<'_> {
+    /// Returns the gaps that do not depend on definitions, given the tables `outdated` at the start.
+    fn find_gaps(&self, outdated: BTreeSet<String>) -> SchemaGaps {
+        let mut gaps = SchemaGaps::default();
+        for name in outdated_after(outdated, self.passed) {
+            let times = self.restorable_times(&BTreeSet::from([name.clone()]));
+            let copy = self.manifest.table_changes.copy.as_ref();
+            let times = match copy.filter(|_| self.copied.contains(&name) && times.after.is_some())
+            {
+                Some(copy) => RestorableTimes {
+                    before: None,
+                    after: Some(copy.until),
+                },
+                None if self.manifest.table_changes.outdated.contains(&name) => times,
+                None => RestorableTimes::default(),
+            };
+            gaps.outdated.insert(name, times);
+        }
+        gaps.uncertain.extend(
+            self.pending
+                .iter()
+                .filter(|change| !change.is_exact)
+                .cloned(),
+        );
+        for name in tables_with(&gaps.uncertain, SchemaChangeEffect::Outdated) {
+            if self.is_dated {
+                let times = self.restorable_times(&BTreeSet::from([name.clone()]));
+                gaps.undetermined.insert(name, times);
             }
-        });
-        match before {
-            Some(before) => {
-                let auto_increment = before.auto_increment.max(table.schema.auto_increment);
-                table.schema = TableSchema {
-                    auto_increment,
-                    ..TableSchema::clone(before)
-                };
-            }
-            None => has_later_definitions = true,
+        }
+        gaps
+    }
+
+    /// Returns the passed and the pending changes of the definitions of these tables.
+    fn changes_of(&self, names: &BTreeSet<String>) -> [Vec<&SchemaChange>; 2] {
+        [self.passed, self.pending].map(|changes| {
+            Vec::from_iter(changes.iter().filter(|change| {
+                change.effect != SchemaChangeEffect::Copied && !change.tables.is_disjoint(names)
+            }))
+        })
+    }
+
+    fn restorable_times(&self, names: &BTreeSet<String>) -> RestorableTimes {
+        let changes = self.changes_of(names).concat();
+        let first = changes
+            .first()
+            .filter(|_| changes.iter().all(|change| change.is_exact));
+        let shifted = |time: ArchiveTimestamp, ms: i64| {
+            ArchiveTimestamp(Millis(time.0.0.saturating_add_signed(ms)))
+        };
+        let needs_copy = changes
+            .iter()
+            .any(|change| change.effect == SchemaChangeEffect::Outdated);
+        let after = changes
+            .last()
+            .map_or(shifted(self.manifest.until(), 1_000), |last| last.at);
+        RestorableTimes {
+            before: Some(first.map_or(self.parent_until, |first| shifted(first.at, -1))),
+            after: (!needs_copy).then_some(after),
         }
     }
-    schema.objects = merge_objects(parent.objects, schema.objects, has_later_definitions);
-    schema.accounts = parent.accounts.or(schema.accounts);
-    (schema, gaps)
+
+    /// Gives `table` its definition at the point. Returns false if it does not exist yet.
+    fn select_version(
+        &self,
+        table: &mut ArchivedTable,
+        gaps: &mut SchemaGaps,
+        evidence: &mut ObjectEvidence,
+    ) -> bool {
+        let name = table.source().full_name();
+        let earlier = self
+            .timeline
+            .altered
+            .get(&name)
+            .map(|earlier| &earlier.table);
+        let mut own_names = BTreeSet::from([name.clone()]);
+        own_names.extend(earlier.map(TableSchema::full_name));
+        // A copy lacks the foreign keys to other tables.
+        let is_copied = !self.copied.is_disjoint(&own_names);
+        let in_parent = self.parent_tables.get(&table.schema.full_name()).copied();
+        let before = earlier.or(in_parent.filter(|_| !is_copied));
+        let mut names = own_names.clone();
+        if let Some(before) = before {
+            names.extend(self.changed_parents(before, &table.schema));
+        }
+        let [passed, pending] = self.changes_of(&names);
+        let changes = before
+            .map(|before| TableDifference::by_name(self.engine, before, &table.schema).changes)
+            .unwrap_or_default();
+        let is_reshaped = earlier.is_some() || self.timeline.created.contains(&name);
+        let loosens = || {
+            before.is_none_or(|before| {
+                changes
+                    .iter()
+                    .any(|change| drops_constraint(before, change))
+            })
+        };
+        let (is_later, is_known) = match (passed.is_empty(), pending.is_empty()) {
+            (true, true) => (is_reshaped || loosens(), changes.is_empty()),
+            (false, true) => (true, true),
+            (false, false) => (is_reshaped || loosens(), false),
+            // A drop leaves nothing to date it by, and the dropped table must remain restorable.
+            (true, false) => (
+                false,
+                pending.iter().all(|change| {
+                    change.effect == SchemaChangeEffect::Dropped || (change.is_exact && !is_copied)
+                }),
+            ),
+        };
+        if is_later {
+            evidence.has_later_tables = true;
+            evidence
+                .reshaped
+                .extend(own_names.into_iter().filter(|_| is_reshaped));
+        } else if let Some(before) = before {
+            gaps.altered_later
+                .extend(earlier.map(|earlier| (earlier.full_name(), name)));
+            let auto_increment = before.auto_increment.max(table.schema.auto_increment);
+            table.schema = TableSchema {
+                auto_increment,
+                ..before.clone()
+            };
+        }
+        if !is_known {
+            let name = table.source().full_name();
+            gaps.redefined.push(format!("table {name}"));
+            gaps.undetermined
+                .extend(self.is_dated.then(|| (name, self.restorable_times(&names))));
+        }
+        is_later || before.is_some() || !is_reshaped
+    }
+
+    /// Returns the tables whose own schema changes have rewritten or dropped a foreign key of `before`.
+    fn changed_parents(&self, before: &TableSchema, after: &TableSchema) -> Vec<String> {
+        let parent = |key: &ForeignKey| {
+            let name = match &key.references_schema {
+                Some(schema) => format!("{schema}.{}", key.references_table),
+                None => key.references_table.clone(),
+            };
+            let mut keys = after.foreign_keys.iter();
+            let has_other_columns = keys.any(|new| {
+                new.name == key.name && new.references_columns != key.references_columns
+            });
+            (has_other_columns || self.vacated.contains(&name)).then_some(name)
+        };
+        before.foreign_keys.iter().filter_map(parent).collect()
+    }
 }
 
 /// Removes from `pending` the tables that are copied only because the change log does not cover them,
@@ -204,77 +293,21 @@ fn outdated_after(outdated: BTreeSet<String>, changes: &[SchemaChange]) -> BTree
     outdated
 }
 
-fn has_same_definition(before: &TableSchema, after: &TableSchema) -> bool {
-    (
-        &before.columns,
-        &before.indexes,
-        &before.foreign_keys,
-        &before.checks,
-    ) == (
-        &after.columns,
-        &after.indexes,
-        &after.foreign_keys,
-        &after.checks,
-    )
-}
-
-/// Returns the titles of the objects that were created, altered or dropped, except sequence values.
-fn changed_objects(before: &[SchemaObject], after: &[SchemaObject]) -> Vec<String> {
-    let [before, after] = [before, after].map(|objects| {
-        let defined = objects.iter().filter(|object| !object.is_state());
-        BTreeSet::from_iter(defined.map(|object| (object.title(), &object.statements)))
-    });
-    let titles = before
-        .symmetric_difference(&after)
-        .map(|(title, _)| title.clone());
-    BTreeSet::from_iter(titles).into_iter().collect()
-}
-
 fn tables_with(changes: &[SchemaChange], effect: SchemaChangeEffect) -> BTreeSet<String> {
     let changes = changes.iter().filter(|change| change.effect == effect);
     changes.flat_map(|change| change.tables.clone()).collect()
 }
 
-/// Returns whether rows that `after` accepts may violate a constraint of `before`.
-fn drops_constraint(before: &TableSchema, after: &TableSchema) -> bool {
-    let mut columns = before.columns.iter().zip(&after.columns);
-    before
-        .indexes
-        .iter()
-        .any(|index| index.unique && !after.indexes.contains(index))
-        || before
-            .foreign_keys
+/// Returns whether rows that are written after `change` may violate a constraint of `before`.
+fn drops_constraint(before: &TableSchema, change: &TableChange) -> bool {
+    match change {
+        TableChange::DropIndex(name) => before
+            .indexes
             .iter()
-            .any(|key| !after.foreign_keys.contains(key))
-        || before
-            .checks
-            .iter()
-            .any(|check| !after.checks.contains(check))
-        || columns.any(|(before, after)| after.nullable && !before.nullable)
-}
-
-/// Returns the `earlier` objects, with the `later` versions of types, which may have gained enum values,
-/// and with both values of each sequence. `adds_dependencies` adds the later objects that tables can need.
-fn merge_objects(
-    earlier: Vec<SchemaObject>,
-    later: Vec<SchemaObject>,
-    adds_dependencies: bool,
-) -> Vec<SchemaObject> {
-    let mut objects = earlier;
-    let positions = objects
-        .iter()
-        .enumerate()
-        .map(|(at, object)| (object.title(), at));
-    let positions = BTreeMap::from_iter(positions);
-    for object in later {
-        match positions.get(&object.title()) {
-            Some(at) if object.is_value() => objects[*at].statements.extend(object.statements),
-            Some(at) if object.kind == "type" => objects[*at] = object,
-            None if adds_dependencies && object.stage == ObjectStage::BeforeTables => {
-                objects.push(object)
-            }
-            _ => {}
-        }
+            .any(|index| index.unique && index.name == *name),
+        TableChange::DropForeignKey(_)
+        | TableChange::DropCheck(_)
+        | TableChange::DropNotNull(_) => true,
+        _ => false,
     }
-    objects
 }

@@ -16,6 +16,7 @@ use crate::backup::change_compaction::iter_rows;
 use crate::parquet_file::decode::{self, ParquetProjection};
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::SchemaTimeline;
 
 /// Commit time and change log position of a source transaction.
 pub struct ArchivedCommit {
@@ -72,19 +73,27 @@ pub async fn read_table_effects(
     let Some(stored) = stored.filter(|stored| stored.rows > 0) else {
         return Ok(effects);
     };
-    let layout = Arc::new(ParquetLayout::for_changes(
-        &table.schema,
-        table.form,
-        schema.engine,
-        &schema.objects,
-    )?);
+    let earlier = SchemaTimeline::read_lineage(&link.folder, &link.manifest)
+        .await?
+        .altered
+        .remove(&name);
     let parse = |row: &[&str]| {
         Some((
             row.first()?.parse::<usize>().ok()?,
             row.get(1)?.chars().next()?,
         ))
     };
-    for object in &stored.objects {
+    for (no, object) in stored.objects.iter().enumerate() {
+        let definition = earlier
+            .as_ref()
+            .filter(|it| no < it.files)
+            .map_or(&table.schema, |it| &it.table);
+        let layout = Arc::new(ParquetLayout::for_changes(
+            definition,
+            table.form,
+            schema.engine,
+            &schema.objects,
+        )?);
         for (transaction, operation) in
             read_leading_columns(link, object, &layout, 2, parse).await?
         {

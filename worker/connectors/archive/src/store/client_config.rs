@@ -36,7 +36,7 @@ pub struct ArchiveUrlOptions {
 }
 
 impl ArchiveUrlOptions {
-    const NAMES: &str = "endpoint, region, profile, path-style, age";
+    const NAMES: &str = "endpoint, region, profile, path-style, age, definitions=nearest";
 
     pub fn from_url(url: &Url) -> Result<ArchiveUrlOptions> {
         let mut options = ArchiveUrlOptions::default();
@@ -55,6 +55,8 @@ impl ArchiveUrlOptions {
                     options.path_style = Some(parsed?);
                 }
                 "age" => options.age = Some(parse_secret_ref(value)),
+                // The connector reads this option, which does not concern the store.
+                "definitions" if value == "nearest" => {}
                 other => {
                     let names = ArchiveUrlOptions::NAMES;
                     return Err(invalid_url(format!(

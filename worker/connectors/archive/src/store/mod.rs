@@ -8,3 +8,4 @@ mod encryption;
 pub mod object_operations;
 mod s3;
 pub mod schema_file;
+pub mod schema_timeline;

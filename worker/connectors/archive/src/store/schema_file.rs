@@ -59,6 +59,17 @@ pub struct ArchivedTable {
 }
 
 impl ArchivedTable {
+    pub(crate) fn from_plan(table: &TablePlan) -> ArchivedTable {
+        ArchivedTable {
+            folder: table_folder_name(&table.target.full_name()),
+            form: table.form,
+            schema: table.target.clone(),
+            source: (table.form != CellForm::Native
+                || table.source.place() != table.target.place())
+            .then(|| Box::new(source_definition(table))),
+        }
+    }
+
     /// Returns the table's definition on the source.
     pub fn source(&self) -> &TableSchema {
         self.source.as_deref().unwrap_or(&self.schema)
@@ -79,19 +90,11 @@ impl BackupSchema {
     }
 
     pub fn from_work(engine: Engine, version: String, work: &DdlRequest) -> BackupSchema {
-        let archived = |table: &TablePlan| ArchivedTable {
-            folder: table_folder_name(&table.target.full_name()),
-            form: table.form,
-            schema: table.target.clone(),
-            source: (table.form != CellForm::Native
-                || table.source.place() != table.target.place())
-            .then(|| Box::new(source_definition(table))),
-        };
         BackupSchema {
             engine,
             version,
             default_schema: naming::default_schema(&work.spec.source),
-            tables: work.tables.iter().map(archived).collect(),
+            tables: work.tables.iter().map(ArchivedTable::from_plan).collect(),
             objects: archived_objects(work),
             accounts: None,
             changes: Vec::new(),

@@ -1,0 +1,141 @@
+//! Refuses a restore whose tables the archive does not hold as of the recovery point.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::archive::{ArchiveTimestamp, SchemaChange};
+use common::base::error_code::{Code, Failure};
+use common::plan::naming::shell_word;
+use common::spec::job::{JobSpec, exact_pattern};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Error, Result};
+
+use crate::store::schema_file::BackupSchema;
+
+/// The option of an archive URL that accepts table definitions of another moment.
+const NEAREST_OPTION: &str = "definitions=nearest";
+
+/// The nearest times around the recovery point to which a table can be restored, as far as known.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RestorableTimes {
+    pub before: Option<ArchiveTimestamp>,
+    pub after: Option<ArchiveTimestamp>,
+}
+
+/// The schema changes that limit a restore.
+#[derive(Debug, Default)]
+pub struct SchemaGaps {
+    /// The source names of tables whose rows at the recovery point are not in the archive.
+    pub(super) outdated: BTreeMap<String, RestorableTimes>,
+    /// The source names of tables whose definition or existence at the recovery point is unknown.
+    pub(super) undetermined: BTreeMap<String, RestorableTimes>,
+    /// Changes that the restore omits although they may precede the recovery point.
+    pub(super) uncertain: Vec<SchemaChange>,
+    /// The tables and other objects whose definitions changed at an unknown time between the two backups.
+    pub(super) redefined: Vec<String>,
+    /// The tables that the change log does not cover, and whose copy in the last backup follows the
+    /// recovery point. They are restored from the copy before it.
+    pub(super) copied_later: BTreeSet<String>,
+    /// The tables that the last backup alters after the recovery point, with their names at its end.
+    pub(super) altered_later: BTreeMap<String, String>,
+}
+
+impl SchemaGaps {
+    /// Fails if the job selects an outdated or undetermined table. Otherwise, returns notes for the user.
+    pub fn check(
+        &self,
+        schema: &BackupSchema,
+        spec: &JobSpec,
+        backup: &str,
+    ) -> Result<Vec<String>> {
+        let chosen = spec.choose(
+            schema.engine,
+            schema.tables.iter().map(|table| &table.schema),
+        );
+        let archived = schema
+            .tables
+            .iter()
+            .map(|table| (table.source().full_name(), table.schema.full_name()));
+        let archived = BTreeMap::from_iter(archived);
+        let selected = |table: &String| match archived.get(table) {
+            Some(name) => chosen.get(name).cloned(),
+            None => (!spec.select(&[table]).0.is_empty()).then(|| table.clone()),
+        };
+        let [outdated, undetermined] = [&self.outdated, &self.undetermined].map(|tables| {
+            BTreeMap::from_iter(
+                tables
+                    .iter()
+                    .filter_map(|(table, times)| Some((selected(table)?, *times))),
+            )
+        });
+        if !outdated.is_empty() {
+            let what = format!(
+                "{backup} lacks the rows of these tables, which were altered or created before that \
+                 point and not copied again until later"
+            );
+            return Err(Error::refused(refusal(&what, &outdated)));
+        }
+        let mut options = [&spec.source.url, &spec.target.url]
+            .into_iter()
+            .flat_map(|url| url.split(['?', '&', '#']));
+        if !undetermined.is_empty() && !options.any(|option| option == NEAREST_OPTION) {
+            let what = format!(
+                "{backup} lacks the definitions of these tables, which changed both before and after \
+                 that point, or at a time that the change log does not show"
+            );
+            let fix = format!(
+                "to accept the definitions of the previous or the next backup, add the option \
+                 ?{NEAREST_OPTION} to the archive URL"
+            );
+            return Err(Error::refused(refusal(&what, &undetermined).fix(fix)));
+        }
+        let notes = self.uncertain.iter().filter_map(|change| {
+            let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
+            (!tables.is_empty()).then(|| {
+                format!(
+                    "{} is restored without this schema change, whose time is not in the change log \
+                     and may precede the recovery point: {}",
+                    format_name_list(&tables),
+                    change.statement
+                )
+            })
+        });
+        Ok(notes.chain(self.describe_redefined()).collect())
+    }
+
+    fn describe_redefined(&self) -> Option<String> {
+        (!self.redefined.is_empty()).then(|| {
+            format!(
+                "these definitions changed between the backups before and after the recovery point, and \
+                 may be restored in the other version: {}",
+                format_name_list(&self.redefined)
+            )
+        })
+    }
+}
+
+fn refusal(what: &str, tables: &BTreeMap<String, RestorableTimes>) -> Failure {
+    let names = Vec::from_iter(tables.keys().cloned());
+    let before = match tables.values().map(|times| times.before).min().flatten() {
+        Some(time) => format!("up to {time}"),
+        None => "before the schema change".to_owned(),
+    };
+    let after: Option<Vec<_>> = tables.values().map(|times| times.after).collect();
+    let after = match after.into_iter().flatten().max() {
+        Some(time) => format!("from {time}"),
+        None => "after the new copy".to_owned(),
+    };
+    let excluded = Vec::from_iter(
+        names
+            .iter()
+            .map(|name| format!("-x {}", shell_word(&exact_pattern(name)))),
+    );
+    let what = format!("{what}: {}; nothing was restored", format_name_list(&names));
+    Failure::new(Code::NoSuchBackup, what)
+        .fix(format!(
+            "choose a time {before} or {after}; `sterna backup log` lists the changes and copies"
+        ))
+        .fix(format!(
+            "to restore the other tables, add {}",
+            excluded.join(" ")
+        ))
+}

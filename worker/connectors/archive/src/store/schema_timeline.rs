@@ -1,0 +1,117 @@
+//! The `timeline` key of a backup's schema file: how its tables descend from those of the parent
+//! backup, and their identities on the source.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::archive::{IN_PLACE_FORMAT, Manifest, excerpt};
+use common::base::error_code::Code;
+use common::schema::TableSchema;
+use common::schema::difference::ColumnOrigins;
+use common::schema::history::TableHistory;
+use connector_base::{Error, Result};
+use serde::{Deserialize, Serialize};
+
+use super::object_operations::StoreFolder;
+use super::schema_file::BackupSchema;
+
+/// The reserved lane in which a CDC task commits the timeline of its backup.
+pub const TIMELINE_LANE: u32 = 0xfff0;
+
+/// Tables are listed by their source names at the end of the backup. Created and altered tables have
+/// the same names in the backup.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct SchemaTimeline {
+    /// The histories with which the next incremental backup reads the change log.
+    pub histories: BTreeMap<String, TableHistory>,
+    /// The new tables whose rows are all in this backup's change files.
+    pub created: BTreeSet<String>,
+    /// The altered tables whose earlier rows remain valid.
+    pub altered: BTreeMap<String, EarlierDefinition>,
+}
+
+/// The definition of a table at the start of the backup that altered it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct EarlierDefinition {
+    pub table: TableSchema,
+    /// The origins of the columns at the end of the backup.
+    pub origins: ColumnOrigins,
+    /// The number of leading change files that have the earlier layout; set when the backup completes.
+    pub files: usize,
+}
+
+impl EarlierDefinition {
+    pub fn new(table: TableSchema, origins: ColumnOrigins) -> Self {
+        Self {
+            table,
+            origins,
+            files: 0,
+        }
+    }
+}
+
+impl SchemaTimeline {
+    /// Returns whether a restore needs the timeline to read the backup's rows.
+    pub(crate) fn affects_rows(&self) -> bool {
+        !self.created.is_empty() || !self.altered.is_empty()
+    }
+
+    /// Reads the schema file of a complete backup. Older Sterna versions wrote no timeline.
+    pub(crate) async fn read(
+        folder: &StoreFolder,
+        manifest: &Manifest,
+    ) -> Result<(BackupSchema, Option<Self>)> {
+        #[derive(Deserialize)]
+        struct Extension {
+            timeline: Option<SchemaTimeline>,
+        }
+        let text = folder.read(&manifest.schema).await?;
+        let schema = BackupSchema::parse(&manifest.schema.path, &text)?;
+        let extension: Extension = serde_json::from_slice(&text).map_err(damaged)?;
+        Ok((schema, extension.timeline))
+    }
+
+    /// Reads the created and altered tables of a backup, if its format allows any.
+    pub(crate) async fn read_lineage(folder: &StoreFolder, manifest: &Manifest) -> Result<Self> {
+        if manifest.format < IN_PLACE_FORMAT {
+            return Ok(Self::default());
+        }
+        let mut timeline = Self::read(folder, manifest).await?.1.unwrap_or_default();
+        timeline.histories.clear();
+        Ok(timeline)
+    }
+
+    pub(crate) fn parse(text: &[u8]) -> Result<Self> {
+        serde_json::from_slice(text).map_err(damaged)
+    }
+
+    /// Returns the lane and text to commit with a checkpoint.
+    pub fn to_lane(&self) -> Result<(u32, String)> {
+        Ok((TIMELINE_LANE, serde_json::to_string(self).map_err(damaged)?))
+    }
+
+    /// Returns the schema file for `schema` and this timeline.
+    pub(crate) fn to_schema_file(&self, schema: &BackupSchema) -> Result<Vec<u8>> {
+        #[derive(Serialize)]
+        struct File<'a> {
+            #[serde(flatten)]
+            schema: &'a BackupSchema,
+            timeline: &'a SchemaTimeline,
+        }
+        serde_json::to_vec_pretty(&File {
+            schema,
+            timeline: self,
+        })
+        .map_err(damaged)
+    }
+}
+
+fn damaged(error: serde_json::Error) -> Error {
+    let what = format!(
+        "the schema timeline of a backup is invalid: {}",
+        excerpt(&error.to_string())
+    );
+    Error::permanent(Code::ArchiveDamaged, what)
+}
