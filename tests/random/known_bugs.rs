@@ -36,12 +36,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "definitions",
     },
     KnownBug {
-        summary: "a restore to a moment omits a table that was created or renamed before it",
-        trigger: "from-postgres restore-point add-table|rename-table|random-ddl",
-        example: "postgres postgres restore backup rename-table restore-point",
-        symptoms: "read rejected|restored rows",
-    },
-    KnownBug {
         summary: "an index that is added to a table with rules is neither created nor reported",
         trigger: "same-engine rename-rule|mask-rule add-index",
         example: "postgres postgres follow rename-rule add-index",

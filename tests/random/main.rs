@@ -299,6 +299,7 @@ fn fixed_bugs_stay_fixed() {
         "mariadb mariadb follow auto-resync cutover catch-up target-failover catch-up failback",
         "postgres postgres follow keyless-table verify pause repair",
         "mariadb sqlite restore scheduled-backup backup add-table",
+        "postgres postgres restore backup rename-table restore-point",
         "sqlite sqlite follow append target-rows repair",
         "mariadb mariadb apply recreate target-index target-failover",
         "postgres postgres follow row-filter serial-key add-index",

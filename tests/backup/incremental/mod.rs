@@ -2,6 +2,7 @@
 
 mod creation;
 mod fixture;
+mod migrations;
 mod point_in_time_restore;
 mod postgres_chains;
 mod schema_changes;

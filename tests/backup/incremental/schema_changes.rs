@@ -18,7 +18,11 @@ async fn check_accidents(kind: Kind) {
     let (before, expected) = (chain.moment().await, dump(source));
     let ddl = [
         "DROP TABLE a",
-        "ALTER TABLE b ADD w int DEFAULT 7",
+        // The stored rows do not determine the values of the new type.
+        match kind {
+            Kind::Postgres => "ALTER TABLE b ADD w int DEFAULT 7, ALTER n TYPE text",
+            _ => "ALTER TABLE b ADD w int DEFAULT 7, MODIFY n text",
+        },
         "UPDATE b SET n = 2",
         "INSERT INTO c VALUES (1)",
     ];

@@ -1,8 +1,8 @@
 //! Hourly backups of a database with random writes and DDL, with killed, extra and overlapping runs and
 //! pruning. Restores to random moments must equal the engine's own dump taken at those moments.
 //!
-//! From DDL until the next backup, the archive lacks the rows of the changed table. A restore to such a
-//! moment must be equal too, or be refused, or say that a definition may differ.
+//! A restore to a moment between DDL and the next backup must be equal too, or be refused, or say that a
+//! definition may differ.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -196,6 +196,7 @@ impl Simulation {
             }
             let is_reported = [
                 "lacks the rows of",
+                "lacks the definitions of",
                 "may precede",
                 "may be restored in the other",
             ]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::difference::{Backfill, ColumnOrigins};
 use super::{Column, SchemaObject, TableRef, TableSchema};
 use crate::base::id::{Millis, TableNo};
-use crate::base::log_position::LogOrder;
+use crate::base::log_position::{LogOrder, Position};
 
 /// Identifies a column within its table, across renames. It is never reused.
 pub type ColumnId = u32;
@@ -78,6 +78,19 @@ pub struct TableTrace {
     pub changed_at: Vec<(LogOrder, Millis)>,
     /// The statements, or a description of the changes, for messages.
     pub statement: String,
+}
+
+/// The transactions that wrote the current catalog entries of a table or another object. A dropped
+/// entry leaves no evidence, and an entry that was written twice shows only the second write.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct DdlCommits {
+    /// The end position and commit time of each transaction, in log order.
+    pub commits: Vec<(Position, Millis)>,
+    /// Whether one of them wrote a name, a column or a type, rather than only storage or indexes.
+    pub alters_columns: bool,
+    /// The server's identifier of a new table whose rows are all in the change log.
+    pub logged_table_id: Option<u64>,
 }
 
 /// The schema changes up to the end of the change log. It needs no further access to the source, so

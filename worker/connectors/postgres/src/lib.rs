@@ -550,6 +550,17 @@ impl CdcSource for Postgres {
         cdc::schema_trace::identify_tables(&self.host, request, history).await
     }
 
+    async fn date_schema_changes(
+        &self,
+        from: &StartPosition,
+        end: LogOrder,
+        names: &std::collections::BTreeSet<String>,
+    ) -> Result<Option<std::collections::BTreeMap<String, common::schema::history::DdlCommits>>>
+    {
+        let dating = cdc::ddl_times::date_schema_changes(&self.host, from, end.1, names);
+        Box::pin(dating).await.map(Some)
+    }
+
     fn rewind(&self, position: &Position, order: LogOrder) -> Option<Position> {
         Some(source_operations::rewind(position, order.1))
     }

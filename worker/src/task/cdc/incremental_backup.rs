@@ -48,7 +48,7 @@ pub async fn parent_end_position(
 }
 
 /// Returns the CDC task's result. The leader is not told about the tables that an incremental backup
-/// has suspended, because a separate job copies them.
+/// has altered, added or suspended, because only the archive and later jobs need them.
 pub fn check_incremental_result(
     ctx: &TaskContext,
     followed: Result<TaskResult>,
@@ -60,6 +60,9 @@ pub fn check_incremental_result(
     if let TaskResult::Followed(checkpoint) = &mut followed {
         checkpoint.apart = UnreplicatedTables::default();
         checkpoint.schema_changes.clear();
+        checkpoint.altered.clear();
+        let planned = ctx.plan()?.tables.len();
+        checkpoint.touched.retain(|no| (no.0 as usize) < planned);
     }
     Ok(followed)
 }

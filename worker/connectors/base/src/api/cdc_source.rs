@@ -1,6 +1,8 @@
 //! The interface of a source that supports change data capture (CDC): retaining, reading and
 //! releasing its change log.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, TableNo};
@@ -9,7 +11,7 @@ use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
-use common::schema::history::{SchemaHistory, SchemaTrace};
+use common::schema::history::{DdlCommits, SchemaHistory, SchemaTrace};
 use common::schema::server_identity::ServerInstance;
 use common::spec::job::JobSpec;
 
@@ -163,6 +165,19 @@ pub trait CdcSource: Send + Sync {
     ) -> Result<SchemaHistory> {
         let _ = (request, history);
         Ok(SchemaHistory::new())
+    }
+
+    /// Dates the schema changes between `from` and `end` from the catalog, for a change log without DDL.
+    /// `names` holds current table names and titles of other objects; the result omits those with a change
+    /// of unknown time. Returns `None` if streams date all changes. The job's stream must be closed.
+    async fn date_schema_changes(
+        &self,
+        from: &StartPosition,
+        end: LogOrder,
+        names: &BTreeSet<String>,
+    ) -> Result<Option<BTreeMap<String, DdlCommits>>> {
+        let _ = (from, end, names);
+        Ok(None)
     }
 
     /// Returns whether the transaction's changes are visible in `snapshot`. See
