@@ -35,6 +35,7 @@ pub use self::dialect::{
     Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
 };
 pub use self::sqlite::HIDDEN_ROWID;
+pub use self::table_definitions::top_level_words;
 #[doc(hidden)]
 pub use crate::compat::engine::*;
 use crate::schema::{EndpointFacts, Engine};

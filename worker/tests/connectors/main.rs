@@ -2,6 +2,7 @@
 //! the behavior required by the connector traits. Each engine's module contains its specific tests
 //! and its backend for that suite.
 
+mod alter_tables;
 mod conformance;
 mod mysql;
 mod postgres;

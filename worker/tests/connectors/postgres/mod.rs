@@ -10,5 +10,5 @@ mod ddl;
 mod load;
 mod preflight;
 mod sampling_and_write_detection;
-mod support;
+pub(crate) mod support;
 mod throttling;

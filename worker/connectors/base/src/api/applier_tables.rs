@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use common::plan::{Plan, TablePlan};
 
+use super::table_alteration::SchemaAlteration;
+
 /// Table plans in table number order.
 pub enum ApplierTables {
     Shared(Arc<Plan>),
@@ -28,6 +30,12 @@ impl ApplierTables {
             ApplierTables::Shared(plan) => plan.tables.iter().map(TablePlan::definitions).collect(),
             ApplierTables::Owned(tables) => tables,
         }
+    }
+
+    /// Replaces the plans of altered tables.
+    pub fn adopt(&mut self, alteration: &SchemaAlteration) {
+        let current = |plan: &TablePlan| alteration.new_plan(plan).unwrap_or(plan).definitions();
+        *self = ApplierTables::Owned(self.iter().map(current).collect());
     }
 
     /// Replaces the first table that `is_same`, or else appends `table`.

@@ -453,6 +453,9 @@ pub trait TargetApplier: Send {
     /// Alters tables in place, and keeps what only the target has. Skips the changes that the target
     /// already has, so it is idempotent unless a name is both freed and taken. Creates no secondary
     /// index or foreign key. Runs outside a transaction.
+    ///
+    /// Fails with [`Code::TargetDiffers`] if an object that only the target has is in the way. Any other
+    /// permanent error means that the target cannot make the change in place.
     async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
         let _ = alteration;
         Err(Error::permanent(

@@ -9,9 +9,11 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::Engine;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
+use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::recovery::change_pipeline::statement::{
     PipelineSession, REQUEST_BYTES_MAX, StatementCounts,
 };
@@ -169,13 +171,37 @@ impl ApplyBackend for MysqlApplyEngine {
         before: Option<&TablePlan>,
         table: &TablePlan,
     ) -> Result<MysqlSession> {
+        if let Some(before) = before {
+            let alteration = SchemaAlteration::additive(Engine::Mysql, before, table);
+            return Ok(self.alter_tables(session, &alteration, false).await?.0);
+        }
+        self.tables
+            .replace(|plan| plan.target.place() == table.target.place(), table);
         let mut ddl =
             MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
-        alter_table::alter_table(&mut ddl, &self.host.database, before, table).await?;
-        let name = before.unwrap_or(table).target.full_name();
-        let known = |plan: &TablePlan| plan.target.full_name() == name;
-        self.tables.replace(known, table);
+        alter_table::create_table(&mut ddl, &self.host.database, table).await?;
         Ok(ddl.session)
+    }
+
+    async fn alter_tables(
+        &mut self,
+        session: MysqlSession,
+        alteration: &SchemaAlteration,
+        is_preview: bool,
+    ) -> Result<(MysqlSession, Vec<String>)> {
+        let mut ddl =
+            MysqlDdlSession::from_load_session(session, self.work.current.clone()).await?;
+        let statements = Box::pin(alter_table::alter_tables(
+            &mut ddl,
+            &self.host.database,
+            (alteration, &self.tables[..]),
+            is_preview,
+        ))
+        .await?;
+        if !is_preview {
+            self.tables.adopt(alteration);
+        }
+        Ok((ddl.session, statements))
     }
 
     async fn swap_tables(

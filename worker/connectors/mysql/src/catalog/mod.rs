@@ -1,10 +1,10 @@
 //! Schema inspection: tables, columns, types, character sets, other schema objects and accounts.
 
 pub mod charset_conversion;
-mod columns;
+pub(crate) mod columns;
 pub(crate) mod create_table_parser;
 pub(crate) mod database_name_rewrite;
-mod garbled_definition_repair;
+pub(crate) mod garbled_definition_repair;
 pub(crate) mod inspection;
 pub(crate) mod object_visibility;
 pub(crate) mod occupancy;

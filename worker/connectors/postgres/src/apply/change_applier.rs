@@ -12,10 +12,12 @@ use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
+use common::schema::Engine;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::SwapGuard;
 use connector_base::api::foreign_key_row_search::{RowSearch, find_table_plan};
+use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::recovery::change_pipeline::statement::{
     PipelineSession, StatementCounts,
@@ -60,6 +62,16 @@ struct PostgresApplier {
 }
 
 impl PostgresApplier {
+    fn ddl_session(&self, session: PgSession, same_engine: bool) -> DdlSession {
+        DdlSession {
+            session,
+            privileges: InitialPrivileges::new(&self.host),
+            lease: self.work.current.clone(),
+            schema: self.host.schema.clone(),
+            same_engine,
+        }
+    }
+
     fn plans(&self, tables: &[TableNo]) -> Result<Vec<&TablePlan>> {
         tables
             .iter()
@@ -199,18 +211,32 @@ impl ApplyBackend for PostgresApplier {
         before: Option<&TablePlan>,
         table: &TablePlan,
     ) -> Result<PgSession> {
-        let name = before.unwrap_or(table).target.full_name();
-        let known = |plan: &TablePlan| plan.target.full_name() == name;
-        self.tables.replace(known, table);
-        let mut ddl = DdlSession {
-            session,
-            privileges: InitialPrivileges::new(&self.host),
-            lease: self.work.current.clone(),
-            schema: self.host.schema.clone(),
-            same_engine: table.keeps_definition(),
-        };
-        alter_table::alter_table(&mut ddl, before, table, &self.tables).await?;
+        if let Some(before) = before {
+            let alteration = SchemaAlteration::additive(Engine::Postgres, before, table);
+            return Ok(self.alter_tables(session, &alteration, false).await?.0);
+        }
+        self.tables
+            .replace(|plan| plan.target.place() == table.target.place(), table);
+        let mut ddl = self.ddl_session(session, table.keeps_definition());
+        alter_table::create_table(&mut ddl, table, &self.tables).await?;
         Ok(ddl.session)
+    }
+
+    async fn alter_tables(
+        &mut self,
+        session: PgSession,
+        alteration: &SchemaAlteration,
+        is_preview: bool,
+    ) -> Result<(PgSession, Vec<String>)> {
+        let mut ddl = self.ddl_session(session, false);
+        let statements = Box::pin(alter_table::alter_tables(
+            &mut ddl, &self.host, alteration, is_preview,
+        ))
+        .await?;
+        if !is_preview {
+            self.tables.adopt(alteration);
+        }
+        Ok((ddl.session, statements))
     }
 
     async fn swap_tables(&mut self, session: PgSession, tables: &[TableSwap]) -> Result<PgSession> {
@@ -223,15 +249,8 @@ impl ApplyBackend for PostgresApplier {
         tables: &[TableSwap],
         guard: Option<&dyn SwapGuard>,
     ) -> Result<PgSession> {
-        let mut at = DdlSession {
-            session,
-            privileges: InitialPrivileges::new(&self.host),
-            lease: self.work.current.clone(),
-            schema: self.host.schema.clone(),
-            same_engine: tables
-                .iter()
-                .any(|exchange| exchange.table.keeps_definition()),
-        };
+        let same_engine = tables.iter().any(|swap| swap.table.keeps_definition());
+        let mut at = self.ddl_session(session, same_engine);
         reload_table_swap::swap_tables(&mut at, tables, &self.tables, guard).await?;
         Ok(at.session)
     }

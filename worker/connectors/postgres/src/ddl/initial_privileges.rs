@@ -208,7 +208,38 @@ fn is_usual_for_extension(role: &str, privilege: &str) -> bool {
         || (role == PUBLIC && ["EXECUTE", "SELECT", "USAGE"].contains(&privilege))
 }
 
+/// The owners and privileges of objects that are dropped and created again in one transaction.
+#[derive(Default)]
+pub struct SavedPrivileges(Option<(String, BTreeMap<String, ObjectAccess>)>);
+
 impl DdlSession {
+    pub async fn save_privileges(
+        &mut self,
+        objects: &[Created<'_>],
+    ) -> Result<SavedPrivileges, PgError> {
+        let Some(query) = privileges_query(objects, &self.schema) else {
+            return Ok(SavedPrivileges(None));
+        };
+        let privileges = read_privileges(&mut self.session, &query).await?;
+        Ok(SavedPrivileges(Some((query, privileges))))
+    }
+
+    pub async fn restore_privileges(&mut self, saved: &SavedPrivileges) -> Result<(), PgError> {
+        let Some((query, privileges)) = &saved.0 else {
+            return Ok(());
+        };
+        let mut statements = Vec::new();
+        for (object, access) in read_privileges(&mut self.session, query).await? {
+            if let Some(before) = privileges.get(&object) {
+                statements.extend(restoring_statements(&object, before, &access));
+            }
+        }
+        if statements.is_empty() {
+            return Ok(());
+        }
+        self.execute(&statements.join(";\n")).await
+    }
+
     /// Runs `script` and sets the privileges of what it creates, in one transaction. The tables
     /// among `created` must not exist yet.
     pub async fn create_restricted(

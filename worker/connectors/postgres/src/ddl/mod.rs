@@ -5,7 +5,7 @@
 //! object is created atomically. The task first registers its session in the fence and
 //! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
-mod alter_enum;
+pub(crate) mod alter_enum;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;

@@ -11,7 +11,7 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// Name prefix of renamed outdated types.
-const OUTDATED_PREFIX: &str = "sterna_old_";
+pub const OUTDATED_PREFIX: &str = "sterna_old_";
 
 /// Renames the target type that has the name of `new`, and returns whether it did so. The type is
 /// renamed only if one of the reloaded tables (`copies`) uses it, because otherwise it may belong

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use common::plan::{Plan, TablePlan};
 use common::schema::{
-    CanonicalType, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage, SchemaObject,
-    TableSchema,
+    CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage,
+    SchemaObject, TableSchema,
 };
 
 use crate::catalog::tables::ATTACH_SEPARATOR;
@@ -205,7 +205,7 @@ pub fn create_table_sql(table: &TablePlan, default_schema: &str) -> String {
     statements.join(";\n")
 }
 
-/// Returns a column definition for CREATE TABLE or ADD COLUMN.
+/// Returns a column definition for CREATE TABLE.
 pub fn column_definition(column: &Column) -> String {
     let mut sql = format!("{} {}", ident(&column.name), column.native_type);
     if let Some(collation) = &column.collation {
@@ -230,33 +230,25 @@ pub fn column_definition(column: &Column) -> String {
     if !column.nullable {
         sql.push_str(" NOT NULL");
     }
-    if let (CanonicalType::Enum { values }, "text") =
-        (&column.canonical, column.native_type.as_str())
-    {
-        let values: Vec<String> = values.iter().map(|value| quote_literal(value)).collect();
-        let name = ident(&column.name);
-        sql.push_str(&format!(" CHECK ({name} IN ({}))", values.join(", ")));
-    }
+    sql.extend(enum_check(column).map(|check| format!(" {}", check.clause(ident))));
     sql
 }
 
-/// Returns the statement that sets or drops a column default on `table` only. Table partitions and
-/// child tables keep their own defaults.
-pub fn set_default_sql(table: &str, column: &Column) -> String {
-    let what = match &column.default {
-        Some(value) => format!(
-            "SET DEFAULT {}",
-            default_expression(value, &column.canonical)
-        ),
-        None => "DROP DEFAULT".to_owned(),
+/// Returns the constraint that limits a text column to the values of another engine's enum.
+pub fn enum_check(column: &Column) -> Option<CheckConstraint> {
+    let (CanonicalType::Enum { values }, "text") = (&column.canonical, column.native_type.as_str())
+    else {
+        return None;
     };
-    format!(
-        "ALTER TABLE ONLY {table} ALTER {} {what}",
-        ident(&column.name)
-    )
+    let values = Vec::from_iter(values.iter().map(|value| quote_literal(value)));
+    Some(CheckConstraint {
+        name: String::new(),
+        expression: format!("{} IN ({})", ident(&column.name), values.join(", ")),
+    })
 }
 
-fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> String {
+/// Returns the SQL that follows DEFAULT in a column definition.
+pub fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> String {
     match value {
         // The default is stored as an integer, but a bit column needs a bit string literal.
         ColumnDefault::Literal(number) if matches!(canonical, CanonicalType::Bit { .. }) => {

@@ -1,79 +1,164 @@
-//! Replicates source schema changes to a SQLite target: new tables, added columns and dropped
-//! indexes.
+//! Generates the statements that alter SQLite tables in place. SQLite can only rename tables, and add,
+//! drop and rename columns.
 
-use common::base::error_code::Code;
-use common::plan::TablePlan;
-use connector_base::api::change_stream_and_applier::{changed_defaults, obsolete_indexes};
-use connector_base::{Error, Result};
+use std::collections::BTreeSet;
+
+use common::schema::difference::{Backfill, TableChange};
+use common::schema::{Column, ColumnDefault};
+use connector_base::Result;
+use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
+use connector_base::shared::pending_changes::{
+    PendingColumns, PendingTables, ordered_renames, pending_indexes,
+};
 
 use crate::catalog::rowid::is_hidden_rowid;
 use crate::connection::session::{SqliteSession, args, cell, quote};
 use crate::ddl::column_and_key_clauses::column_clause;
-use crate::ddl::schema_tasks::{create_table_sql, is_explicit_index};
 
-/// Creates the target table, or adds columns and drops indexes so that it matches `plan`. Runs in
-/// the open transaction and is idempotent.
-pub async fn alter_table(
+/// Returns the statements that the target still needs.
+pub async fn alteration_sql(
     session: &mut SqliteSession,
-    before: Option<&TablePlan>,
-    plan: &TablePlan,
-) -> Result<()> {
-    let table = &plan.target;
-    let sql = "SELECT name FROM pragma_table_xinfo(?)";
-    let mut existing = Vec::new();
-    for row in session.query(sql, args([&table.name])).await? {
-        existing.push(cell::<String>(&row, 0)?);
-    }
-    if existing.is_empty() {
-        if before.is_some() {
-            let what = format!("table {} does not exist on the target", table.name);
-            return Err(Error::permanent(Code::TargetDiffers, what));
+    alteration: &SchemaAlteration,
+) -> Result<Vec<String>> {
+    let mut existing = BTreeSet::new();
+    for table in PendingTables::candidates(alteration) {
+        if !column_names(session, &table.name).await?.is_empty() {
+            existing.insert(table);
         }
-        return session
-            .run(&create_table_sql(table), args([]))
-            .await
-            .map(drop);
     }
-    for column in table.copied_columns() {
-        let known = existing
-            .iter()
-            .any(|name| name.eq_ignore_ascii_case(&column.name));
-        if known || is_hidden_rowid(column) {
-            continue;
-        }
-        let sql = format!(
-            "ALTER TABLE {} ADD COLUMN {}",
-            quote(&table.name),
-            column_clause(column, false)
-        );
-        session.run(&sql, args([])).await?;
+    let names = PendingTables::new(alteration, &existing)?;
+    let mut statements = Vec::new();
+    for (table, current) in alteration.tables.iter().zip(&names.current) {
+        statements.extend(table_statements(session, table, &current.name).await?);
     }
-    let Some(before) = before else {
-        return Ok(());
-    };
-    let obsolete = obsolete_indexes(before, plan);
-    let has_other_keys = before.target.foreign_keys != table.foreign_keys;
-    if has_other_keys
-        || !changed_defaults(before, plan).is_empty()
-        || !obsolete.iter().all(|index| is_explicit_index(index))
+    for (from, to) in &names.renames {
+        statements.push(format!(
+            "ALTER TABLE {} RENAME TO {}",
+            quote(&from.name),
+            quote(&to.name)
+        ));
+    }
+    Ok(statements)
+}
+
+/// Returns an empty list if the table does not exist.
+pub async fn column_names(session: &mut SqliteSession, table: &str) -> Result<Vec<String>> {
+    pragma_names(session, "table_xinfo", table).await
+}
+
+async fn pragma_names(
+    session: &mut SqliteSession,
+    pragma: &str,
+    subject: &str,
+) -> Result<Vec<String>> {
+    let sql = format!("SELECT name FROM pragma_{pragma}(?) WHERE name IS NOT NULL");
+    let rows = session.query(&sql, args([subject])).await?;
+    rows.iter().map(|row| cell::<String>(row, 0)).collect()
+}
+
+async fn table_statements(
+    session: &mut SqliteSession,
+    table: &TableAlteration,
+    name: &str,
+) -> Result<Vec<String>> {
+    table.require_alterable(false)?;
+    if !table
+        .difference
+        .changes
+        .iter()
+        .all(|change| is_supported(table, change))
     {
-        let what = format!(
-            "cannot alter table {}: SQLite does not support changing column defaults or \
-             constraints",
-            table.name
-        );
-        return Err(Error::permanent(Code::NotBuilt, what));
+        return Err(table.unsupported("SQLite cannot change types, defaults or constraints"));
     }
-    for index in obsolete {
-        let existing = "SELECT count(*) FROM pragma_index_list(?) WHERE name = ? COLLATE NOCASE";
-        if session
-            .query_i64(existing, args([&table.name, &index.name]))
-            .await?
-            == Some(1)
+    let columns = column_names(session, name).await?;
+    let pending = PendingColumns::new(table, &Vec::from_iter(columns.iter().map(String::as_str)))?;
+    let indexes = pragma_names(session, "index_list", name).await?;
+    let (mut dropped, renamed) =
+        pending_indexes(table, &Vec::from_iter(indexes.iter().map(String::as_str)));
+    // A renamed index is created again when the job ends. Those of constraints follow their table.
+    dropped.extend(
+        renamed
+            .iter()
+            .map(|(from, _)| *from)
+            .filter(|from| !from.starts_with("sqlite_")),
+    );
+    let mut statements = Vec::new();
+    for index in &indexes {
+        let used = pragma_names(session, "index_info", index).await?;
+        if dropped.contains(&index.as_str()) {
+            statements.push(format!("DROP INDEX {}", quote(index)));
+        } else if used
+            .iter()
+            .any(|column| pending.dropped.contains(&column.as_str()))
         {
-            let sql = format!("DROP INDEX {}", quote(&index.name));
-            session.run(&sql, args([])).await?;
+            return Err(table.blocked(&format!("index {index} uses a dropped column")));
         }
     }
-    Ok(())
+    let mut actions = Vec::from_iter(
+        pending
+            .dropped
+            .iter()
+            .map(|it| format!("DROP COLUMN {}", quote(it))),
+    );
+    let renames = Vec::from_iter(
+        pending
+            .renamed
+            .iter()
+            .map(|&(from, to)| (from.to_owned(), to.to_owned())),
+    );
+    for (from, to) in ordered_renames(renames, |name| name) {
+        actions.push(format!("RENAME COLUMN {} TO {}", quote(&from), quote(&to)));
+    }
+    for column in &table.after.target.columns {
+        if pending.added.contains(&column.name.as_str()) && !is_hidden_rowid(column) {
+            require_default_backfill(table, column)?;
+            actions.push(format!("ADD COLUMN {}", column_clause(column, false)));
+        }
+    }
+    statements.extend(
+        actions
+            .iter()
+            .map(|action| format!("ALTER TABLE {} {action}", quote(name))),
+    );
+    Ok(statements)
+}
+
+fn is_supported(table: &TableAlteration, change: &TableChange) -> bool {
+    let after = &table.after.target;
+    match change {
+        TableChange::WidenType(name) | TableChange::ChangeType(name) => {
+            let columns = table.old_column(name).zip(after.column(name));
+            columns.is_some_and(|(old, new)| {
+                (&old.native_type, &old.collation) == (&new.native_type, &new.collation)
+            })
+        }
+        TableChange::ColumnOrder => !table.after.keeps_definition(),
+        TableChange::RenameTable
+        | TableChange::AddColumn { .. }
+        | TableChange::DropColumn(_)
+        | TableChange::RenameColumn { .. }
+        | TableChange::Comment(_)
+        | TableChange::AddIndex(_)
+        | TableChange::DropIndex(_)
+        | TableChange::RenameIndex { .. } => true,
+        _ => false,
+    }
+}
+
+/// Fails unless existing rows may get the column's default, which cannot be changed afterwards.
+fn require_default_backfill(table: &TableAlteration, column: &Column) -> Result<()> {
+    match (table.backfill(&column.name), &column.default) {
+        _ if table.is_synced || column.generated.is_some() => Ok(()),
+        (Some(Backfill::Unknown), _) => table.require_constant_default(column),
+        (Some(Backfill::Null), None) => Ok(()),
+        (Some(Backfill::Value(cell)), Some(ColumnDefault::Literal(text)))
+            if cell == text.as_bytes() =>
+        {
+            Ok(())
+        }
+        _ => Err(table.unsupported(&format!(
+            "existing rows do not have the default of the new column {}",
+            column.name
+        ))),
+    }
 }

@@ -14,10 +14,12 @@ use common::cdc::net_changes::{NetChanges, TableChanges};
 use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::row::batch::RowBatch;
+use common::schema::Engine;
 use connector_base::api::change_stream_and_applier::{
     BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
 };
 use connector_base::api::foreign_key_row_search::RowSearch;
+use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::row_updates::{self, PendingInserts};
 use connector_base::{ApplierRequest, Error, Result, Role, TableSwap, TargetApplier};
@@ -28,6 +30,7 @@ use super::update_target::SqliteUpdateTarget;
 use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::session::{OpenMode, SqliteSession, args};
 use crate::cutover::write_block_and_sequences;
+use crate::ddl::schema_tasks::create_table_sql;
 use crate::load::{metadata_tables, trigger_suppression};
 
 /// Opens an applier session without modifying the database.
@@ -73,6 +76,30 @@ struct SqliteApplier {
 }
 
 impl SqliteApplier {
+    /// Runs DDL statements in one transaction.
+    async fn run_ddl(&mut self, statements: &[String]) -> Result<()> {
+        self.rollback().await?;
+        self.begin_write().await?;
+        let altered = async {
+            // The fence prevents a stalled worker with an old epoch from running the DDL.
+            self.confirm_fence().await?;
+            self.work.current.still_ours().await?;
+            // Foreign keys and views must follow a rename, unlike in a table swap.
+            self.session
+                .query("PRAGMA legacy_alter_table = OFF", args([]))
+                .await?;
+            for statement in statements {
+                self.session.run(statement, args([])).await?;
+            }
+            Ok::<(), Error>(())
+        };
+        if let Err(error) = altered.await {
+            self.rollback().await?;
+            return Err(error);
+        }
+        self.commit_transaction().await
+    }
+
     async fn begin_write(&mut self) -> Result<()> {
         if self.has_failed {
             let (lane, job) = (self.work.lane, &self.work.job);
@@ -248,32 +275,41 @@ impl TargetApplier for SqliteApplier {
     }
 
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
-        self.rollback().await?;
-        self.begin_write().await?;
-        let altered = async {
-            // The fence prevents a stalled worker with an old epoch from running the DDL.
-            self.confirm_fence().await?;
-            self.work.current.still_ours().await?;
-            alter_table::alter_table(&mut self.session, before, table).await
-        };
-        if let Err(error) = altered.await {
-            self.rollback().await?;
-            return Err(error);
+        if let Some(before) = before {
+            return self
+                .alter_tables(&SchemaAlteration::additive(Engine::Sqlite, before, table))
+                .await;
         }
-        self.commit_transaction().await?;
-        let same = |other: &TablePlan| other.source.name == table.source.name;
-        match self.work.tables.iter().position(same) {
-            Some(index) => {
-                self.work.tables[index] = table.clone();
-                let before = std::mem::replace(
-                    &mut self.table_appliers[index],
-                    SqliteTableApplier::new(table),
-                );
-                self.table_appliers[index].scope = before.scope;
-            }
-            None => {
-                self.work.tables.push(table.clone());
-                self.table_appliers.push(SqliteTableApplier::new(table));
+        if alter_table::column_names(&mut self.session, &table.target.name)
+            .await?
+            .is_empty()
+        {
+            self.run_ddl(&[create_table_sql(&table.target)]).await?;
+        }
+        if self
+            .work
+            .tables
+            .iter()
+            .all(|other| other.source.name != table.source.name)
+        {
+            self.work.tables.push(table.clone());
+            self.table_appliers.push(SqliteTableApplier::new(table));
+        }
+        Ok(())
+    }
+
+    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
+        alter_table::alteration_sql(&mut self.session, alteration).await
+    }
+
+    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
+        let statements = self.alteration_sql(alteration).await?;
+        self.run_ddl(&statements).await?;
+        for (plan, applier) in self.work.tables.iter_mut().zip(&mut self.table_appliers) {
+            if let Some(altered) = alteration.new_plan(plan) {
+                plan.clone_from(altered);
+                let before = std::mem::replace(applier, SqliteTableApplier::new(altered));
+                applier.scope = before.scope;
             }
         }
         Ok(())

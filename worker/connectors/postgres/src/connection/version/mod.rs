@@ -68,6 +68,8 @@ pub enum Feature {
     InheritedIdentity,
     /// `publish_generated_columns`.
     PublishedGeneratedColumns,
+    /// NOT NULL is a constraint with a name.
+    NamedNotNull,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Feature {
             | Self::PublicationFilters => 150_000,
             Self::StandbyDecoding | Self::MembershipOptions => 160_000,
             Self::FailoverSlots | Self::InheritedIdentity => 170_000,
-            Self::PublishedGeneratedColumns => 180_000,
+            Self::PublishedGeneratedColumns | Self::NamedNotNull => 180_000,
         }
     }
 }

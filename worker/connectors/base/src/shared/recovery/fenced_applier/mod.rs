@@ -34,6 +34,7 @@ use crate::api::change_stream_and_applier::{
     TargetApplier,
 };
 use crate::api::foreign_key_row_search::RowSearch;
+use crate::api::table_alteration::SchemaAlteration;
 use crate::shared::fault_injection;
 use crate::{Error, Result};
 
@@ -87,6 +88,21 @@ pub trait ApplyBackend: Send + Sync {
         before: Option<&TablePlan>,
         table: &TablePlan,
     ) -> Result<Self::Session>;
+
+    /// Returns the session and the statements of [`TargetApplier::alter_tables`], which it runs unless
+    /// `is_preview`.
+    async fn alter_tables(
+        &mut self,
+        session: Self::Session,
+        alteration: &SchemaAlteration,
+        is_preview: bool,
+    ) -> Result<(Self::Session, Vec<String>)> {
+        let _ = (session, alteration, is_preview);
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target cannot alter tables in place",
+        ))
+    }
 
     /// Swaps in staging tables and returns the session. See [`TargetApplier::exchange`].
     async fn swap_tables(
@@ -173,6 +189,25 @@ impl<E: ApplyBackend> FencedApplier<E> {
             self.work.lane, self.work.job
         );
         Err(Error::transient(Code::Internal, what))
+    }
+
+    async fn run_alteration(
+        &mut self,
+        alteration: &SchemaAlteration,
+        is_preview: bool,
+    ) -> Result<Vec<String>> {
+        self.begin_step(&[ApplierState::Ready])?;
+        let Some((session, metadata, claim)) = self.connection.take() else {
+            return Err(metadata_missing_error());
+        };
+        self.tables.clear();
+        let (session, statements) = self
+            .engine
+            .alter_tables(session, alteration, is_preview)
+            .await?;
+        self.connection = Some((session, metadata, claim));
+        self.state = ApplierState::Ready;
+        Ok(statements)
     }
 
     /// Records that `batch` changes its tables, and opens the writers that are still missing.
@@ -573,6 +608,14 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         self.connection = Some((session, metadata, claim));
         self.state = ApplierState::Ready;
         Ok(())
+    }
+
+    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
+        self.run_alteration(alteration, true).await
+    }
+
+    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
+        self.run_alteration(alteration, false).await.map(drop)
     }
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {

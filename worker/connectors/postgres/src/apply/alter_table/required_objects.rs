@@ -1,0 +1,234 @@
+//! Determines the types, sequences, functions and extensions that altered tables need. They are
+//! committed first, because a transaction cannot use an enum value that it has added.
+
+use std::collections::BTreeSet;
+
+use common::schema::difference::TableChange;
+use common::schema::{Column, ColumnDefault, SchemaObject};
+use common::sql::lexer::{Syntax, TokenKind};
+use connector_base::Result;
+use connector_base::api::table_alteration::SchemaAlteration;
+
+use super::native_definition::{NativeDefinition, SYNTAX};
+use crate::connection::quote::{ident, quote_literal};
+use crate::connection::session::PgSession;
+use crate::ddl::alter_enum::alter_enum_statements;
+use crate::ddl::create_objects::{ExistingObjects, object_key, read_existing_objects};
+use crate::ddl::query_first_column;
+use crate::ddl::rename_replaced_types::OUTDATED_PREFIX;
+
+const KINDS: [&str; 6] = [
+    "schema",
+    "collation",
+    "type",
+    "domain",
+    "sequence",
+    "function",
+];
+
+#[derive(Default)]
+pub struct RequiredObjects<'a> {
+    /// The statements that alter existing types.
+    pub statements: Vec<String>,
+    /// The old and new names of the types that they rename.
+    pub renamed_types: Vec<(String, String)>,
+    pub missing: Vec<&'a SchemaObject>,
+}
+
+/// Adds the identifiers of `sql`, also those in strings, as in `nextval('name')`.
+fn collect_names(sql: &str, names: &mut BTreeSet<String>) {
+    for token in SYNTAX.tokens(sql) {
+        if token.kind == TokenKind::String {
+            names.extend(
+                Syntax::STANDARD
+                    .tokens(&token.value())
+                    .map(|inner| inner.value()),
+            );
+        } else {
+            names.insert(token.value());
+        }
+    }
+}
+
+/// Returns the planned objects that column types and new expressions name, directly or indirectly.
+fn referenced_objects(alteration: &SchemaAlteration) -> Vec<&SchemaObject> {
+    let mut names = BTreeSet::new();
+    for table in &alteration.tables {
+        let (before, after) = (&table.before.target, &table.after.target);
+        let native = NativeDefinition::new(&table.after);
+        for column in &after.columns {
+            let mut texts = vec![column.native_type.clone()];
+            if table.old_column(&column.name) != Some(column)
+                || table.changes(TableChange::AutoIncrement, &column.name)
+            {
+                texts.extend(column.collation.clone());
+                texts.extend(column.generated.as_ref().map(|it| it.expression.clone()));
+                texts.extend(native.sequence(column).map(|it| it.name));
+                if let Some(ColumnDefault::Expression(default)) = &column.default {
+                    texts.push(default.clone());
+                }
+            }
+            collect_names(&texts.join(" "), &mut names);
+        }
+        // The source also has the constraints that are held back.
+        for check in after
+            .checks
+            .iter()
+            .chain(&table.after.source.checks)
+            .filter(|it| !before.checks.contains(it))
+        {
+            collect_names(&check.expression, &mut names);
+        }
+    }
+    let (objects, mut found) = (&alteration.objects, BTreeSet::new());
+    loop {
+        let count = found.len();
+        for (position, object) in objects.iter().enumerate() {
+            let mut parts = SYNTAX
+                .tokens(&object.name)
+                .take_while(|it| !it.is_symbol('('));
+            if KINDS.contains(&object.kind.as_str())
+                && parts.all(|it| names.contains(&it.value()))
+                && found.insert(position)
+            {
+                collect_names(
+                    object.statements.first().map_or("", String::as_str),
+                    &mut names,
+                );
+            }
+        }
+        if found.len() == count {
+            return found
+                .into_iter()
+                .map(|position| &objects[position])
+                .collect();
+        }
+    }
+}
+
+/// Returns the former type of a column that changes to the type `name`, or to an array of it.
+fn former_type<'a>(alteration: &'a SchemaAlteration, name: &str) -> Option<&'a str> {
+    alteration.tables.iter().find_map(|table| {
+        let is_changed = |column: &&Column| {
+            column.native_type.trim_end_matches("[]") == name
+                && table.changes(TableChange::ChangeType, &column.name)
+        };
+        let column = table.after.target.columns.iter().find(is_changed)?;
+        Some(
+            table
+                .old_column(&column.name)?
+                .native_type
+                .trim_end_matches("[]"),
+        )
+    })
+}
+
+impl<'a> RequiredObjects<'a> {
+    pub async fn read(session: &mut PgSession, alteration: &'a SchemaAlteration) -> Result<Self> {
+        let mut required = Self::default();
+        // The names of an extension's types and functions are unknown.
+        required.missing.extend(
+            alteration
+                .objects
+                .iter()
+                .filter(|it| it.kind == "extension"),
+        );
+        if !required.missing.is_empty() {
+            let installed =
+                query_first_column(session, "SELECT extname::text FROM pg_catalog.pg_extension")
+                    .await?;
+            required.missing.retain(|it| !installed.contains(&it.name));
+        }
+        let referenced = referenced_objects(alteration);
+        if referenced.is_empty() {
+            return Ok(required);
+        }
+        let existing = Box::pin(read_existing_objects(session, &alteration.objects)).await?;
+        for object in referenced {
+            let former = former_type(alteration, &object.name);
+            let Some(found) = existing.get(&object_key(object)) else {
+                if required
+                    .rename_type(alteration, object, &existing)
+                    .is_none()
+                {
+                    required.missing.push(object);
+                }
+                continue;
+            };
+            let (Some(old), Some(new)) = (found.first(), object.statements.first()) else {
+                continue;
+            };
+            if object.kind != "type" || old == new || SYNTAX.find(new, " AS ENUM (").is_none() {
+                continue;
+            }
+            let (name, is_changed) = (&object.name, former == Some(object.name.as_str()));
+            let is_addition = |sql: &String| SYNTAX.find(sql, " ADD VALUE ").is_some();
+            match alter_enum_statements(old, new) {
+                Some(statements) if is_changed || statements.iter().all(is_addition) => {
+                    required.statements.extend(statements)
+                }
+                _ if is_changed => {
+                    let sql = format!(
+                        "SELECT '{OUTDATED_PREFIX}' || {}::regtype::oid",
+                        quote_literal(name)
+                    );
+                    let outdated = session.scalar(&sql).await?.unwrap_or_default();
+                    required
+                        .statements
+                        .push(format!("ALTER TYPE {name} RENAME TO {outdated}"));
+                    required.renamed_types.push((name.clone(), outdated));
+                    required.missing.push(object);
+                }
+                // The target has values of its own, which must not be renamed.
+                _ => {
+                    for label in SYNTAX.strings(new) {
+                        required.statements.push(format!(
+                            "ALTER TYPE {name} ADD VALUE IF NOT EXISTS {}",
+                            label.text
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(required)
+    }
+
+    /// Renames a column's former type to `object`, if the source lacks it and the definitions agree.
+    fn rename_type(
+        &mut self,
+        alteration: &SchemaAlteration,
+        object: &SchemaObject,
+        existing: &ExistingObjects,
+    ) -> Option<()> {
+        let from = former_type(alteration, &object.name)?;
+        let key = (object.kind.clone(), from.to_owned());
+        let (old_name, new_name) = (
+            SYNTAX.tokens(from).last()?,
+            SYNTAX.tokens(&object.name).last()?,
+        );
+        if from[..old_name.start] != object.name[..new_name.start]
+            || alteration
+                .objects
+                .iter()
+                .any(|other| object_key(other) == key)
+            || self.renamed_types.iter().any(|(other, _)| other == from)
+        {
+            return None;
+        }
+        let old = existing.get(&key)?.first()?.replacen(from, &object.name, 1);
+        let new = object.statements.first()?;
+        let labels = if old == *new {
+            Vec::new()
+        } else {
+            alter_enum_statements(&old, new)?
+        };
+        self.statements.push(format!(
+            "ALTER TYPE {from} RENAME TO {}",
+            ident(&new_name.value())
+        ));
+        self.statements.extend(labels);
+        self.renamed_types
+            .push((from.to_owned(), object.name.clone()));
+        Some(())
+    }
+}
