@@ -28,16 +28,12 @@ use std::time::Duration;
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::base::{limits, retry};
-use common::cdc::{
-    Checkpoint, DriftMode, Position, StartPosition, UnreplicatedTables, refresh_planned_objects,
-};
-use common::cutover::schema_changes;
-use common::plan::objects::changed_objects;
+use common::cdc::{Checkpoint, Position, StartPosition, UnreplicatedTables};
 use common::protocol::task::{CdcStopPoint, TaskResult};
 use common::schema::SchemaObject;
 use common::throttle::MonitoredSide;
 use connector_base::api::change_stream_and_applier::{ChangeEvent, SchemaChangeEvent};
-use connector_base::{ChangeStream, Connector, Error, LookupSnapshot, Result, Role};
+use connector_base::{ChangeStream, Connector, LookupSnapshot, Result};
 use tokio::time::{Instant, sleep, timeout};
 
 pub use self::apply::buffer::{ApplyBuffer, take_fence, unlogged_cascades};
@@ -47,17 +43,15 @@ pub(super) use self::apply::missed_cascades::explain_difference;
 pub(super) use self::apply::target_session::lane_session;
 pub use self::apply::unique_conflicts::DisplacingApplier;
 use self::progress::CdcProgressReporter;
-use self::schema_change::backup_history::{self, ChangedTables};
-use self::schema_change::ddl_events::{self, SchemaChangeOutcome};
-pub(super) use self::schema_change::enum_values::enum_values_changed;
+use self::schema_change::alteration::releasable_tables;
+use self::schema_change::backup_history::BackupHistory;
+use self::schema_change::ddl_events::RepeatedEvent;
 pub(super) use self::schema_change::new_tables::find_new_tables;
+use self::schema_change::reconcile::Progress;
+use self::schema_change::stale_tables;
 pub(super) use self::schema_change::state::load_schema_history;
-use self::schema_change::{enum_values, indexes_and_constraints};
+pub(super) use self::schema_change::trace::difference_from_plan;
 use self::stream_reader::BackgroundReader;
-use super::inspect::schema_drift;
-use super::schema::replicate_drop_table::unlink_old_copies;
-use super::schema::saved_access::replicate_restrictions;
-use super::verify::schema_check;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -100,8 +94,10 @@ struct CdcTask<'a> {
     types: Vec<SchemaObject>,
     /// The updated schema objects for the plan, or `None` if they are unchanged.
     revised_objects: Option<Vec<SchemaObject>>,
-    /// For an incremental backup, the tables that differed from the plan at the last poll.
-    changed_tables: ChangedTables,
+    backup: BackupHistory,
+    repeated_event: Option<RepeatedEvent>,
+    /// Whether the task has changed the plan of a table.
+    has_altered: bool,
     /// Set while the changes come from the spool, whose idle events say nothing about the source.
     spool_end: Option<spool::SpoolEnd>,
     /// Passed from one stream of a replay to the next, if all of its changes were committed.
@@ -190,9 +186,11 @@ impl<'a> CdcTask<'a> {
             last_schema_poll: None,
             stop_exactly: false,
             checkpoint_when_idle: false,
-            types: enum_values::planned_types(ctx),
+            types: stale_tables::planned_types(ctx),
             revised_objects: None,
-            changed_tables: ChangedTables::new(),
+            backup: BackupHistory::default(),
+            repeated_event: None,
+            has_altered: false,
             spool_end: None,
             vacated_keys: None,
         }
@@ -216,13 +214,8 @@ impl<'a> CdcTask<'a> {
             };
             // The recovery from any other error may change table definitions.
             kept = kept.filter(|_| error.class == ErrorClass::Transient);
-            if self.retry_after_enum_change(&error).await
-                || self.retry_after_redefinition(&error).await
-            {
-                continue;
-            }
             if error.class != ErrorClass::Transient || self.last_progress.elapsed() > wait_limit {
-                Box::pin(self.suspend_failed_table(error)).await?;
+                Box::pin(self.recover_table(error)).await?;
                 continue;
             }
             attempt = if self.last_progress > started {
@@ -291,7 +284,7 @@ impl<'a> CdcTask<'a> {
             *kept = buffer.keep_for_next_stream().await;
             return followed.map(|_| None);
         }
-        self.leave_stream(&mut buffer, followed?).await
+        Box::pin(self.leave_stream(&mut buffer, followed?)).await
     }
 
     /// Prepares `buffer` and opens its stream. Breaks with the result for [`Self::run_stream`] if
@@ -304,6 +297,10 @@ impl<'a> CdcTask<'a> {
             .table_editor()
             .detach_removed_partitions(self.ctx)
             .await?;
+        if !buffer.checkpoints.schema().intent.is_empty() {
+            Box::pin(self.finish_intent(buffer, true)).await?;
+            return Ok(ControlFlow::Break(None));
+        }
         if self.strict() || self.has_reached_stop(&buffer.checkpoint().position) {
             if !self.strict() {
                 let history = self.vacated_keys.take();
@@ -314,7 +311,11 @@ impl<'a> CdcTask<'a> {
         self.progress.record_applied(buffer.checkpoint());
         self.last_schema_poll = None;
 
-        if self.polls_schema_on_open()? && self.poll_schema(buffer).await? {
+        if (self.polls_schema_on_open(buffer) && Box::pin(self.poll_schema(buffer)).await?)
+            || (self.strict()
+                && Box::pin(self.release_constraints(buffer)).await? != Progress::Unchanged)
+            || Box::pin(self.prepare_backup(buffer)).await?
+        {
             return Ok(ControlFlow::Break(None));
         }
         if self.must_report_tables(buffer) {
@@ -328,8 +329,11 @@ impl<'a> CdcTask<'a> {
         // Check this only after the stream has verified the server's identity. Another server's log
         // may end earlier.
         if self.has_reached_stop(&buffer.checkpoint().position) {
-            self.record_unlogged_changes(buffer).await?;
-            return Ok(ControlFlow::Break(Some(buffer.checkpoint().clone())));
+            drop(stream);
+            let is_done = Box::pin(self.finish_schema_changes(buffer)).await?;
+            return Ok(ControlFlow::Break(
+                is_done.then(|| buffer.checkpoint().clone()),
+            ));
         }
         if self.to != CdcStopPoint::Open && !self.stop_exactly {
             // Read the end after opening the stream, so that schema changes detected on opening lie
@@ -357,11 +361,21 @@ impl<'a> CdcTask<'a> {
         buffer
             .keyless
             .omit_copied_changes(self.source.followable()?, &mut request);
+        let log = self.source.followable()?;
         let (head, plan) = (buffer.spool_head.as_ref(), buffer.job_plan());
-        match spool::replay(self.ctx, head, plan, &request).await? {
-            Some((stream, end)) => Ok((stream, Some(end))),
-            None => Ok((self.source.followable()?.changes(request).await?, None)),
+        let history = &buffer.checkpoints.schema().history;
+        if let Some((stream, end)) =
+            spool::replay(self.ctx, head, plan, &request, history, !self.stop_exactly).await?
+        {
+            return Ok((stream, Some(end)));
         }
+        // The spool is closed.
+        buffer.spool_head = None;
+        if buffer.checkpoints.identify_tables(log, &request).await? {
+            buffer.table_editor().commit().await?;
+        }
+        let history = &buffer.checkpoints.schema().history;
+        Ok((log.projected_changes(request, history).await?, None))
     }
 
     /// Returns the final checkpoint, or `None` if the stream must be reopened.
@@ -373,12 +387,14 @@ impl<'a> CdcTask<'a> {
         match exit {
             StreamExit::Finished => {
                 Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
-                self.record_unlogged_changes(buffer).await?;
+                if !Box::pin(self.finish_schema_changes(buffer)).await? {
+                    return Ok(None);
+                }
                 buffer.finish().await.map(Some)
             }
             StreamExit::Reopen => Ok(None),
             StreamExit::SchemaChange(drift) => {
-                self.handle_schema_change(buffer, &drift).await?;
+                Box::pin(self.handle_schema_change(buffer, &drift)).await?;
                 Ok(self
                     .must_report_tables(buffer)
                     .then(|| buffer.checkpoint().clone()))
@@ -386,20 +402,10 @@ impl<'a> CdcTask<'a> {
         }
     }
 
-    async fn record_unlogged_changes(&self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
-        if self.ctx.job.spec.since().is_none() {
-            return Ok(());
-        }
-        backup_history::record_remaining(self.ctx, buffer, &self.changed_tables).await
-    }
-
-    /// Returns whether the source's schema must be polled before the change stream is opened.
-    fn polls_schema_on_open(&self) -> Result<bool> {
-        let is_last = matches!(self.to, CdcStopPoint::Now | CdcStopPoint::BeforeCutover);
-        // The keys created after the copy must be those that the source has at that time.
-        let creates_keys =
-            self.to == CdcStopPoint::EndOfCopy && indexes_and_constraints::is_enabled(self.ctx)?;
-        Ok((is_last && !self.stop_exactly && self.accepts_new_tables()) || creates_keys)
+    /// Does what has waited for the task's last change. Returns false if the stream must be reopened.
+    async fn finish_schema_changes(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
+        Ok(self.release_constraints(buffer).await? != Progress::Waited
+            && !self.finish_backup(buffer).await?)
     }
 
     /// Opens the source snapshot needed to replay changes made during the copy. The replay
@@ -412,7 +418,7 @@ impl<'a> CdcTask<'a> {
         }
     }
 
-    /// Returns whether the task must end to report newly suspended or new tables, which the leader
+    /// Returns whether the task must end to report altered, suspended or new tables, which the leader
     /// learns only from task results. A task with a stop position continues to it instead.
     fn must_report_tables(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let found = &buffer.checkpoint().apart;
@@ -420,97 +426,25 @@ impl<'a> CdcTask<'a> {
             .aside
             .keys()
             .any(|no| !self.suspended.aside.contains_key(no));
+        let known = &self.suspended.newcomers;
+        let has_vanished = known
+            .difference(&found.newcomers)
+            .any(|name| !self.ctx.job.spec.excludes(name));
+        let has_news = newly_suspended || has_vanished || !found.newcomers.is_subset(known);
         self.to == CdcStopPoint::Open
-            && (newly_suspended || !found.newcomers.is_subset(&self.suspended.newcomers))
+            && (has_news || self.has_altered || self.has_unreported_plans(buffer))
     }
 
-    /// Polls the source's catalog for changed definitions and for new tables that match the job's
-    /// patterns. Returns whether any definition changed, in which case the apply buffer must be
-    /// reopened.
-    async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
-        let ctx = self.ctx;
-        let inspecting = self.source.inspect(Role::Source, &ctx.job.spec);
-        let seen = ctx.meter.timed(WaitOn::Source, inspecting).await?;
-        self.last_schema_poll = Some(Instant::now());
-        let plan = ctx.plan()?;
-        let cuts_over = self.to == CdcStopPoint::BeforeCutover;
-        if self.to != CdcStopPoint::Open
-            && refresh_planned_objects::revises_objects(plan, &ctx.job.spec)
-        {
-            self.revised_objects = None;
-            // The final schema verification reports planning errors.
-            if !schema_drift::is_as_planned(ctx, &seen)?
-                && let Ok((now, _)) = schema_check::replan(ctx, seen.clone())
-            {
-                self.revised_objects = refresh_planned_objects::revised_objects(plan, now.objects);
-            }
-        }
-        if self.to != CdcStopPoint::Open && plan.strategy.ports_objects {
-            self.revised_objects =
-                changed_objects(plan, &ctx.job.spec, &seen.tables, &seen.objects);
-        }
-        if cuts_over || self.to == CdcStopPoint::Now {
-            let (plans, unreplicated) = (buffer.plans(), &buffer.pending().apart);
-            Box::pin(unlink_old_copies(ctx, plans, unreplicated)).await?;
-        }
-        let checkpoint = buffer.checkpoint();
-        Box::pin(replicate_restrictions(ctx, checkpoint, &seen)).await?;
-        let tables = seen.tables;
-        if ctx.job.spec.since().is_some() {
-            self.changed_tables = backup_history::find_changed_tables(ctx, &tables)?;
-        }
-        // Tables are never reloaded during a cutover, which reports the remaining differences
-        // instead.
-        let mut redefined = indexes_and_constraints::is_enabled(ctx)?
-            && indexes_and_constraints::sync_definitions(ctx, buffer, &tables, !cuts_over).await?;
-        if !redefined && cuts_over && schema_changes::manages_target_keys(plan, &ctx.job.spec) {
-            redefined = indexes_and_constraints::record_new_keys(ctx, buffer, &tables).await?;
-        }
-        if self.strict() {
-            let new_table_names = find_new_tables(ctx, tables, &buffer.existing_plans())?;
-            buffer
-                .table_editor()
-                .record_new_tables(new_table_names)
-                .await?;
-        }
-        Ok(redefined)
-    }
-
-    /// Checks whether the target rejected a row because of a constraint that the source has
-    /// dropped. Returns true if a table was altered or suspended, so that CDC can retry.
-    async fn retry_after_redefinition(&mut self, refused: &Error) -> bool {
-        let is_of_table = refused.class == ErrorClass::Permanent && refused.failure.table.is_some();
-        let polled = async {
-            if !is_of_table || self.stop_exactly || !indexes_and_constraints::is_enabled(self.ctx)?
-            {
-                return Ok(false);
-            }
-            let mut buffer =
-                ApplyBuffer::open(self.ctx, self.strict(), &self.from, &self.suspended).await?;
-            self.poll_schema(&mut buffer).await
-        };
-        polled.await.unwrap_or_else(|error| {
-            tracing::warn!(lease = %self.ctx.lease, %error, "cannot inspect the source's table definitions");
-            false
-        })
-    }
-
-    /// Returns whether a continuous CDC task should poll the source's catalog. Reading a large
-    /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
-    /// periodically while idle.
-    fn is_schema_poll_due(&self, idle: bool) -> bool {
-        let every = *crate::timers::SCHEMA_POLL;
-        let spec = &self.ctx.job.spec;
-        let is_due = self.last_schema_poll.is_none_or(|polled_at| {
-            idle && spec.drift == DriftMode::Apply && polled_at.elapsed() >= every
-        });
-        is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
-    }
-
-    /// Returns whether the job must pick up new source tables. A reload has a fixed table list.
-    fn accepts_new_tables(&self) -> bool {
-        let spec = &self.ctx.job.spec;
-        spec.reload.is_none() && !spec.has_fixed_tables()
+    /// Returns whether an earlier task has renamed tables or columns without reporting that.
+    fn has_unreported_plans(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        buffer.job_plan().strategy.syncs_tables
+            && buffer.checkpoint().altered.iter().any(|(no, now)| {
+                self.ctx.job.table(*no).is_some_and(|known| {
+                    let [old, new] =
+                        [known, now].map(|it| it.source.columns.iter().map(|it| &it.name));
+                    known.source.place() != now.source.place() || old.ne(new)
+                })
+            })
     }
 
     fn has_reached_stop(&self, position: &Position) -> bool {
@@ -551,8 +485,10 @@ impl<'a> CdcTask<'a> {
                 || (self.checkpoint_when_idle
                     && (idle || flushed_at.elapsed() >= CUTOVER_CHECKPOINT_INTERVAL));
             let finished = beyond || self.is_done(buffer);
-            let is_spool_replayed = !finished && self.has_replayed_spool(buffer);
-            let pause = pause.or(is_spool_replayed.then_some(StreamExit::Reopen));
+            let has_constraints =
+                self.strict() && buffer.covers_rereads() && !releasable_tables(buffer).is_empty();
+            let reopens = !finished && (has_constraints || self.has_replayed_spool(buffer));
+            let pause = pause.or(reopens.then_some(StreamExit::Reopen));
             let wants_checkpoint = due || finished || pause.is_some();
             if buffer.should_commit() || (wants_checkpoint && buffer.checkpoints.has_advanced()) {
                 let starting = buffer.start_commit();
@@ -570,7 +506,7 @@ impl<'a> CdcTask<'a> {
                 None if finished => return Ok(StreamExit::Finished),
                 None if caught_up && self.is_schema_poll_due(idle) => {
                     self.finish_commit(buffer, reading).await?;
-                    if self.poll_schema(buffer).await? {
+                    if Box::pin(self.poll_schema(buffer)).await? {
                         return Ok(StreamExit::Reopen);
                     }
                     if self.must_report_tables(buffer) {
@@ -723,34 +659,6 @@ impl<'a> CdcTask<'a> {
         self.ctx
             .wait_for_throttle(cost.duration, &[MonitoredSide::Target], cost.size)
             .await;
-        Ok(())
-    }
-
-    /// Handles a schema change and moves the checkpoint past it, or fails with the checkpoint still
-    /// before it.
-    async fn handle_schema_change(
-        &mut self,
-        buffer: &mut ApplyBuffer<'_>,
-        drift: &SchemaChangeEvent,
-    ) -> Result<()> {
-        let settled =
-            ddl_events::resolve_schema_change(self.ctx, &*self.source, buffer, drift).await?;
-        let before = buffer.checkpoint().position.clone();
-        if matches!(settled, SchemaChangeOutcome::Skipped) && drift.position.order <= before.order {
-            let why =
-                "the statement's effect cannot be determined from the table's current columns";
-            return Err(ddl_events::drift_error(self.ctx, drift, why));
-        }
-        if let SchemaChangeOutcome::IgnoredTables(names) = &settled {
-            let known = self.ignored_tables.len();
-            self.ignored_tables.extend(names.iter().cloned());
-            if self.ignored_tables.len() == known {
-                return Err(ddl_events::drift_error(self.ctx, drift, &drift.why));
-            }
-        }
-        buffer.commit_ddl(&drift.position, settled).await?;
-        self.last_progress = Instant::now();
-        self.progress.record_applied(buffer.checkpoint());
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{TableNo, TaskNo};
 use common::cdc::foreign_key_cascade::cascades_differ;
 use common::cdc::{
-    Checkpoint, Resynced, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
+    Checkpoint, DriftMode, Resynced, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
 };
 use common::plan::TablePlan;
 use common::protocol::lease::WorkUnit;
@@ -15,14 +15,17 @@ use common::protocol::recovery_task::{RecoveryResult, ResyncTask};
 use common::protocol::table_sync::{SyncContext, SyncMode, SyncStep};
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
+use common::schema::difference::TableChange;
 use common::schema::table_index::TableIndex;
 use connector_base::api::change_stream_and_applier::{
     SEALED_SYNC_LANE, WRITE_BASELINE_LANE, format_checkpoint,
 };
 use connector_base::{Connector, Error, Result};
 
+use super::apply::checkpoint::Checkpointer;
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
-use super::{spool, start_position, unlogged_cascades};
+use super::schema_change::state::SchemaState;
+use super::{difference_from_plan, spool, start_position, unlogged_cascades};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::{lineage, table_selection};
@@ -32,6 +35,8 @@ use crate::task::verify::repair::resync_part;
 /// An invalid baseline, after which write detection reports that it covers only the time since. Other
 /// clients may have written to the tables that were not synced.
 const DISCARDED_BASELINE: &str = "discarded";
+
+const ALTERED_REASON: &str = "the table was altered or dropped while it was stale";
 
 pub async fn run(ctx: &TaskContext, task: ResyncTask) -> Result<TaskResult> {
     match task {
@@ -179,14 +184,62 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
             checkpoint.apart.aside.entry(*child).or_insert(suspension);
         }
     }
+    let resumed = sync.stale_tables(&checkpoint);
     sync.resume_tables(&mut checkpoint, visible);
+    if alters_stale_tables(ctx) {
+        let suspension = TableSuspension::stale(StaleCause::SchemaChange, ALTERED_REASON);
+        checkpoint.apart.aside.extend(
+            stale
+                .difference(&resumed)
+                .map(|no| (*no, suspension.clone())),
+        );
+    }
+    let schema = SchemaState::parse(&stored.lanes)?;
+    let schema = Box::pin(restart_histories(ctx, from, &checkpoint, schema, &resumed)).await?;
     session
-        .commit(&[(0, format_checkpoint(&checkpoint)?)])
+        .commit(&[(0, format_checkpoint(&checkpoint)?), schema])
         .await?;
     Ok(checkpoint)
 }
 
-/// Leaves the `stale` tables that the source has altered or dropped to a reload.
+/// Returns whether the next CDC task alters the tables that a sync has left out, instead of a reload.
+fn alters_stale_tables(ctx: &TaskContext) -> bool {
+    ctx.job.spec.drift == DriftMode::Apply && ctx.plan().is_ok_and(|it| it.strategy.syncs_tables)
+}
+
+/// Returns the row of the schema state with new histories for the `resumed` tables, whose skipped
+/// changes may have replaced a column by an equal one.
+async fn restart_histories(
+    ctx: &TaskContext,
+    from: &StartPosition,
+    checkpoint: &Checkpoint,
+    mut schema: SchemaState,
+    resumed: &BTreeSet<TableNo>,
+) -> Result<(u32, String)> {
+    schema.history.retain(|no, _| !resumed.contains(no));
+    let mut checkpoints = Checkpointer::resume(
+        ctx,
+        checkpoint.clone(),
+        from,
+        &checkpoint.apart,
+        None,
+        schema,
+    )
+    .await?;
+    let (request, source) = (
+        checkpoints.stream_request(ctx, &from.identity, &ctx.plan()?.tables),
+        ctx.source()?,
+    );
+    let mut found = source
+        .followable()?
+        .identify_tables(&request, &checkpoints.schema().history)
+        .await?;
+    found.retain(|no, _| resumed.contains(no));
+    checkpoints.record_unchanged(found);
+    checkpoints.schema().lane()
+}
+
+/// Takes the `stale` tables that the source has altered or dropped out of the sync.
 async fn suspend_changed_tables(
     ctx: &TaskContext,
     source: &dyn Connector,
@@ -198,32 +251,33 @@ async fn suspend_changed_tables(
     let names = Vec::from_iter(plan.tables.iter().map(|it| it.source.name.clone()));
     table_selection::remove_dangling_keys(&mut seen, &names);
     let present = TableIndex::new(&seen);
-    // CDC stops at these changes even if the job does not manage the target's definitions.
-    let affects_rows = |no: &TableNo| {
-        let planned = &plan.table(*no).source;
-        present
-            .get(&planned.schema, &planned.name)
-            .is_some_and(|now| {
-                let dialect = plan.source.engine.dialect();
-                let [before, after] = [planned, now].map(|table| {
-                    let declared = table.columns.iter().filter(|it| !dialect.is_hidden(it));
-                    Vec::from_iter(declared.map(|it| it.name.clone()))
-                });
-                before != after
-                    || planned.primary_key != now.primary_key
-                    || start_position::log_coverage_differs(plan.source.engine, planned, now)
-                    || (!logs_cascades && cascades_differ(planned, now))
-            })
-    };
+    let (mut altered, alters) = (BTreeSet::new(), alters_stale_tables(ctx));
     // A plan with fixed tables is derived from the forward plan instead of this catalog.
-    let compared = stale
-        .iter()
-        .copied()
-        .filter(|_| !ctx.job.spec.has_fixed_tables());
-    let mut altered: BTreeSet<TableNo> = compared.filter(affects_rows).collect();
-    altered.extend(start_position::outdated_among(ctx, seen.clone())?);
+    for no in stale.iter().filter(|_| !ctx.job.spec.has_fixed_tables()) {
+        let planned = &plan.table(*no).source;
+        let Some(now) = present.get(&planned.schema, &planned.name) else {
+            continue;
+        };
+        let changes = difference_from_plan(ctx, plan.table(*no), now)?.changes;
+        let is_altered = changes.iter().any(|change| match change {
+            // CDC stops at these changes even if the job does not manage the target's definitions.
+            TableChange::AddColumn { .. }
+            | TableChange::DropColumn(_)
+            | TableChange::ColumnOrder
+            | TableChange::PrimaryKey
+            | TableChange::Structure => true,
+            TableChange::WidenType(_) | TableChange::Partitioning => alters,
+            other => alters && start_position::outdates_plan(other, planned, now),
+        });
+        if is_altered || (!logs_cascades && cascades_differ(planned, now)) {
+            altered.insert(*no);
+        }
+    }
+    if !alters {
+        altered.extend(start_position::outdated_among(ctx, seen.clone())?);
+    }
     for no in &altered | &dropped {
-        let why = "the table was altered or dropped while it was stale".to_owned();
+        let why = ALTERED_REASON.to_owned();
         let gone = dropped.contains(&no);
         checkpoint
             .apart
@@ -299,6 +353,11 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
     let start = start_position::secure(ctx, &*source, &suspended | &outdated).await?;
     // The log covers schema changes only from the new position on.
     outdated.extend(changed_tables(ctx, &*source, &suspended).await?);
+    let mut schema = SchemaState::parse(&stored.lanes)?;
+    // The target may have a part of an unfinished alteration.
+    outdated.extend(std::mem::take(&mut schema.intent).into_keys());
+    schema.history.clear();
+    schema.forget_positions();
     spool::restart_at(ctx, &stored, &start.position).await?;
     let checkpoint = Checkpoint {
         position: start.position,
@@ -311,7 +370,7 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
         ..Checkpoint::default()
     };
     session
-        .commit(&[(0, format_checkpoint(&checkpoint)?)])
+        .commit(&[(0, format_checkpoint(&checkpoint)?), schema.lane()?])
         .await?;
     Ok(RecoveryResult::Started {
         identity: start.identity,

@@ -4,13 +4,15 @@
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::remedy::Action;
-use common::cdc::{Checkpoint, LogOrder, Position};
+use common::cdc::{Checkpoint, LogOrder, Position, StaleCause, TableSuspension};
 use common::protocol::recovery_task::{FailoverTask, NewSource, RecoveryResult};
 use common::protocol::task::TaskResult;
 use common::schema::server_identity::ServerInstance;
+use connector_base::api::change_stream_and_applier::format_checkpoint;
 use connector_base::{Error, Result, Role, SourceHistory};
 
 use super::apply::target_session::hold_fence;
+use super::schema_change::state::SchemaState;
 use super::spool;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -25,6 +27,9 @@ pub async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskResult> {
     let is_back = identity == task.from.identity
         && both.is_some_and(|(now, before)| now.is_same_server(before));
     spec.source_failovers += u32::from(!is_back);
+    if !is_back {
+        Box::pin(distrust_plans_ahead(ctx)).await?;
+    }
     // Positions on this server outrank all earlier ones, even those that are further in the history.
     let source = ctx.pins.open(Role::Source, &spec, &ctx.shared.secrets)?;
     let read_until = source.followable()?.written_end().await?;
@@ -36,6 +41,33 @@ pub async fn run(ctx: &TaskContext, task: FailoverTask) -> Result<TaskResult> {
             read_until,
         },
     ))))
+}
+
+/// Marks the tables as stale whose plans are ahead of the checkpoint. The new server may lack a schema
+/// change that has already removed values from the target.
+async fn distrust_plans_ahead(ctx: &TaskContext) -> Result<()> {
+    let (mut session, stored, checkpoint) = hold_fence(ctx).await?;
+    let (mut checkpoint, mut schema) = (
+        checkpoint.unwrap_or_default(),
+        SchemaState::parse(&stored.lanes)?,
+    );
+    let mut ahead = Vec::from_iter(schema.ahead.keys().copied());
+    ahead.retain(|no| schema.is_ahead(*no, checkpoint.position.order));
+    ahead.extend(schema.intent.keys());
+    if ahead.is_empty() {
+        return Ok(());
+    }
+    for no in ahead {
+        let stale = TableSuspension::stale(
+            StaleCause::SchemaChange,
+            "the source failed over during a schema change",
+        );
+        checkpoint.apart.aside.entry(no).or_insert(stale);
+    }
+    schema.forget_positions();
+    session
+        .commit(&[(0, format_checkpoint(&checkpoint)?), schema.lane()?])
+        .await
 }
 
 fn previous_server(ctx: &TaskContext) -> Option<&ServerInstance> {

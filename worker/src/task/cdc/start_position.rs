@@ -11,14 +11,15 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::StartPosition;
-use common::plan::{TablePlan, mapping};
+use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
+use common::schema::TableSchema;
+use common::schema::difference::TableChange;
 use common::schema::table_index::TableIndex;
-use common::schema::{Column, Engine, TableSchema};
 use common::spec::job::BackupChainRole;
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
-use super::incremental_backup;
+use super::{difference_from_plan, incremental_backup};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
@@ -163,19 +164,13 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
         .map(|(no, table)| (*no, table));
     for (no, planned) in (0u32..).map(TableNo).zip(&plan.tables).chain(own) {
         // A dropped table is reported by the work unit that tries to read it.
-        let Some(mut now) = present.remove(&planned.source.full_name()) else {
+        let Some(now) = present.remove(&planned.source.full_name()) else {
             continue;
         };
-        schema_drift::omit_unplanned_row_number(ctx, planned, &mut now);
-        mapping::prepare_canonical_read(&mut now, spec, plan.source.engine, plan.target.engine);
-        if plan.source.engine != plan.target.engine {
-            // Planning decides which generated columns the target computes.
-            for (column, planned) in now.columns.iter_mut().zip(&planned.source.columns) {
-                column.generated.clone_from(&planned.generated);
-            }
-        }
-        if !matches_plan(&planned.source, &now)
-            || log_coverage_differs(plan.source.engine, &planned.source, &now)
+        let changes = difference_from_plan(ctx, planned, &now)?.changes;
+        if changes
+            .iter()
+            .any(|change| outdates_plan(change, &planned.source, &now))
         {
             outdated.insert(no);
         }
@@ -183,39 +178,26 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
     Ok(outdated)
 }
 
-/// Returns whether the change log has started or stopped covering a table, which takes a new plan.
-pub(super) fn log_coverage_differs(
-    source: Engine,
+/// Returns whether a table needs a new plan before its rows are read. CDC finds the other changes in
+/// the catalog.
+pub(super) fn outdates_plan(
+    change: &TableChange,
     planned: &TableSchema,
     now: &TableSchema,
 ) -> bool {
-    source.dialect().log_gap(planned).is_some() != source.dialect().log_gap(now).is_some()
-}
-
-/// Returns whether the table still has its planned columns, keys and constraints. Keys added since
-/// planning are handled like keys added during CDC.
-fn matches_plan(planned: &TableSchema, now: &TableSchema) -> bool {
-    let mut columns = planned.columns.iter().zip(&now.columns);
-    let mut keys = planned.foreign_keys.iter();
-    planned.columns.len() == now.columns.len()
-        && columns.all(|(item, current)| has_same_declaration(item, current))
-        && planned.primary_key == now.primary_key
-        && planned.native_key == now.native_key
-        && planned.checks == now.checks
-        && planned
-            .indexes
-            .iter()
-            .all(|item| now.indexes.contains(item))
-        && keys.all(|key| now.foreign_keys.iter().any(|item| item.name == key.name))
-}
-
-/// Returns whether two columns have the same declaration. Ignores the canonical type, which may be
-/// inferred from values that are still changing.
-fn has_same_declaration(a: &Column, b: &Column) -> bool {
-    a.name == b.name
-        && a.native_type == b.native_type
-        && a.nullable == b.nullable
-        && a.auto_increment == b.auto_increment
-        && a.collation == b.collation
-        && a.generated == b.generated
+    match change {
+        // An enum type may gain values without any change to its tables.
+        TableChange::WidenType(name) => {
+            let [old, new] = [planned, now].map(|it| it.column(name).map(|it| &it.native_type));
+            old != new
+        }
+        TableChange::DropForeignKey(key) => now.foreign_keys.iter().all(|it| it.name != key.name),
+        TableChange::DropNotNull(_)
+        | TableChange::AutoIncrement(_)
+        | TableChange::DropCheck(_)
+        | TableChange::DropIndex(_)
+        | TableChange::RenameIndex { .. }
+        | TableChange::Structure => true,
+        other => other.changes_layout() || other.may_reject_rows(),
+    }
 }

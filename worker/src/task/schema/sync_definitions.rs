@@ -17,7 +17,8 @@ use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
 use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{
-    CellForm, ExistingObjects, Index, ObjectStage, PartitionRole, SchemaObject, TableSchema,
+    CanonicalType, CellForm, ExistingObjects, Index, ObjectStage, PartitionRole, SchemaObject,
+    TableSchema,
 };
 use common::verify::{SchemaDifference, schema_diff};
 use connector_base::{Error, Result, Role, TargetTableState};
@@ -25,7 +26,7 @@ use connector_base::{Error, Result, Role, TargetTableState};
 use super::{create_foreign_keys, create_indexes, restricted_ddl, table_ddl};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
-use crate::task::cdc::{enum_values_changed, resync, start_position};
+use crate::task::cdc::{difference_from_plan, resync, start_position};
 use crate::task::verify::schema_check;
 
 /// The estimated table size from which an index build would noticeably delay replication.
@@ -242,7 +243,11 @@ async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTree
         let table = plan.table(*no);
         let now = present.get(&table.source.full_name());
         table.form != CellForm::Native
-            && now.is_some_and(|now| enum_values_changed(&table.source, now))
+            && now.is_some_and(|now| {
+let is_enum = |name: &String| now.column(name).is_some_and(|it| matches!(it.canonical, CanonicalType::Enum { .. }));
+let changes = difference_from_plan(ctx, table, now).unwrap_or_default().changes;
+changes.iter().any(|it| matches!(it, TableChange::WidenType(name) | TableChange::ChangeType(name) if is_enum(name)))
+})
     };
     let outdated = tables.iter().copied().filter(is_outdated).collect();
     // The final schema verification reports planning errors.

@@ -1,19 +1,20 @@
 //! Changes the replicated tables during CDC: alters, suspends and detaches tables, records new source
 //! tables, and swaps in reloaded copies. The state of every table is stored in the checkpoint.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
-use common::cdc::{PendingSwap, TableSuspension, UnreplicatedTables, detach_dropped_partitions};
-use common::plan::TablePlan;
-use connector_base::Result;
+use common::cdc::{PendingSwap, TableSuspension, detach_dropped_partitions};
 use connector_base::api::change_stream_and_applier::{SwapGuard, TableSwap};
+use connector_base::api::table_alteration::SchemaAlteration;
+use connector_base::{Error, Result};
 
 use super::cascade_tracker::{CascadeTracker, VacatedKeys, unlogged_cascades};
 use super::checkpoint::Checkpointer;
 use super::missed_cascades;
 use super::target_session::ApplySession;
+use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// The reason for suspending a table during a swap. Stored checkpoints are compared with this text,
@@ -73,48 +74,41 @@ impl TableEditor<'_, '_> {
         }
     }
 
-    /// Records definition changes that do not affect how rows are applied, and the tables suspended for
-    /// other changes. Returns whether there were any; the caller must then open a new buffer.
-    pub async fn record_definitions(
-        &mut self,
-        altered: BTreeMap<TableNo, TablePlan>,
-        unreplicated: &UnreplicatedTables,
-    ) -> Result<bool> {
-        if altered.is_empty() && unreplicated.aside.is_empty() {
-            return Ok(false);
-        }
-        self.checkpoints.pending.altered.extend(altered);
-        self.checkpoints.pending.apart.merge(unreplicated);
-        self.checkpoints.commit(self.session).await?;
-        Ok(true)
+    /// Commits the pending checkpoint and schema state.
+    pub async fn commit(&mut self) -> Result<()> {
+        self.checkpoints.commit(self.session).await
     }
 
-    /// Alters the target table from the definition `before` to `table`.
-    pub async fn alter(&mut self, before: &TablePlan, table: &TablePlan) -> Result<()> {
+    /// Alters target tables in place. Returns the error with which the target rejects that, if it does.
+    pub async fn alter_tables(
+        &mut self,
+        ctx: &TaskContext,
+        request: &SchemaAlteration,
+    ) -> Result<Option<Error>> {
+        let mut applier = self.session.applier.lock().await;
+        let altered = ctx
+            .meter
+            .timed(WaitOn::Target, applier.alter_tables(request))
+            .await;
+        drop(applier);
+        match altered {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                // The error closed the session.
+                self.session.reconnect(ctx).await?;
+                Ok(Some(error))
+            }
+            altered => altered.map(|()| None),
+        }
+    }
+
+    /// Returns the statements that [`Self::alter_tables`] would run. An error closes the session.
+    pub async fn alteration_sql(&mut self, request: &SchemaAlteration) -> Result<Vec<String>> {
         self.session
             .applier
             .lock()
             .await
-            .alter(Some(before), table)
+            .alteration_sql(request)
             .await
-    }
-
-    /// Like [`Self::alter`], but returns false if the target rejects the change.
-    pub async fn try_alter(
-        &mut self,
-        ctx: &TaskContext,
-        before: &TablePlan,
-        table: &TablePlan,
-    ) -> Result<bool> {
-        match self.alter(before, table).await {
-            Err(error) if error.class == ErrorClass::Permanent => {
-                tracing::info!(lease = %ctx.lease, %error, "could not alter the table in place");
-                // The error closed the session.
-                self.session.reconnect(ctx).await?;
-                Ok(false)
-            }
-            altered => altered.map(|()| true),
-        }
     }
 
     /// Records that reloaded copies are about to replace their tables.

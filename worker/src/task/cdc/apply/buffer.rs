@@ -40,7 +40,6 @@ use super::{foreign_rows, table_errors, text_keys};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
-use crate::task::cdc::schema_change::ddl_events::SchemaChangeOutcome;
 use crate::task::cdc::schema_change::state::SchemaState;
 use crate::task::verify::repair::cdc_route;
 
@@ -82,6 +81,8 @@ pub struct ApplyBuffer<'a> {
     /// The stored state of the job's spool, if it ever had one.
     pub(crate) spool_head: Option<String>,
     pub(crate) keyless: KeylessSnapshots,
+    /// Whether tables may have been altered, so that the buffer must not serve another stream.
+    pub(crate) is_outdated: bool,
     committing: Option<Box<(BackgroundCommit, BatchSummary, CommitCost)>>,
     /// The cost of the last commit, until [`ApplyBuffer::finish_commit`] returns it.
     committed: Option<CommitCost>,
@@ -158,6 +159,7 @@ impl<'a> ApplyBuffer<'a> {
             cascades,
             spool_head: stored.lanes.get(&SPOOL_HEAD_LANE).cloned(),
             keyless,
+            is_outdated: false,
             committing: None,
             committed: None,
             nets: BTreeMap::new(),
@@ -188,7 +190,7 @@ impl<'a> ApplyBuffer<'a> {
     /// Rewinds the buffer to its checkpoint and returns it, if its session is usable and may hold the
     /// target-only values of displaced rows. No commit may be in progress or in doubt.
     pub async fn keep_for_next_stream(mut self: Box<Self>) -> Option<Box<Self>> {
-        if !self.displaces {
+        if !self.displaces || self.is_outdated {
             return None;
         }
         self.session.rollback().await.ok()?;
@@ -241,7 +243,7 @@ impl<'a> ApplyBuffer<'a> {
     }
 
     /// Returns the job's plan with the table definitions at the checkpoint.
-    pub fn job_plan(&self) -> &Plan {
+    pub fn job_plan(&self) -> &Arc<Plan> {
         &self.session.plan
     }
 
@@ -299,11 +301,6 @@ impl<'a> ApplyBuffer<'a> {
         self.has_work() && (!self.keeps_transactions || self.is_full())
     }
 
-    /// Returns whether the table's copy may already contain upcoming changes, which are then skipped.
-    pub fn copy_may_be_ahead(&self, no: TableNo) -> bool {
-        !self.strict && self.keyless.contains(no)
-    }
-
     /// Returns whether the pending position covers all rows that were read ahead of the log.
     pub fn covers_rereads(&self) -> bool {
         self.rereader.is_covered_by(self.pending().position.order)
@@ -329,6 +326,17 @@ impl<'a> ApplyBuffer<'a> {
             || self.checkpoints.pending.apart.aside.contains_key(&no)
         {
             return Ok(());
+        }
+        if self
+            .checkpoints
+            .schema()
+            .expects_no_rows(no, self.cascades.order)
+        {
+            let error = Error::permanent(
+                Code::ReplayMismatch,
+                "the table had rows while it was altered",
+            );
+            return Err(self.session.table_error(no, error));
         }
         if !batch.unknown.is_empty() {
             self.ensure_snapshot(source.followable()?).await?;
@@ -708,20 +716,9 @@ impl<'a> ApplyBuffer<'a> {
         Ok(self.committed.take())
     }
 
-    /// Commits a checkpoint after a DDL statement, with its outcome. Later changes need a new buffer.
-    pub async fn commit_ddl(&mut self, to: &Position, outcome: SchemaChangeOutcome) -> Result<()> {
+    /// Commits a checkpoint after a DDL statement. Later changes need a new buffer.
+    pub async fn commit_ddl(&mut self, to: &Position) -> Result<()> {
         self.advance(to.clone());
-        match outcome {
-            SchemaChangeOutcome::Skipped | SchemaChangeOutcome::IgnoredTables(_) => {}
-            SchemaChangeOutcome::Altered(no, table) => {
-                // The copied rows had other columns, so verification must compare source and target.
-                self.checkpoints.pending.touched.insert(no);
-                self.checkpoints.pending.altered.insert(no, *table);
-            }
-            SchemaChangeOutcome::Suspended(unreplicated) => {
-                self.checkpoints.pending.apart.merge(&unreplicated)
-            }
-        }
         self.checkpoints.commit(&mut self.session).await
     }
 

@@ -16,11 +16,11 @@ use std::hash::BuildHasher;
 
 use common::base::error_code::Code;
 use common::base::id::TableNo;
-use common::cdc::foreign_key_cascade::{self, Cascade, Cascades, PendingCascades, project_row};
+use common::cdc::foreign_key_cascade::{Cascade, Cascades, PendingCascades, project_row};
 use common::cdc::net_changes::{OwnedRow, iter_changes};
 use common::cdc::{ChangeBatch, ChangeOp, Checkpoint, LogOrder};
 use common::plan::{Plan, TablePlan};
-use common::schema::{CanonicalType, TableSchema};
+use common::schema::CanonicalType;
 use common::spec::job::JobSpec;
 use connector_base::api::foreign_key_row_search::columns_at;
 use connector_base::{Error, Result};
@@ -162,12 +162,6 @@ impl CascadeTracker {
     /// Returns whether the pending actions may change rows of the table.
     pub fn affects(&self, table: TableNo) -> bool {
         self.affected.contains(&table)
-    }
-
-    /// Returns whether a table's unlogged foreign key actions changed. The catalog does not record when
-    /// they changed, so the table must be synced or reloaded.
-    pub fn actions_differ(&self, before: &TableSchema, now: &TableSchema) -> bool {
-        !self.foreign_keys.keys().is_empty() && foreign_key_cascade::cascades_differ(before, now)
     }
 
     /// Returns the actions that a change triggered. `checked` is whether the source enforced foreign keys.

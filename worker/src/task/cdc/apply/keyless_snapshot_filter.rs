@@ -114,6 +114,15 @@ impl KeylessSnapshots {
         Ok(visible)
     }
 
+    /// Returns the tables whose copies may already contain upcoming changes.
+    pub fn pinned_tables(&self) -> BTreeSet<TableNo> {
+        let pinned = self
+            .tables
+            .iter()
+            .filter(|(_, it)| !it.snapshots.is_empty());
+        pinned.map(|(no, _)| *no).collect()
+    }
+
     pub fn contains(&self, no: TableNo) -> bool {
         self.tables.contains_key(&no)
     }

@@ -25,6 +25,7 @@ use connector_base::api::change_stream_and_applier::{
     BatchError, BatchResult, MissingRows, StoredCheckpoints, SwapGuard,
 };
 use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition, find_table_plan};
+use connector_base::api::table_alteration::SchemaAlteration;
 use connector_base::shared::row_spool::RowSpool;
 use connector_base::{Result, TableSwap, TargetApplier};
 
@@ -348,6 +349,14 @@ impl TargetApplier for DisplacingApplier {
 
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
         self.inner.alter(before, table).await
+    }
+
+    async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
+        self.inner.alteration_sql(alteration).await
+    }
+
+    async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
+        self.inner.alter_tables(alteration).await
     }
 
     async fn exchange(&mut self, tables: &[TableSwap]) -> Result<()> {

@@ -1,11 +1,19 @@
-//! Handling of source schema changes during CDC, whether they are found in the change log, in the
-//! catalog or through an error.
+//! Handling of source schema changes during CDC. The change log (`ddl_events`), the catalog
+//! (`catalog_poll`) and errors (`stale_tables`) all lead to `reconcile`. See
+//! `docs/internals/schema-history.md`.
 
+pub(super) mod alteration;
 pub(super) mod backup_history;
+mod catalog_poll;
 pub(super) mod ddl_events;
-pub(super) mod enum_values;
-pub(super) mod indexes_and_constraints;
+mod decision;
+mod halt;
 pub(super) mod new_tables;
 pub(super) mod planning;
-mod stale_tables;
+pub(super) mod reconcile;
+mod resolution;
+mod row_effects;
+pub(super) mod stale_tables;
 pub(super) mod state;
+mod target_fit;
+pub(super) mod trace;

@@ -47,6 +47,8 @@ pub struct Planner<'a> {
     definitions: BTreeMap<TableNo, TableSchema>,
     /// The job's remaining tables, with their current names and rules.
     others: Vec<TablePlan>,
+    /// The job, with the accepted losses of renamed columns.
+    spec: JobSpec,
     /// The target's objects, once the tables are planned.
     pub objects: Vec<SchemaObject>,
 }
@@ -72,7 +74,7 @@ impl<'a> Planner<'a> {
         dropped: &BTreeSet<TableNo>,
         trace: &'a SchemaTrace,
     ) -> Result<Self> {
-        let (spec, engine) = (&ctx.job.spec, ctx.plan()?.source.engine);
+        let (mut spec, engine) = (ctx.job.spec.clone(), ctx.plan()?.source.engine);
         let numbered = || {
             (0u32..)
                 .map(TableNo)
@@ -99,7 +101,10 @@ impl<'a> Planner<'a> {
                     continue;
                 };
                 schema_drift::omit_unplanned_row_number(ctx, before, &mut now);
-                other.rule = carried_rule(spec, before, &now, &traced.origins);
+                let unchanged = origins_by_name(&before.source, &before.source);
+                before.carry_losses(&mut spec, &before.source, &unchanged);
+                before.carry_losses(&mut spec, &now, &traced.origins);
+                other.rule = carried_rule(&spec, before, &now, &traced.origins);
                 let renamed = other.rule.as_ref().and_then(|rule| rule.rename.as_ref());
                 if let Some(rows) = &mut other.shaped {
                     rows.name.clone_from(renamed.unwrap_or(&now.name));
@@ -121,6 +126,7 @@ impl<'a> Planner<'a> {
             trace,
             definitions,
             others,
+            spec,
             objects: Vec::new(),
         })
     }
@@ -259,8 +265,8 @@ impl<'a> Planner<'a> {
             notes: Vec::new(),
             servers: None,
         };
-        let built = plan::build_plan_among(catalog, &self.ctx.job.spec, 0, 1, others)
-            .map_err(Error::refused)?;
+        let built =
+            plan::build_plan_among(catalog, &self.spec, 0, 1, others).map_err(Error::refused)?;
         if built.tables.len() != tables.len() {
             return Err(Error::permanent(Code::Internal, "planning omitted a table"));
         }
@@ -319,7 +325,7 @@ pub fn new_name<'o>(origins: &'o ColumnOrigins, old: &str) -> Option<&'o str> {
 }
 
 /// Translates the origins of the source's columns to those of the target's.
-pub fn target_origins(
+fn target_origins(
     ctx: &TaskContext,
     before: &TablePlan,
     after: &TablePlan,

@@ -1,21 +1,23 @@
-//! Marks a table as stale if its changes cannot be applied although its definition is unchanged.
-//! CDC then skips the table, and the job syncs it in place.
+//! Recovers from the errors of one table. A schema change may explain the error. Otherwise the table
+//! may become stale: CDC then skips it, and the job syncs it in place.
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
-use common::cdc::foreign_key_cascade::{cascades_differ, cascading_clause};
-use common::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
-use common::cutover::schema_changes::joins_other_tenants;
+use common::cdc::foreign_key_cascade::cascading_clause;
+use common::cdc::{DriftMode, Position, StaleCause, TableSuspension, refresh_planned_objects};
 use common::plan::{Plan, TablePlan};
-use common::schema::{ForeignKey, TableSchema};
+use common::protocol::task::TaskKind;
+use common::schema::SchemaObject;
+use common::schema::difference::TableDifference;
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
+use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 use connector_base::{Error, Result};
 
-use super::ddl_events::{self, STATEMENT_CHARS_MAX, SchemaChangeOutcome};
-use super::indexes_and_constraints::{
-    self, dropped_unique_key, has_same_definition, has_same_row_layout, replan_table, with_keys,
-};
+use super::reconcile::Progress;
+use super::target_fit;
+use super::trace::Trigger;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::TargetTables;
 use crate::task::cdc::CdcTask;
 use crate::task::cdc::apply::buffer::ApplyBuffer;
 use crate::task::cdc::apply::missed_cascades;
@@ -24,15 +26,29 @@ use crate::task::inspect::schema_drift;
 const DEFERRAL: &str =
     "after its sync, this table and its descendants are outdated until writes stop";
 
+/// Returns the user-defined types that the job created on the target.
+pub fn planned_types(ctx: &TaskContext) -> Vec<SchemaObject> {
+    let objects = ctx
+        .job
+        .plan
+        .iter()
+        .flat_map(|plan| refresh_planned_objects::former_objects(plan));
+    objects
+        .filter(|object| object.kind == "type")
+        .cloned()
+        .collect()
+}
+
 impl CdcTask<'_> {
-    /// Suspends the table that caused a permanent error, so that CDC can continue. Returns the
-    /// error if that is not possible, or if it may show another writer on the target.
-    pub(crate) async fn suspend_failed_table(&mut self, error: Error) -> Result<()> {
+    /// Alters or suspends the table that caused a permanent error, so that CDC can continue. Returns
+    /// the error if that is not possible, or if it may show another writer on the target.
+    pub(crate) async fn recover_table(&mut self, error: Error) -> Result<()> {
         let ctx = self.ctx;
         let name = error.failure.table.clone();
-        if name.is_none() || error.class != ErrorClass::Permanent || error.failure.names_a_value() {
+        if name.is_none() || error.class != ErrorClass::Permanent {
             return Err(error);
         }
+        self.spool_end = None;
         let opening = ApplyBuffer::open(ctx, self.strict(), &self.from, &self.suspended);
         let Ok(mut buffer) = opening.await else {
             return Err(error);
@@ -44,10 +60,83 @@ impl CdcTask<'_> {
                 Some(table.source.full_name()) == name
                     && !buffer.pending().apart.aside.contains_key(no)
             });
-        let Some((no, table)) = found.map(|(no, table)| (no, table.clone())) else {
+        let Some((no, _)) = found else {
             return Err(error);
         };
-        let failure = &error.failure;
+        if Box::pin(self.follow_schema_change(&mut buffer, no)).await? {
+            return Ok(());
+        }
+        Box::pin(self.suspend_failed_table(&mut buffer, no, error)).await
+    }
+
+    /// Looks on both sides for a schema change that explains a table's error. Returns whether to retry.
+    async fn follow_schema_change(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        no: TableNo,
+    ) -> Result<bool> {
+        let (ctx, spec) = (self.ctx, &self.ctx.job.spec);
+        if self.applies_drift()
+            && self.reconcile(buffer, Trigger::Rejection(no)).await?.0 != Progress::Unchanged
+        {
+            return Ok(true);
+        }
+        if self.applies_drift() && !ctx.plan()?.may_rebuild(spec, no) {
+            let stored = TargetTables::read(&*ctx.target()?, spec).await?;
+            let (table, (from, to)) = (buffer.job_plan().table(no), self.side_names());
+            if let Some(change) = target_fit::find_early_change(table, &stored) {
+                let what = format!(
+                    "table {}: {change} on {to}; make the same change on {from}, or undo it",
+                    table.source.full_name()
+                );
+                return self.await_ddl(what).await.map(|()| true);
+            }
+        }
+        Ok(self.add_enum_values().await.unwrap_or_else(|error| {
+ tracing::warn!(lease = %ctx.lease, %error, "cannot add the source's new enum values to the target");
+ false
+}))
+    }
+
+    /// Adds the new enum values that no table definition shows, such as those in arrays and composite
+    /// types. Returns false if there are none.
+    async fn add_enum_values(&mut self) -> Result<bool> {
+        let (spec, mut types) = (&self.ctx.job.spec, self.types.clone());
+        if spec.drift == DriftMode::Apply
+            && self
+                .ctx
+                .plan()?
+                .source
+                .engine
+                .facts()
+                .objects
+                .get_labels_unseen
+        {
+            self.source.refresh(&mut types, spec).await?;
+        }
+        if types == self.types {
+            return Ok(false);
+        }
+        self.ctx
+            .run_ddl_with(TaskKind::Objects, Vec::new(), types.clone())
+            .await?;
+        tracing::info!(lease = %self.ctx.lease, "added new enum values to the target's types");
+        self.types = types;
+        Ok(true)
+    }
+
+    async fn suspend_failed_table(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        no: TableNo,
+        error: Error,
+    ) -> Result<()> {
+        let (ctx, table, failure) = (
+            self.ctx,
+            buffer.job_plan().table(no).clone(),
+            &error.failure,
+        );
+        let position = buffer.checkpoint().position.clone();
         let is_conflict = ctx.target()?.is_unique_conflict(&error);
         let sync = ctx.job.extension.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
@@ -64,32 +153,38 @@ impl CdcTask<'_> {
             }
             // The rows of a table that was just copied or synced are from different times.
             Code::TargetRejected if is_rewritten && is_conflict => StaleCause::UniqueConflict,
-            Code::ReplayMismatch if may_miss_cascades(ctx.plan()?, &buffer, no) => {
+            Code::ReplayMismatch if may_miss_cascades(ctx.plan()?, buffer, no) => {
                 StaleCause::Mismatch
+            }
+            // The row may be older than the table's definition.
+            _ if buffer.checkpoints.schema().is_ahead(no, position.order) => {
+                StaleCause::SchemaChange
             }
             _ => return Err(error),
         };
         if cause == StaleCause::FailedReread && is_altered(ctx, &table).await {
-            let what = "the table was dropped or renamed, or its columns changed";
-            let why = "values that the change log omits can no longer be read from the table";
-            let drift = ddl_events::unlogged_change_event(&buffer, no, &table, what, why);
-            return self.handle_schema_change(&mut buffer, &drift).await;
+            let drift = failed_reread_event(no, &table, position);
+            return Box::pin(self.handle_schema_change(buffer, &drift)).await;
         }
         if !ctx.plan()?.syncs_when_stale(&ctx.job.spec, &table) {
             return Err(error);
         }
         if cause == StaleCause::UntracedCascade {
-            Box::pin(drop_violated_keys(ctx, &mut buffer, &table)).await?;
+            Box::pin(drop_violated_keys(ctx, buffer, &table)).await?;
         }
         let detail = match failure.fixes.first() {
             Some(fix) if cause == StaleCause::UnusableEvent => format!("{}; {fix}", failure.what),
             _ if cause == StaleCause::CascadeConflict => format!("{}; {DEFERRAL}", failure.what),
             _ => failure.what.clone(),
         };
-        let position = buffer.checkpoint().position.clone();
+        tracing::warn!(lease = %ctx.lease, table = %table.source.full_name(), cause = cause.name(), detail, "a table is stale and will be synced");
         buffer
-            .commit_ddl(&position, stale(ctx, &[no], cause, &detail))
-            .await
+            .checkpoints
+            .pending
+            .apart
+            .aside
+            .insert(no, TableSuspension::stale(cause, &detail));
+        buffer.table_editor().commit().await
     }
 }
 
@@ -108,10 +203,15 @@ async fn drop_violated_keys(
             .target
             .foreign_keys
             .retain(|key| cascading_clause(key).is_none());
-        buffer
-            .table_editor()
-            .try_alter(ctx, table, &unlinked)
-            .await?;
+        let difference =
+            TableDifference::by_name(plan.target.engine, &table.target, &unlinked.target);
+        let mut request = SchemaAlteration::default();
+        request.tables.push(TableAlteration::new(
+            table.definitions(),
+            unlinked,
+            difference,
+        ));
+        buffer.table_editor().alter_tables(ctx, &request).await?;
     }
     Ok(())
 }
@@ -122,70 +222,6 @@ fn may_miss_cascades(plan: &Plan, buffer: &ApplyBuffer<'_>, no: TableNo) -> bool
     missed_cascades::exposed_tables(plan, buffer.plans(), cascades, suspended).contains(&no)
 }
 
-/// Adopts a definition that differs only in its keys, if their unlogged cascades have changed. The
-/// catalog does not show when, so the table becomes stale.
-pub async fn after_changed_cascades(
-    ctx: &TaskContext,
-    buffer: &mut ApplyBuffer<'_>,
-    drift: &SchemaChangeEvent,
-    no: TableNo,
-    present: &TableSchema,
-) -> Result<Option<SchemaChangeOutcome>> {
-    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    let is_altered = matches!(
-        drift.evidence,
-        DdlEvidence::Statement {
-            removes_tables: false,
-            ..
-        }
-    ) && drift.new.is_empty();
-    let before = buffer.plan(no).filter(|it| {
-        is_altered
-            && cascades_differ(&it.source, present)
-            && plan.syncs_when_stale(spec, it)
-            && (spec.reverse.is_none() || it.is_replaceable(spec))
-    });
-    let Some(before) = before.map(TablePlan::without_bounds) else {
-        return Ok(None);
-    };
-    let Ok(now) = replan_table(ctx, buffer, &before, present) else {
-        return Ok(None);
-    };
-    let is_external =
-        |key: &ForeignKey| cascading_clause(key).is_some() && !spec.chooses(&key.references_table);
-    let cause =
-        if present.foreign_keys.iter().any(is_external) && !plan.untraced_tables().contains(&no) {
-            StaleCause::UntracedCascade
-        } else if cascades_differ(&before.source, &now.source) {
-            StaleCause::ChangedCascade
-        } else {
-            return Ok(None);
-        };
-    let mut adopted = with_keys(before.clone(), now.clone());
-    if !has_same_row_layout(&before.source, &now.source)
-        || !has_same_definition(&adopted.source, &now.source)
-        || before.source.native_options != now.source.native_options
-        || before.source.non_transactional != now.source.non_transactional
-        || dropped_unique_key(&before.source, &now.source)
-        || joins_other_tenants(spec)
-        || ctx.source()?.followable()?.logs_cascades().await?
-    {
-        return Ok(None);
-    }
-    if indexes_and_constraints::is_enabled(ctx)? {
-        if !indexes_and_constraints::alter_in_place(ctx, buffer, no, &before, &now).await? {
-            return Ok(None);
-        }
-        adopted = now;
-    }
-    let pending = &mut buffer.checkpoints.pending;
-    pending.altered.insert(no, adopted);
-    // The outcome has the more specific cause.
-    pending.apart.aside.remove(&no);
-    let statement: String = drift.statement.chars().take(STATEMENT_CHARS_MAX).collect();
-    Ok(Some(stale(ctx, &[no], cause, &statement)))
-}
-
 /// Returns whether the source, which is ahead of the change stream, has dropped or altered the table.
 async fn is_altered(ctx: &TaskContext, table: &TablePlan) -> bool {
     let error = Error::permanent(Code::SourceFailed, "a row cannot be read again");
@@ -193,65 +229,16 @@ async fn is_altered(ctx: &TaskContext, table: &TablePlan) -> bool {
     explained.failure.code == Code::SchemaDrift
 }
 
-/// Returns the outcome of an event that changed rows without logging them, if the `affected` tables
-/// still have their planned definitions.
-pub fn after_unlogged_rows(
-    ctx: &TaskContext,
-    buffer: &ApplyBuffer<'_>,
-    drift: &SchemaChangeEvent,
-    affected: &[(TableNo, Option<TableSchema>)],
-) -> Option<SchemaChangeOutcome> {
-    let (plan, spec) = (ctx.plan().ok()?, &ctx.job.spec);
-    if drift.effect != DdlEffect::Rows || !drift.new.is_empty() {
-        return None;
+fn failed_reread_event(no: TableNo, table: &TablePlan, position: Position) -> SchemaChangeEvent {
+    SchemaChangeEvent {
+        evidence: DdlEvidence::Catalog,
+        position,
+        tables: vec![no],
+        new: Vec::new(),
+        effect: DdlEffect::Rows,
+        added: None,
+        name: table.source.full_name(),
+        statement: "the table was dropped or renamed, or its columns changed".to_owned(),
+        why: "values that the change log omits can no longer be read from the table".to_owned(),
     }
-    // Without the statement, the change may be one that a definition does not show.
-    let is_known = matches!(
-        drift.evidence,
-        DdlEvidence::Statement {
-            removes_tables: false,
-            ..
-        }
-    );
-    for (no, present) in affected {
-        let table = buffer
-            .plan(*no)
-            .filter(|it| plan.syncs_when_stale(spec, it))?;
-        let now = replan_table(ctx, buffer, table, present.as_ref()?)
-            .ok()?
-            .source;
-        let before = &table.source;
-        let is_unchanged = has_same_row_layout(before, &now)
-            && has_same_definition(before, &now)
-            && before.native_options == now.native_options
-            && before.native_ddl == now.native_ddl
-            && before.non_transactional == now.non_transactional;
-        if !is_unchanged || (!is_known && table.is_replaceable(spec)) {
-            return None;
-        }
-    }
-    let statement: String = drift.statement.chars().take(STATEMENT_CHARS_MAX).collect();
-    let detail = format!("{statement}; {}", drift.why);
-    Some(stale(
-        ctx,
-        &drift.tables,
-        StaleCause::UnusableEvent,
-        &detail,
-    ))
-}
-
-fn stale(
-    ctx: &TaskContext,
-    tables: &[TableNo],
-    cause: StaleCause,
-    detail: &str,
-) -> SchemaChangeOutcome {
-    tracing::warn!(lease = %ctx.lease, cause = cause.name(), detail, "a table is stale and will be synced");
-    let suspensions = tables
-        .iter()
-        .map(|no| (*no, TableSuspension::stale(cause, detail)));
-    SchemaChangeOutcome::Suspended(UnreplicatedTables {
-        aside: suspensions.collect(),
-        ..UnreplicatedTables::default()
-    })
 }

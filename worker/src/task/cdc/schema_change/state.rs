@@ -108,9 +108,8 @@ impl SchemaState {
         self.intent.remove(&no);
     }
 
-    /// Removes everything that refers to positions of a log that the job has left.
+    /// Stops waiting for positions of a log that the job has left.
     pub fn forget_positions(&mut self) {
-        self.history.clear();
         let intended = self.intent.values_mut().filter_map(|adoption| {
             adoption.history = None;
             adoption.ahead.as_mut()

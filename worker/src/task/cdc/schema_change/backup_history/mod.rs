@@ -22,7 +22,7 @@ use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, Sch
 use connector_base::shared::clock::now_ms;
 use connector_base::{Result, Role, StreamRequest};
 
-use super::ddl_events::{STATEMENT_CHARS_MAX, SchemaChangeOutcome};
+use super::ddl_events::STATEMENT_CHARS_MAX;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 use crate::task::inspect::backup_base::layout_change;
 
@@ -125,7 +125,7 @@ impl CdcTask<'_> {
         }
         self.record_created(buffer, (&event.new, &entry), &tables, has_absent_table)
             .await?;
-        Box::pin(buffer.commit_ddl(&event.position, SchemaChangeOutcome::Skipped)).await?;
+        Box::pin(buffer.commit_ddl(&event.position)).await?;
         self.progress.record_applied(buffer.checkpoint());
         Ok(true)
     }
@@ -234,7 +234,7 @@ impl CdcTask<'_> {
     async fn commit_timeline(&self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
         buffer.checkpoints.route = Some(self.backup.timeline.to_lane()?);
         let position = buffer.pending().position.clone();
-        Box::pin(buffer.commit_ddl(&position, SchemaChangeOutcome::Skipped)).await
+        Box::pin(buffer.commit_ddl(&position)).await
     }
 
     fn backup_request(&self, buffer: &ApplyBuffer<'_>) -> StreamRequest {

@@ -1,0 +1,362 @@
+//! Alters target tables and adopts their plans. DDL cannot share the checkpoint's transaction, so an
+//! intent is committed first, and whoever finds it runs the DDL again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::Code;
+use common::base::fault_injection::Fault;
+use common::base::id::TableNo;
+use common::cdc::foreign_key_cascade::Cascades;
+use common::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
+use common::schema::SchemaObject;
+use common::schema::difference::{TableChange, TableDifference};
+use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
+use connector_base::shared::fault_injection;
+use connector_base::{Error, Result};
+
+use super::reconcile::Progress;
+use super::state::{Adoption, Ahead, set_constraints};
+use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
+use crate::task::schema::mirror_objects;
+
+type Intent = BTreeMap<TableNo, Adoption>;
+
+impl CdcTask<'_> {
+    /// Commits the `suspended` tables and the intent, and carries it out.
+    pub(super) async fn adopt(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        intent: Intent,
+        objects: Vec<SchemaObject>,
+        suspended: &UnreplicatedTables,
+    ) -> Result<Progress> {
+        let is_new = |(no, it): (&TableNo, &Adoption)| {
+            it.alteration.is_some()
+                || buffer
+                    .plan(*no)
+                    .is_some_and(|known| known.without_bounds() != it.plan)
+                || (it.stale.is_some() && !buffer.pending().apart.aside.contains_key(no))
+        };
+        if !intent.iter().any(is_new) && suspended.is_empty() {
+            for (no, adoption) in intent {
+                self.record_adoption(buffer, no, adoption);
+            }
+            return Ok(Progress::Unchanged);
+        }
+        buffer.is_outdated = true;
+        buffer.checkpoints.pending.apart.merge(suspended);
+        let state = buffer.checkpoints.schema_mut();
+        (state.intent, state.objects) = (intent, objects);
+        buffer.table_editor().commit().await?;
+        buffer
+            .table_editor()
+            .detach_removed_partitions(self.ctx)
+            .await?;
+        self.finish_intent(buffer, false).await
+    }
+
+    /// Carries out the stored intent. With `is_repeated`, its DDL may have run before.
+    pub(crate) async fn finish_intent(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        is_repeated: bool,
+    ) -> Result<Progress> {
+        let (ctx, mut intent) = (self.ctx, buffer.checkpoints.schema().intent.clone());
+        buffer.is_outdated = true;
+        let suspended = &buffer.pending().apart.aside;
+        intent.retain(|no, _| {
+            suspended
+                .get(no)
+                .is_none_or(|it| it.stale_cause().is_some())
+        });
+        let failures = Box::pin(self.alter_tables(buffer, &mut intent, is_repeated)).await?;
+        fault_injection::point(Fault::FollowAfterApply).await?;
+        for (no, error) in &failures {
+            // A reload would lose what only the target has, as the refused statement would.
+            if !intent[no].may_rebuild || error.failure.code == Code::TargetDiffers {
+                let objects = buffer.checkpoints.schema().objects.clone();
+                let tables = Vec::from_iter(intent[no].alteration.clone());
+                Box::pin(self.await_alteration(buffer, tables, objects, Some(error))).await?;
+                return Ok(Progress::Waited);
+            }
+        }
+        let mut changes_layout = false;
+        for (no, adoption) in intent {
+            let Some(error) = failures.get(&no) else {
+                changes_layout |= adoption.alteration.iter().any(may_drop_views);
+                self.record_adoption(buffer, no, adoption);
+                continue;
+            };
+            let name = adoption.plan.source.full_name();
+            let gone = buffer
+                .plan(no)
+                .is_some_and(|it| it.source.full_name() != name);
+            let why = format!(
+                "{}; could not alter the table in place: {}",
+                adoption.statement, error.failure.what
+            );
+            let suspension = TableSuspension { why, gone };
+            self.log_suspension(buffer, no, &suspension);
+            let unreplicated = &mut buffer.checkpoints.pending.apart;
+            unreplicated.aside.insert(no, suspension);
+            unreplicated.newcomers.extend(gone.then_some(name));
+        }
+        Box::pin(self.suspend_relinked_children(buffer)).await?;
+        let state = buffer.checkpoints.schema_mut();
+        (state.intent, state.objects) = (Intent::new(), Vec::new());
+        buffer.table_editor().commit().await?;
+        // The next cutover mirrors the objects again.
+        if changes_layout && let Err(error) = Box::pin(mirror_objects::sync_after_reload(ctx)).await
+        {
+            tracing::warn!(lease = %ctx.lease, %error, "cannot update the views of altered tables");
+        }
+        (self.has_altered, self.pending_ddl) = (true, None);
+        // The task must pass the changes that the plans include.
+        self.stop = self.stop.take().filter(|_| self.stop_exactly);
+        self.record_schema_progress(buffer);
+        Ok(Progress::Changed)
+    }
+
+    /// Runs the intent's DDL, and returns the error for each table that the target cannot alter.
+    async fn alter_tables(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        intent: &mut Intent,
+        mut is_repeated: bool,
+    ) -> Result<BTreeMap<TableNo, Error>> {
+        let (ctx, mut failures, mut request) =
+            (self.ctx, BTreeMap::new(), SchemaAlteration::default());
+        request
+            .objects
+            .clone_from(&buffer.checkpoints.schema().objects);
+        if intent
+            .values()
+            .any(|it| it.alteration.iter().any(may_drop_views))
+        {
+            let views = Box::pin(mirror_objects::mirrored_views(ctx)).await?;
+            request.recreated = views.map(|it| it.to_vec());
+        }
+        let altered = Vec::from_iter(
+            intent
+                .keys()
+                .copied()
+                .filter(|no| intent[no].alteration.is_some()),
+        );
+        let mut batches = vec![altered];
+        while let Some(batch) = batches.pop().filter(|it| !it.is_empty()) {
+            if std::mem::take(&mut is_repeated) {
+                for adoption in intent.values_mut() {
+                    self.make_repeatable(adoption)?;
+                }
+            }
+            request.tables = batch
+                .iter()
+                .filter_map(|no| intent[no].alteration.clone())
+                .collect();
+            let Some(error) = buffer.table_editor().alter_tables(ctx, &request).await? else {
+                continue;
+            };
+            // The tables of a hierarchy share their columns, so they stay together.
+            let (members, others): (Vec<TableNo>, Vec<TableNo>) = batch
+                .iter()
+                .partition(|no| intent[*no].plan.target.member.is_some());
+            if batch.len() == 1 || others.is_empty() {
+                failures.extend(batch.into_iter().map(|no| (no, error.clone())));
+            } else {
+                batches.extend(others.into_iter().map(|no| vec![no]));
+                batches.extend((!members.is_empty()).then_some(members));
+                is_repeated = true;
+            }
+        }
+        Ok(failures)
+    }
+
+    /// If the column names do not show whether the DDL has run, matches columns by name and syncs.
+    fn make_repeatable(&self, adoption: &mut Adoption) -> Result<()> {
+        let Some(alteration) = &mut adoption.alteration else {
+            return Ok(());
+        };
+        let (before, after) = (&alteration.before.target, &alteration.after.target);
+        let [old, new] = [before, after].map(|table| table.columns.iter().map(|it| &it.name));
+        let frees_name = |it: &TableChange| {
+            matches!(
+                it,
+                TableChange::DropColumn(_) | TableChange::RenameColumn { .. }
+            )
+        };
+        if old.eq(new) && alteration.difference.changes.iter().any(frees_name) {
+            alteration.difference =
+                TableDifference::by_name(self.ctx.plan()?.target.engine, before, after);
+            alteration.is_synced = true;
+            let why = format!("{}; its alteration was interrupted", adoption.statement);
+            adoption
+                .stale
+                .get_or_insert(TableSuspension::stale(StaleCause::SchemaChange, &why));
+        }
+        Ok(())
+    }
+
+    fn record_adoption(&self, buffer: &mut ApplyBuffer<'_>, no: TableNo, adoption: Adoption) {
+        let Adoption {
+            plan,
+            history,
+            alteration,
+            stale,
+            ahead,
+            statement,
+            ..
+        } = adoption;
+        let has_other_columns = buffer.plan(no).is_some_and(|known| {
+            let [old, new] = [known, &plan].map(|it| {
+                it.source
+                    .columns
+                    .iter()
+                    .map(|it| (&it.name, &it.native_type))
+            });
+            old.ne(new)
+        });
+        let state = buffer.checkpoints.schema_mut();
+        if has_other_columns {
+            state.history.remove(&no);
+        }
+        state.history.extend(history.map(|it| (no, it)));
+        state.ahead.extend(ahead.map(|it| (no, it)));
+        let is_replanned = buffer
+            .plan(no)
+            .is_some_and(|known| known.without_bounds() != plan);
+        let table = plan.source.full_name();
+        if let Some(stale) = stale {
+            self.suspend_stale_table(buffer, no, stale);
+        } else if is_replanned {
+            let action = if alteration.is_some() {
+                "altered in place"
+            } else {
+                "replanned"
+            };
+            tracing::info!(lease = %self.ctx.lease, table, action, why = statement, "schema change");
+        }
+        if is_replanned || alteration.is_some() {
+            let pending = &mut buffer.checkpoints.pending;
+            // The digest of the copy does not cover the new definition.
+            pending.touched.insert(no);
+            pending.apart.newcomers.remove(&table);
+            pending.altered.insert(no, plan);
+        }
+    }
+
+    /// Suspends a table in the pending checkpoint, unless it already is.
+    pub(super) fn suspend_stale_table(
+        &self,
+        buffer: &mut ApplyBuffer<'_>,
+        no: TableNo,
+        stale: TableSuspension,
+    ) {
+        if !buffer.pending().apart.aside.contains_key(&no) {
+            self.log_suspension(buffer, no, &stale);
+            buffer.checkpoints.pending.apart.aside.insert(no, stale);
+        }
+    }
+
+    pub(super) fn log_suspension(
+        &self,
+        buffer: &ApplyBuffer<'_>,
+        no: TableNo,
+        suspension: &TableSuspension,
+    ) {
+        let action = match suspension.stale_cause() {
+            Some(_) => "synced",
+            None if suspension.gone => "dropped",
+            None => "rebuilt",
+        };
+        let table = buffer.plan(no).map(|it| it.source.full_name());
+        tracing::info!(lease = %self.ctx.lease, table, action, why = %suspension.why, "schema change");
+    }
+
+    /// Unlogged cascades are found by name, so they break if only one of two tables adopts a rename.
+    async fn suspend_relinked_children(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
+        let altered = &buffer.checkpoints.pending.altered;
+        let plan = self.ctx.altered_plan(altered).await?;
+        let now = unlogged_cascades(self.ctx, &plan.tables).await?;
+        let links =
+            |all: &Cascades| BTreeSet::from_iter(all.keys().iter().map(|it| (it.child, it.parent)));
+        for (child, _) in &links(&buffer.cascades.foreign_keys) ^ &links(&now) {
+            let stale = TableSuspension::stale(
+                StaleCause::ChangedCascade,
+                "a table that it references was altered",
+            );
+            self.suspend_stale_table(buffer, child, stale);
+        }
+        Ok(())
+    }
+
+    /// Adds the constraints that every row satisfies by now. The target must be consistent.
+    pub(crate) async fn release_constraints(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+    ) -> Result<Progress> {
+        let mut intent = Intent::new();
+        for no in releasable_tables(buffer) {
+            let (plan, held_back) = (buffer.job_plan(), buffer.checkpoints.schema().held_back(no));
+            let (before, mut after) = (
+                plan.table(no).definitions(),
+                plan.table(no).without_bounds(),
+            );
+            set_constraints(&mut after.target, held_back, true);
+            let difference = held_back.iter().cloned().collect();
+            let adoption = Adoption {
+                alteration: Some(TableAlteration::new(
+                    before,
+                    after.definitions(),
+                    difference,
+                )),
+                plan: after,
+                history: None,
+                stale: None,
+                ahead: Some(Ahead::default()),
+                may_rebuild: plan.may_rebuild(&self.ctx.job.spec, no),
+                statement: "its new constraints hold for all rows".to_owned(),
+            };
+            intent.insert(no, adoption);
+        }
+        Box::pin(self.adopt(buffer, intent, Vec::new(), &UnreplicatedTables::default())).await
+    }
+}
+
+/// Returns the streaming tables whose held-back constraints the pending position has passed.
+pub fn releasable_tables(buffer: &ApplyBuffer<'_>) -> Vec<TableNo> {
+    let (pending, state) = (buffer.pending(), buffer.checkpoints.schema());
+    let is_member = |no: &TableNo| {
+        buffer
+            .plan(*no)
+            .is_some_and(|it| it.target.member.is_some())
+    };
+    let is_behind = |no: &TableNo| {
+        state.is_ahead(*no, pending.position.order)
+            || pending.apart.aside.get(no).is_some_and(|it| !it.gone)
+    };
+    let waiting = || {
+        state
+            .ahead
+            .keys()
+            .filter(|no| !state.held_back(**no).is_empty())
+    };
+    // The constraint of a partitioned table also applies to the rows of its table partitions.
+    let has_member_behind = waiting().any(|no| is_member(no) && is_behind(no));
+    let is_blocked = |no: &TableNo| {
+        pending.apart.aside.contains_key(no)
+            || is_behind(no)
+            || (has_member_behind && is_member(no))
+    };
+    waiting().filter(|no| !is_blocked(no)).copied().collect()
+}
+
+fn may_drop_views(alteration: &TableAlteration) -> bool {
+    alteration
+        .difference
+        .changes
+        .iter()
+        .any(|change| match change {
+            TableChange::AddColumn { .. } => false,
+            other => other.changes_layout() || *other == TableChange::RenameTable,
+        })
+}

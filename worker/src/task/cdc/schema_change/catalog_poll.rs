@@ -1,0 +1,110 @@
+//! Polls the source's catalog for what its change log may omit: new tables, other objects, and changes
+//! of defaults, indexes and constraints.
+
+use std::collections::BTreeSet;
+
+use common::cdc::{DriftMode, refresh_planned_objects};
+use common::cutover::schema_changes::manages_target_keys;
+use common::plan::Plan;
+use common::plan::objects::changed_objects;
+use common::protocol::task::CdcStopPoint;
+use connector_base::{Inspection, Result};
+use tokio::time::Instant;
+
+use super::new_tables::find_new_tables;
+use super::reconcile::Progress;
+use super::trace::Trigger;
+use crate::task::cdc::{ApplyBuffer, CdcTask};
+use crate::task::inspect::schema_drift;
+use crate::task::schema::replicate_drop_table::unlink_old_copies;
+use crate::task::schema::saved_access::replicate_restrictions;
+use crate::task::verify::schema_check;
+
+impl CdcTask<'_> {
+    /// Returns whether the source's schema must be polled before the change stream is opened.
+    pub(crate) fn polls_schema_on_open(&self, buffer: &ApplyBuffer<'_>) -> bool {
+        match self.to {
+            _ if self.stop_exactly => false,
+            // The keys created after the copy must be those that the source has at that time.
+            CdcStopPoint::EndOfCopy => self.applies_drift(),
+            CdcStopPoint::Open => {
+                !self.has_altered && !self.alterable_stale_tables(buffer).is_empty()
+            }
+            _ => self.accepts_new_tables(),
+        }
+    }
+
+    /// Returns whether a continuous CDC task should poll the source's catalog. Reading a large
+    /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
+    /// periodically while idle.
+    pub(crate) fn is_schema_poll_due(&self, idle: bool) -> bool {
+        let every = *crate::timers::SCHEMA_POLL;
+        let spec = &self.ctx.job.spec;
+        let is_due = self.last_schema_poll.is_none_or(|polled_at| {
+            idle && spec.drift == DriftMode::Apply && polled_at.elapsed() >= every
+        });
+        is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
+    }
+
+    /// Returns whether the job must pick up new source tables. A reload has a fixed table list.
+    fn accepts_new_tables(&self) -> bool {
+        let spec = &self.ctx.job.spec;
+        spec.reload.is_none() && !spec.has_fixed_tables()
+    }
+
+    /// Polls the catalog. Returns whether the buffer must be reopened, after which the task polls again.
+    pub(crate) async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
+        let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
+        let (mut catalog, mut renamed) = (None, BTreeSet::new());
+        if self.applies_drift() || (cuts_over && manages_target_keys(ctx.plan()?, &ctx.job.spec)) {
+            let (progress, observed) = Box::pin(self.reconcile(buffer, Trigger::Poll)).await?;
+            if progress != Progress::Unchanged {
+                return Ok(true);
+            }
+            (catalog, renamed) = (observed.catalog, observed.new_names);
+        }
+        let seen = match catalog {
+            Some(seen) => seen,
+            None => self.inspect_source().await?,
+        };
+        self.last_schema_poll = Some(Instant::now());
+        if self.to != CdcStopPoint::Open {
+            self.revise_objects(buffer.job_plan(), &seen)?;
+        }
+        if cuts_over || self.to == CdcStopPoint::Now {
+            let (plans, unreplicated) = (buffer.plans(), &buffer.pending().apart);
+            Box::pin(unlink_old_copies(ctx, plans, unreplicated)).await?;
+        }
+        let checkpoint = buffer.checkpoint();
+        Box::pin(replicate_restrictions(ctx, checkpoint, &seen)).await?;
+        if ctx.job.spec.since().is_some() {
+            self.backup.source_tables = Some(seen.tables.clone());
+        }
+        if self.strict() {
+            let new = find_new_tables(ctx, seen.tables, &buffer.existing_plans())?;
+            buffer
+                .table_editor()
+                .record_new_tables(&new - &renamed)
+                .await?;
+        }
+        Ok(false)
+    }
+
+    fn revise_objects(&mut self, plan: &Plan, seen: &Inspection) -> Result<()> {
+        let ctx = self.ctx;
+        if refresh_planned_objects::revises_objects(plan, &ctx.job.spec) {
+            self.revised_objects = None;
+            // The final schema verification reports planning errors.
+            if !schema_drift::is_as_planned(ctx, seen)?
+                && let Ok((now, _)) = schema_check::replan(ctx, seen.clone())
+            {
+                self.revised_objects = refresh_planned_objects::revised_objects(plan, now.objects);
+            }
+        }
+        if plan.strategy.ports_objects {
+            self.revised_objects =
+                changed_objects(plan, &ctx.job.spec, &seen.tables, &seen.objects);
+        }
+        Ok(())
+    }
+}

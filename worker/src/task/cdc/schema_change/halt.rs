@@ -1,0 +1,187 @@
+//! Stops CDC at a schema change, or waits until the user has altered the target.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, ErrorClass};
+use common::base::remedy::{Action, Remedy};
+use common::cdc::{DriftMode, FollowMode};
+use common::protocol::task::CdcStopPoint;
+use common::schema::SchemaObject;
+use common::schema::history::SchemaTrace;
+use common::verify::schema_drift_and_failures::RELOAD_DROPPED_HINT;
+use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
+use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
+use connector_base::{Error, Result};
+use tokio::time::{Instant, sleep};
+
+use super::reconcile::Resolutions;
+use super::resolution::Resolution;
+use super::trace::Trigger;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::{ApplyBuffer, CdcTask};
+
+/// The bounds of the pause between two looks at both catalogs while CDC waits for DDL.
+const WAIT_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const WAIT_INTERVAL_MAX: Duration = Duration::from_secs(60);
+const RELOAD_HINT: &str = "reloads only this table, and the job continues";
+
+impl CdcTask<'_> {
+    /// Fails if a table stops CDC. Returns whether the task has waited for one instead.
+    pub(super) async fn halt_if_needed(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        trigger: Trigger<'_>,
+        trace: &SchemaTrace,
+        resolutions: &Resolutions,
+        objects: &[SchemaObject],
+    ) -> Result<bool> {
+        let (mut alterations, mut stopped, mut cause) = (Vec::new(), Vec::new(), None);
+        let mut created = None;
+        for (no, resolution) in resolutions {
+            let (traced, name) = (
+                &trace.changed[no],
+                buffer.job_plan().table(*no).source.full_name(),
+            );
+            match resolution {
+                Resolution::Wait(alteration) => {
+                    alterations.push(TableAlteration::clone(alteration))
+                }
+                Resolution::Stop(why, alteration) => {
+                    alterations.extend(alteration.as_deref().cloned());
+                    let event = trigger.event_of(*no);
+                    cause.get_or_insert((event.map_or(&traced.statement, |it| &it.statement), why));
+                    let now = traced.definition.as_ref().map(|it| it.full_name());
+                    // Under its new name, a table would be copied without its rule.
+                    let loses_rule = now.is_some() && buffer.job_plan().table(*no).hides_data();
+                    if now.as_ref() != Some(&name) && !loses_rule {
+                        // The table may have been renamed to one of the new tables.
+                        let created =
+                            created.get_or_insert(buffer.pending().apart.newcomers.clone());
+                        created.extend(now.filter(|it| self.ctx.job.spec.chooses(it)));
+                        created.extend(event.iter().flat_map(|it| it.new.clone()));
+                    }
+                    stopped.push(name);
+                }
+                _ => {}
+            }
+        }
+        let Some((statement, why)) = cause else {
+            let waits = !alterations.is_empty();
+            if waits {
+                self.await_alteration(buffer, alterations, objects.to_vec(), None)
+                    .await?;
+            }
+            return Ok(waits);
+        };
+        let what = format!(
+            "{} was altered on the source: {statement}; {why}",
+            stopped.join(", ")
+        );
+        let effect = if created.is_some() {
+            RELOAD_DROPPED_HINT
+        } else {
+            RELOAD_HINT
+        };
+        stopped.extend(created.unwrap_or_default());
+        let mut error = stop_error(self.ctx, &what, &stopped.join(","), effect);
+        if !alterations.is_empty() {
+            let advice = match needed_ddl(buffer, alterations, objects.to_vec()).await? {
+                Some(ddl) => format!("or make the same change on the target: {ddl}"),
+                None => "or make the same change on the target".to_owned(),
+            };
+            error.failure = error
+                .failure
+                .remedy(Remedy::on_target(advice).then(Action::Resume));
+        }
+        Err(error)
+    }
+
+    /// Waits for the user to make the alterations, which the target may have `refused` to the job.
+    pub(super) async fn await_alteration(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        tables: Vec<TableAlteration>,
+        objects: Vec<SchemaObject>,
+        refused: Option<&Error>,
+    ) -> Result<()> {
+        buffer.is_outdated = true;
+        let names = Vec::from_iter(tables.iter().map(|it| it.before.source.full_name())).join(", ");
+        let (from, to) = self.side_names();
+        let mut what = format!("table {names} was altered on {from}");
+        if let Some(error) = refused {
+            what += &format!(", and the job cannot follow: {}", error.failure.what);
+        }
+        what += &match needed_ddl(buffer, tables, objects).await? {
+            Some(ddl) => format!("; run on {to}: {ddl}"),
+            None => format!("; make the same change on {to}"),
+        };
+        self.await_ddl(what).await
+    }
+
+    pub(super) fn side_names(&self) -> (&'static str, &'static str) {
+        match self.ctx.job.spec.reverse {
+            Some(_) => ("the active side", "the inactive side"),
+            None => ("the source", "the target"),
+        }
+    }
+
+    /// Shows `what` in the status and pauses. Fails instead if anybody waits for the task to end.
+    pub(super) async fn await_ddl(&mut self, what: String) -> Result<()> {
+        let is_continuous = self.to == CdcStopPoint::Open
+            || (!self.strict() && self.ctx.plan()?.follow == FollowMode::Live);
+        if !is_continuous || self.checkpoint_when_idle {
+            let mut error = Error::permanent(Code::SchemaDrift, what);
+            error.failure = error
+                .failure
+                .remedy(Remedy::on_target("alter the table as described").then(Action::Resume));
+            return Err(error);
+        }
+        self.ctx.meter.update_cdc(|progress| {
+            if progress.awaited_ddl() != Some(what.as_str()) {
+                tracing::warn!(lease = %self.ctx.lease, "CDC is waiting for DDL: {what}");
+            }
+            progress.await_ddl(&what);
+        });
+        // Reading large catalogs must not take most of the time.
+        sleep((2 * self.last_progress.elapsed()).clamp(WAIT_INTERVAL_MIN, WAIT_INTERVAL_MAX)).await;
+        self.last_progress = Instant::now();
+        Ok(())
+    }
+}
+
+/// Returns the statements for the alterations, if the target has any. The session may be closed afterwards.
+async fn needed_ddl(
+    buffer: &mut ApplyBuffer<'_>,
+    tables: Vec<TableAlteration>,
+    objects: Vec<SchemaObject>,
+) -> Result<Option<String>> {
+    let mut request = SchemaAlteration::default();
+    (request.tables, request.objects) = (tables, objects);
+    match buffer.table_editor().alteration_sql(&request).await {
+        Ok(statements) => Ok((!statements.is_empty()).then(|| statements.join("; "))),
+        Err(error) if error.class == ErrorClass::Permanent => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// Builds the error that stops CDC at an event. The checkpoint stays before the statement.
+pub fn drift_error(ctx: &TaskContext, drift: &SchemaChangeEvent, why: &str) -> Error {
+    let what = format!(
+        "{} was altered on the source: {}; {why}",
+        drift.name, drift.statement
+    );
+    stop_error(ctx, &what, &drift.name.replace(", ", ","), RELOAD_HINT)
+}
+
+/// Builds an error that advises reloading `tables`, which has the given `effect`.
+fn stop_error(ctx: &TaskContext, what: &str, tables: &str, effect: &str) -> Error {
+    let what = format!("{what} (all earlier changes are applied, and the checkpoint is saved)");
+    let (mut error, spec) = (Error::permanent(Code::SchemaDrift, what), &ctx.job.spec);
+    error
+        .failure
+        .add_remedies([spec.reload_remedy(tables).effect(effect)]);
+    error
+        .failure
+        .add_remedies((spec.drift == DriftMode::Stop).then(Remedy::apply_drift));
+    error
+}

@@ -1,0 +1,242 @@
+//! The one path of all schema changes: trace, plan, compare, decide, and store the intent to alter.
+//!
+//! Invariant: if any table makes CDC wait or stop, no table is changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::id::TableNo;
+use common::cdc::{DriftMode, UnreplicatedTables};
+use common::plan::Plan;
+use common::protocol::task::CdcStopPoint;
+use common::schema::difference::TableChange;
+use common::schema::history::SchemaTrace;
+use common::schema::{ObjectStage, SchemaObject, TableRef, table_hierarchy};
+use connector_base::Result;
+
+use super::planning::{PlannedChange, Planner};
+use super::resolution::{Resolution, Resolver};
+use super::row_effects::ChangedTable;
+use super::trace::{Observed, Trigger};
+use crate::stored_tables::TargetTables;
+use crate::task::cdc::{ApplyBuffer, CdcTask};
+
+const DROPPED_REASON: &str = "the table no longer exists on the source";
+
+pub type Resolutions = BTreeMap<TableNo, Resolution>;
+
+/// The effect of handling schema changes. Unless nothing changed, the buffer must be opened again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    Unchanged,
+    /// A table has another plan, or was suspended.
+    Changed,
+    /// The task has waited for the user to alter the target, and must look again.
+    Waited,
+}
+
+impl CdcTask<'_> {
+    pub(super) fn applies_drift(&self) -> bool {
+        let spec = &self.ctx.job.spec;
+        spec.drift == DriftMode::Apply && spec.reload.is_none() && !spec.target.is_archive()
+    }
+
+    /// Brings the target's tables up to the source's current definitions, as far as the job allows.
+    /// No change may be buffered. The position stays.
+    pub(super) async fn reconcile(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        trigger: Trigger<'_>,
+    ) -> Result<(Progress, Observed)> {
+        let mut observed = Box::pin(self.observe(buffer, trigger)).await?;
+        if !self.applies_drift() && matches!(trigger, Trigger::Event(_) | Trigger::Unexplained(_)) {
+            keep_reported_tables(&mut observed.trace, buffer.job_plan(), trigger);
+        }
+        buffer
+            .checkpoints
+            .record_unchanged(std::mem::take(&mut observed.trace.unchanged));
+        if observed.trace.changed.is_empty() {
+            return Ok((Progress::Unchanged, observed));
+        }
+        let (resolutions, objects) = Box::pin(self.resolve(buffer, trigger, &observed)).await?;
+        for table in vanished_tables(buffer.job_plan(), trigger, &observed, &resolutions) {
+            self.source.confirm_gone(&table).await?;
+        }
+        let halting = self.halt_if_needed(buffer, trigger, &observed.trace, &resolutions, &objects);
+        if Box::pin(halting).await? {
+            return Ok((Progress::Waited, observed));
+        }
+        let (mut intent, mut suspended) = (BTreeMap::new(), UnreplicatedTables::default());
+        for (no, resolution) in resolutions {
+            let traced = &observed.trace.changed[&no];
+            match resolution {
+                Resolution::Adopt(adoption) => _ = intent.insert(no, *adoption),
+                Resolution::Suspend(suspension) => {
+                    self.log_suspension(buffer, no, &suspension);
+                    suspended.aside.insert(no, suspension);
+                }
+                // The spool repeats a trace until its histories are stored. The rows are unchanged.
+                _ if matches!(trigger, Trigger::Spooled(_)) => {
+                    buffer
+                        .checkpoints
+                        .schema_mut()
+                        .history
+                        .insert(no, traced.history.clone());
+                }
+                _ => {}
+            }
+        }
+        let progress = Box::pin(self.adopt(buffer, intent, objects, &suspended)).await?;
+        // A table that could not follow its rename is copied under the new name.
+        for (no, traced) in &observed.trace.changed {
+            if let Some(now) = &traced.definition
+                && buffer
+                    .pending()
+                    .apart
+                    .aside
+                    .get(no)
+                    .is_some_and(|it| it.gone)
+            {
+                observed.new_names.remove(&now.full_name());
+            }
+        }
+        Ok((progress, observed))
+    }
+
+    /// Returns what happens to each changed table, and the objects that new definitions may need.
+    async fn resolve(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        trigger: Trigger<'_>,
+        observed: &Observed,
+    ) -> Result<(Resolutions, Vec<SchemaObject>)> {
+        let (ctx, trace, log) = (self.ctx, &observed.trace, self.source.followable()?);
+        let (plan, unreplicated, state) = (
+            buffer.job_plan(),
+            &buffer.pending().apart,
+            buffer.checkpoints.schema(),
+        );
+        let dropped = BTreeSet::from_iter(
+            unreplicated
+                .aside
+                .iter()
+                .filter_map(|(no, it)| it.gone.then_some(*no)),
+        );
+        let mut planner = Planner::new(ctx, &plan.tables, &dropped, trace)?;
+        let changes = planner.plan_changes(state)?;
+        let depends_on_target = changes.iter().any(|(no, change)| {
+            let is_own = self.applies_drift() && plan.may_rebuild(&ctx.job.spec, *no);
+            change
+                .as_ref()
+                .is_ok_and(|it| it.target.changes_layout() || !is_own)
+        });
+        let mut stored = None;
+        if depends_on_target && !ctx.job.spec.target.is_archive() {
+            stored = Some(TargetTables::read(&*ctx.target()?, &ctx.job.spec).await?);
+        }
+        let replayed = (!self.strict()).then_some(buffer.keyless.pinned_tables());
+        let resolver = Resolver {
+            ctx,
+            source: &*self.source,
+            plan,
+            planner: &planner,
+            trigger,
+            state,
+            unreplicated,
+            stored,
+            types: &self.types,
+            replayed,
+            applies_drift: self.applies_drift(),
+            cuts_over: self.to == CdcStopPoint::BeforeCutover,
+            logs_cascades: log.logs_cascades().await?,
+            log_end: log.log_end().await?.order,
+        };
+        let resolutions = resolve_tables(&resolver, observed, changes).await?;
+        let needed = planner
+            .objects
+            .iter()
+            .filter(|it| it.stage == ObjectStage::BeforeTables);
+        Ok((resolutions, needed.cloned().collect()))
+    }
+}
+
+async fn resolve_tables(
+    resolver: &Resolver<'_>,
+    observed: &Observed,
+    mut changes: BTreeMap<TableNo, Result<PlannedChange>>,
+) -> Result<Resolutions> {
+    let plan = resolver.plan;
+    let (mut resolutions, adopted) = (Resolutions::new(), children_of_new_tables(plan, observed));
+    for (&no, traced) in &observed.trace.changed {
+        let resolution = match changes.remove(&no) {
+            Some(Ok(change))
+                if change.target.changes.contains(&TableChange::Partitioning)
+                    && adopted.contains(&change.after.source.full_name()) =>
+            {
+                resolver.resolve_unplanned(no, traced, "it is copied with its new parent")
+            }
+            Some(Ok(change)) => {
+                let table = ChangedTable {
+                    no,
+                    before: plan.table(no),
+                    traced,
+                    change,
+                };
+                Box::pin(resolver.resolve(table)).await?
+            }
+            Some(Err(error)) => resolver.resolve_unplanned(no, traced, &error.failure.what),
+            None => resolver.resolve_unplanned(no, traced, DROPPED_REASON),
+        };
+        resolutions.insert(no, resolution);
+    }
+    Ok(resolutions)
+}
+
+/// Limits a trace to the tables of the event, and to those whose foreign keys follow their renames.
+fn keep_reported_tables(trace: &mut SchemaTrace, plan: &Plan, trigger: Trigger<'_>) {
+    let blocked = trace.changed.keys().filter(|no| trigger.blocks(**no));
+    let parents = BTreeSet::from_iter(blocked.map(|no| &plan.table(*no).source.name));
+    trace.changed.retain(|no, _| {
+        let mut keys = plan.table(*no).source.foreign_keys.iter();
+        trigger.event_of(*no).is_some() || keys.any(|key| parents.contains(&key.references_table))
+    });
+}
+
+/// Returns the names of the table partitions and child tables whose parent is not in the job yet.
+fn children_of_new_tables(plan: &Plan, observed: &Observed) -> BTreeSet<String> {
+    let mut known = observed.new_names.clone();
+    known.extend(plan.tables.iter().map(|it| it.source.full_name()));
+    let tables = observed.catalog.iter().flat_map(|it| &it.tables);
+    let mut parents = table_hierarchy::direct_parent_names(plan.source.engine, tables);
+    parents.retain(|_, parents| !parents.is_subset(&known));
+    parents.into_keys().collect()
+}
+
+/// Returns the old and new names of the tables that are about to count as dropped. A renamed table
+/// must not do so merely because the account cannot see it.
+fn vanished_tables(
+    plan: &Plan,
+    trigger: Trigger<'_>,
+    observed: &Observed,
+    resolutions: &Resolutions,
+) -> Vec<TableRef> {
+    let (Some(catalog), mut names) = (&observed.catalog, Vec::new()) else {
+        return Vec::new();
+    };
+    for (no, traced) in &observed.trace.changed {
+        if traced.definition.is_none() && !matches!(resolutions[no], Resolution::Postpone) {
+            names.push(plan.table(*no).source.place());
+            let given = trigger
+                .event_of(*no)
+                .into_iter()
+                .flat_map(|it| it.new.clone());
+            names.extend(given.map(|name| TableRef { schema: None, name }));
+        }
+    }
+    names.retain(|name| {
+        catalog
+            .tables
+            .iter()
+            .all(|it| it.full_name() != name.to_string())
+    });
+    names
+}

@@ -1,0 +1,167 @@
+//! Finds the reasons why altering a target table would not give it the source's rows.
+
+use common::base::id::TableNo;
+use common::cdc::StaleCause;
+use common::cdc::foreign_key_cascade::cascading_clause;
+use common::plan::{Plan, TablePlan};
+use common::schema::difference::{ChangeAction, TableChange};
+use common::schema::history::TableTrace;
+use common::schema::{CanonicalType, Column, ForeignKey, SchemaObject};
+use common::spec::job::JobSpec;
+use common::spec::transform_rules::ColumnRule;
+
+use super::planning::{PlannedChange, new_name, old_name};
+
+/// One table with its traced and planned change.
+pub struct ChangedTable<'c> {
+    pub no: TableNo,
+    pub before: &'c TablePlan,
+    pub traced: &'c TableTrace,
+    pub change: PlannedChange,
+}
+
+impl ChangedTable<'_> {
+    pub fn has(&self, test: impl Fn(&TableChange) -> bool) -> bool {
+        self.change.source.changes.iter().any(test)
+    }
+
+    /// Returns whether the stream must deliver the table's rows in another form.
+    pub fn changes_rows(&self) -> bool {
+        self.has(|change| match change {
+            TableChange::RenameTable | TableChange::Structure => true,
+            // An enum type may gain values without any change to its tables.
+            TableChange::WidenType(name) => {
+                let tables = [&self.before.source, &self.change.after.source];
+                let [old, new] = tables.map(|it| it.column(name).map(|it| &it.native_type));
+                old != new
+            }
+            other => other.changes_layout(),
+        })
+    }
+
+    /// Returns whether a name that one column has freed belongs to another.
+    pub fn reuses_names(&self) -> bool {
+        let origins = &self.traced.origins;
+        origins.keys().any(|name| {
+            self.before.source.column(name).is_some()
+                && old_name(origins, name) != Some(name.as_str())
+        })
+    }
+
+    /// Returns whether the old key may have stopped identifying rows, or the new key cannot identify
+    /// the old rows. The target may then have merged different rows.
+    pub fn loses_key(&self) -> bool {
+        let (origins, now) = (&self.traced.origins, &self.change.after.source);
+        let (old, new) = (self.before.source.change_key(), now.change_key());
+        let kept = Vec::from_iter(
+            old.iter()
+                .map(|name| new_name(origins, name).unwrap_or_default()),
+        );
+        let is_unique = now.indexes.iter().any(|index| {
+            index.unique
+                && index
+                    .columns
+                    .iter()
+                    .map(|it| it.name.as_str())
+                    .eq(kept.iter().copied())
+        });
+        let is_required = kept
+            .iter()
+            .all(|name| now.column(name).is_some_and(|it| !it.nullable));
+        let is_still_key = old.is_empty() || new == kept || (is_unique && is_required);
+        !is_still_key || new.iter().any(|name| old_name(origins, name).is_none())
+    }
+
+    /// Returns why the target's existing values cannot be derived from the change.
+    pub fn unknown_values(&self) -> Option<&str> {
+        let PlannedChange {
+            after,
+            source,
+            target,
+        } = &self.change;
+        let has_expressions = after
+            .rule
+            .iter()
+            .any(|it| it.filter.is_some() || !it.computed.is_empty());
+        if self.traced.unlogged_rows.is_some() {
+            self.traced.unlogged_rows.as_deref()
+        } else if source.action().max(target.action()) >= ChangeAction::AlterAndSync {
+            Some("the change log does not have the new values of existing rows")
+        } else if self.converts_differently() || (has_expressions && self.reuses_names()) {
+            Some("its rules or conversions give other values")
+        } else {
+            None
+        }
+    }
+
+    fn converts_differently(&self) -> bool {
+        let (before, after) = (self.before, &self.change.after);
+        let treatment = |table: &TablePlan, name: &str| {
+            let rule = table
+                .rule
+                .as_ref()
+                .and_then(|it| it.of(name))
+                .cloned()
+                .unwrap_or_default();
+            let target = table.target_column(name).map(|it| &it.name);
+            let verdict = table.columns.iter().find(|it| Some(&it.column) == target);
+            (
+                ColumnRule {
+                    column: String::new(),
+                    rename: None,
+                    ..rule
+                },
+                verdict.and_then(|it| it.conversion.clone()),
+                verdict.and_then(|it| it.encoding.clone()),
+            )
+        };
+        before.has_filter() != after.has_filter()
+            || after.source.columns.iter().any(|column| {
+                old_name(&self.traced.origins, &column.name)
+                    .is_some_and(|old| treatment(before, old) != treatment(after, &column.name))
+            })
+    }
+
+    /// For a source that does not log cascades, returns how those to this table have changed.
+    pub fn changed_cascades(&self, plan: &Plan, spec: &JobSpec) -> Option<StaleCause> {
+        let is_external = |key: &ForeignKey| {
+            cascading_clause(key).is_some() && !spec.chooses(&key.references_table)
+        };
+        let mut keys = self
+            .traced
+            .definition
+            .iter()
+            .flat_map(|it| &it.foreign_keys);
+        if keys.any(is_external) && !plan.untraced_tables().contains(&self.no) {
+            return Some(StaleCause::UntracedCascade);
+        }
+        let is_changed = self.has(|change| match change {
+            TableChange::AddForeignKey(key) | TableChange::DropForeignKey(key) => {
+                cascading_clause(key).is_some()
+            }
+            _ => false,
+        });
+        is_changed.then_some(StaleCause::ChangedCascade)
+    }
+
+    /// Returns whether the source has redefined a type whose definition the columns do not show.
+    /// Only a reload replaces such a type on the target.
+    pub fn has_redefined_type(&self, planned: &[SchemaObject], current: &[SchemaObject]) -> bool {
+        let uses = |column: &Column, name: &str| {
+            let declared = column.native_type.trim_end_matches("[]").replace('"', "");
+            !matches!(column.canonical, CanonicalType::Enum { .. })
+                && declared.rsplit('.').next() == name.rsplit('.').next()
+        };
+        let columns = &self.change.after.source.columns;
+        let mut types = planned
+            .iter()
+            .filter(|it| it.kind == "type" || it.kind == "domain");
+        types.any(|old| {
+            columns.iter().any(|column| uses(column, &old.name))
+                && current.iter().any(|new| {
+                    (&new.kind, &new.name) == (&old.kind, &old.name)
+                        && new.statements != old.statements
+                })
+        })
+    }
+}
