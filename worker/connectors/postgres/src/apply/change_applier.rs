@@ -230,7 +230,10 @@ impl ApplyBackend for PostgresApplier {
     ) -> Result<(PgSession, Vec<String>)> {
         let mut ddl = self.ddl_session(session, false);
         let statements = Box::pin(alter_table::alter_tables(
-            &mut ddl, &self.host, alteration, is_preview,
+            &mut ddl,
+            &self.host,
+            (alteration, &self.tables[..]),
+            is_preview,
         ))
         .await?;
         if !is_preview {

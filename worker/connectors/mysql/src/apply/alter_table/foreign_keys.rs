@@ -84,14 +84,10 @@ impl KeyStatements {
             if found.is_some() {
                 clauses.extend(keep_index_clauses(existing, old));
             }
-            let add = |key: &ForeignKey| {
-                format!(
-                    "ALTER TABLE {table} ADD {}",
-                    foreign_key_sql(database, &name, key)
-                )
-            };
-            self.restores.push(add(&new));
-            self.rollbacks.push(add(old));
+            for (list, key) in [(&mut self.restores, &new), (&mut self.rollbacks, old)] {
+                let clause = foreign_key_sql(database, &name, key);
+                list.push(format!("ALTER TABLE {table} ADD {clause}"));
+            }
         }
         if !clauses.is_empty() {
             self.drops.push(format!(

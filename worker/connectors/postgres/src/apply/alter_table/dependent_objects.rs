@@ -5,6 +5,7 @@
 //! column, so any that remain once the planned ones are gone block the alteration.
 
 use common::base::error_code::ErrorClass;
+use common::plan::TablePlan;
 use common::schema::SchemaObject;
 use connector_base::Result;
 use connector_base::api::table_alteration::SchemaAlteration;
@@ -24,8 +25,8 @@ struct DependentRow {
     /// The kind and name of the object as catalog inspection reports it, if it does.
     kind: Option<String>,
     name: Option<String>,
-    /// For a foreign key, its table and the statement that drops it.
-    key_table: Option<u32>,
+    /// For a foreign key, its name and the statement that drops it.
+    key_name: Option<String>,
     drop_key: Option<String>,
 }
 
@@ -46,7 +47,7 @@ fn dependents_query(columns: &[ChangedColumn]) -> String {
          (class, id) AND rulename = '_RETURN' JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = \
          ev_class WHERE objid <> id AND depth < 100 AND classid::regclass::text IN ('pg_rewrite', 'pg_trigger', 'pg_policy')) \
          SELECT u.no AS position, coalesce(o.kind || ' ' || o.name, pg_describe_object(class, id, sub)) AS description, \
-         o.kind, o.name, CASE k.contype WHEN 'f' THEN k.conrelid::int8 END AS key_table, 'ALTER TABLE ' || \
+         o.kind, o.name, CASE k.contype WHEN 'f' THEN k.conname END AS key_name, 'ALTER TABLE ' || \
          k.conrelid::regclass || ' DROP CONSTRAINT IF EXISTS ' || quote_ident(k.conname) AS drop_key \
          FROM (SELECT min(no) AS no, class, id, sub, max(depth) AS depth FROM used GROUP BY class, id, sub) u \
          LEFT JOIN pg_constraint k ON (k.tableoid, k.oid) = (class, id) \
@@ -83,12 +84,20 @@ fn is_recreated(alteration: &SchemaAlteration, object: &SchemaObject) -> bool {
     views.is_some_and(|views| !object.kind.ends_with("view") || views.contains(&object.name))
 }
 
-/// Drops the dependents of `columns`. The foreign keys of the tables `leftovers` are not restored.
+fn is_planned_key(plans: &[TablePlan], name: &str) -> bool {
+    let mut keys = plans
+        .iter()
+        .flat_map(|plan| sql_builder::foreign_key_statements(plan, false, ""));
+    keys.any(|(planned, _)| planned == name)
+}
+
+/// Drops the dependents of `columns`. A foreign key of the job's `plans` is not restored, because the
+/// source has lost it with its column.
 pub async fn drop_dependents(
     ddl: &mut DdlSession,
     alteration: &SchemaAlteration,
     columns: &[ChangedColumn],
-    leftovers: &[u32],
+    plans: &[TablePlan],
 ) -> Result<DroppedDependents> {
     if columns.is_empty() {
         return Ok(DroppedDependents::default());
@@ -100,7 +109,11 @@ pub async fn drop_dependents(
     let existing = Box::pin(read_objects(&mut ddl.session)).await?;
     let (mut objects, mut drops) = (Vec::new(), Vec::new());
     for row in rows {
-        if row.key_table.is_some_and(|oid| leftovers.contains(&oid)) {
+        if row
+            .key_name
+            .as_deref()
+            .is_some_and(|name| is_planned_key(plans, name))
+        {
             drops.extend(row.drop_key);
             continue;
         }

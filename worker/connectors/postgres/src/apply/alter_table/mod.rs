@@ -36,11 +36,11 @@ use crate::ddl::rename_replaced_types::drop_outdated_types;
 use crate::ddl::{self, CreateOutcome, DdlSession, sql_builder};
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. The result omits the
-/// statements that drop and restore dependent objects.
+/// statements that drop and restore dependent objects. `plans` lists all tables of the job.
 pub async fn alter_tables(
     ddl: &mut DdlSession,
     host: &PgEndpoint,
-    alteration: &SchemaAlteration,
+    (alteration, plans): (&SchemaAlteration, &[TablePlan]),
     is_preview: bool,
 ) -> Result<Vec<String>> {
     // The names in native DDL are relative to the default schema alone.
@@ -76,14 +76,8 @@ pub async fn alter_tables(
         statements.push(create);
     }
     if !is_preview {
-        let leftovers = Vec::from_iter(
-            alteration
-                .leftovers
-                .iter()
-                .filter_map(|name| Some(existing.get(name)?.oid)),
-        );
         Box::pin(create_objects(ddl, &required)).await?;
-        if let Err(error) = Box::pin(run_script(ddl, alteration, &script, &leftovers)).await {
+        if let Err(error) = Box::pin(run_script(ddl, alteration, &script, plans)).await {
             // This fails only if the connection is lost, which the first error reports.
             let _ = ddl.session.run("ROLLBACK").await;
             return Err(error);
@@ -162,7 +156,7 @@ async fn run_script(
     ddl: &mut DdlSession,
     alteration: &SchemaAlteration,
     script: &Script,
-    leftovers: &[u32],
+    plans: &[TablePlan],
 ) -> Result<()> {
     let [mut preparation, mut changes, mut end] = ["BEGIN", "", "COMMIT"].map(str::to_owned);
     for (phase, statements) in &script.phases {
@@ -175,8 +169,7 @@ async fn run_script(
     }
     ddl.execute(&preparation).await?;
     let dependents =
-        dependent_objects::drop_dependents(ddl, alteration, &script.changed_columns, leftovers)
-            .await?;
+        dependent_objects::drop_dependents(ddl, alteration, &script.changed_columns, plans).await?;
     if !changes.is_empty() {
         ddl.execute(&changes).await?;
     }
