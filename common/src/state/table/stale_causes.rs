@@ -121,16 +121,22 @@ impl Job {
         Some(rest)
     }
 
-    /// Leaves a table that the source has altered during its sync, or during its copy into a user's
-    /// table, to the next sync. The replay that precedes that sync alters the target. Returns false
-    /// if the table needs a reload instead.
+    /// Leaves a table that the source has altered during its copy or sync to the next sync. The replay
+    /// that precedes that sync alters the target. Returns false if the table needs a reload instead.
     pub(crate) fn alter_before_sync(&mut self, table: TableNo, why: &str) -> bool {
         let record = self.tables.get(table);
         if record.is_postponed {
             // Another part of the table has failed first.
             return true;
         }
-        let applies = self.sync_mode() == Some(SyncMode::KeptPosition) || !self.may_rebuild(table);
+        // A bulk load is faster than the sync of a table that lacks most of its rows.
+        let totals = self.totals[table.0 as usize];
+        let applies = !self.may_rebuild(table)
+            || self
+                .sync_mode()
+                .map_or(2 * totals.committed >= totals.partitions, |mode| {
+                    mode == SyncMode::KeptPosition
+                });
         let cause = StaleCause::SchemaChange.added_to(self.sync_cause(table));
         let is_stale = applies && !record.awaits_alteration && self.mark_stale(table, cause, why);
         if is_stale && self.is_resyncing() {
