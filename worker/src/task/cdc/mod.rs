@@ -50,8 +50,8 @@ pub(super) use self::schema_change::new_tables::find_new_tables;
 use self::schema_change::reconcile::Progress;
 use self::schema_change::stale_tables;
 pub(super) use self::schema_change::state::load_schema_history;
-pub(super) use self::schema_change::trace::difference_from_plan;
 use self::stream_reader::BackgroundReader;
+pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 

@@ -155,23 +155,26 @@ fn by_name(tables: &[TableSchema]) -> BTreeMap<String, &TableSchema> {
     tables.iter().map(|one| (one.full_name(), one)).collect()
 }
 
-/// Returns what has changed between a table's plan and its inspected definition `now`, with columns
-/// matched by name. The adjustments that planning makes are not changes.
+/// Compares an inspected source table with its plan, by name and without planning it again.
 pub fn difference_from_plan(
     ctx: &TaskContext,
     planned: &TablePlan,
     now: &TableSchema,
 ) -> Result<TableDifference> {
-    let (from, to) = (ctx.plan()?.source.engine, ctx.plan()?.target.engine);
-    let mut now = now.clone();
+    let (plan, mut now) = (ctx.plan()?, now.clone());
+    let (from, to) = (plan.source.engine, plan.target.engine);
     omit_unplanned_row_number(ctx, planned, &mut now);
     mapping::prepare_canonical_read(&mut now, &ctx.job.spec, from, to);
-    let mut difference = TableDifference::by_name(from, &planned.source, &now);
-    // Between engines, planning decides which generated columns the target computes.
-    difference
-        .changes
-        .retain(|change| from == to || !matches!(change, TableChange::Generation(_)));
-    Ok(difference)
+    if from != to || plan.target.archive.is_some() {
+        // Planning decides which generated columns the target computes.
+        for column in &mut now.columns {
+            column.generated = planned
+                .source
+                .column(&column.name)
+                .and_then(|it| it.generated.clone());
+        }
+    }
+    Ok(TableDifference::by_name(from, &planned.source, &now))
 }
 
 /// Returns whether the table's current rows may not be readable, or not fit the target, as planned.

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
-use common::plan::{TablePlan, mapping};
+use common::plan::TablePlan;
 use common::schema::TableSchema;
-use common::schema::difference::{TableChange, TableDifference, origins_by_name};
+use common::schema::difference::{TableChange, origins_by_name};
 use common::schema::history::{SchemaTrace, TableTrace};
 use common::schema::table_index::TableIndex;
 use connector_base::api::change_stream_and_applier::{DdlEffect, SchemaChangeEvent};
@@ -14,7 +14,7 @@ use connector_base::{Inspection, Result, Role};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ApplyBuffer, CdcTask, spool};
-use crate::task::inspect::schema_drift;
+use crate::task::inspect::schema_drift::difference_from_plan;
 
 /// The reason for looking at the source's schema.
 #[derive(Clone, Copy)]
@@ -203,26 +203,4 @@ fn trace_by_name(table: &TablePlan, now: Option<&TableSchema>) -> TableTrace {
         traced.definition = Some(now.clone());
     }
     traced
-}
-
-/// Compares an inspected source table with its plan, by name and without planning it again.
-pub fn difference_from_plan(
-    ctx: &TaskContext,
-    planned: &TablePlan,
-    now: &TableSchema,
-) -> Result<TableDifference> {
-    let (plan, mut now) = (ctx.plan()?, now.clone());
-    let (from, to) = (plan.source.engine, plan.target.engine);
-    schema_drift::omit_unplanned_row_number(ctx, planned, &mut now);
-    mapping::prepare_canonical_read(&mut now, &ctx.job.spec, from, to);
-    if from != to || plan.target.archive.is_some() {
-        // Planning decides which generated columns the target computes.
-        for column in &mut now.columns {
-            column.generated = planned
-                .source
-                .column(&column.name)
-                .and_then(|it| it.generated.clone());
-        }
-    }
-    Ok(TableDifference::by_name(from, &planned.source, &now))
 }
