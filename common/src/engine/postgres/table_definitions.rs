@@ -51,11 +51,11 @@ impl TableDefinitions for PostgresDefinitions {
 
     fn widens(&self, old: &Column, new: &Column) -> bool {
         let (from, to) = (old.native_type.as_str(), new.native_type.as_str());
-        if let (CanonicalType::Enum { values: labels }, CanonicalType::Enum { values }) =
-            (&old.canonical, &new.canonical)
-            && from == to
-        {
-            return keeps_labels(labels, values);
+        if let CanonicalType::Enum { values } = &new.canonical {
+            let CanonicalType::Enum { values: labels } = &old.canonical else {
+                return false;
+            };
+            return from == to && keeps_labels(labels, values);
         }
         let elements = from.strip_suffix("[]").zip(to.strip_suffix("[]"));
         let (from, to) = elements.unwrap_or((from, to));

@@ -30,11 +30,12 @@ pub fn widens(engine: Engine, old: &Column, new: &Column) -> bool {
             && engine.table_definitions().widens(old, new))
 }
 
+/// A text column that stands for another engine's enum has labels in its plan, but not when inspected.
 fn has_same_type(old: &Column, new: &Column) -> bool {
     let is_enum = |column: &Column| matches!(column.canonical, CanonicalType::Enum { .. });
     (&old.native_type, &old.charset, &old.collation)
         == (&new.native_type, &new.charset, &new.collation)
-        && (!is_enum(old) || !is_enum(new) || old.canonical == new.canonical)
+        && (!is_enum(new) || old.canonical == new.canonical)
 }
 
 /// Returns `table` with its foreign keys and parent tables adjusted to the renames of other tables,
@@ -64,19 +65,29 @@ pub fn with_renamed_references(
         }
     }
     let dialect = engine.dialect();
-    for (before, after, _) in others().filter(|(before, after, _)| before.place() != after.place())
-    {
-        if let (Some(old), Some(new), Some(ddl)) = (
-            dialect.kin(before),
-            dialect.kin(after),
-            &mut adjusted.native_ddl,
-        ) {
-            for end in [' ', ',', ')'] {
-                *ddl = ddl.replace(&format!("{}{end}", old.name), &format!("{}{end}", new.name));
-            }
-        }
+    let moved = others().filter(|(before, after, _)| before.place() != after.place());
+    let names = Vec::from_iter(moved.filter_map(|(before, after, _)| {
+        Some((dialect.kin(before)?.name, dialect.kin(after)?.name))
+    }));
+    if let (Some(ddl), false) = (&mut adjusted.native_ddl, names.is_empty()) {
+        *ddl = with_table_names(engine, ddl, &names);
     }
     adjusted
+}
+
+/// Replaces each whole occurrence of an old table name by the new one.
+fn with_table_names(engine: Engine, mut sql: &str, names: &[(&str, &str)]) -> String {
+    let mut replaced = String::new();
+    while !sql.is_empty() {
+        let renamed = names.iter().find_map(|&(old, new)| {
+            let rest = sql.strip_prefix(old)?;
+            rest.starts_with([' ', ',', ')']).then_some((new, rest))
+        });
+        let (text, rest) = renamed.unwrap_or_else(|| engine.syntax().split_first(sql));
+        replaced.push_str(text);
+        sql = rest;
+    }
+    replaced
 }
 
 fn references(key: &ForeignKey, table: &TableSchema) -> bool {
