@@ -454,7 +454,7 @@ pub trait TargetApplier: Send {
     /// already has, so it is idempotent unless a name is both freed and taken. Creates no secondary
     /// index or foreign key. Runs outside a transaction.
     ///
-    /// Fails with [`Code::TargetDiffers`] if an object that only the target has is in the way. Any other
+    /// Fails with [`Code::TargetDiffers`] if an object that only the target has blocks the change. Any other
     /// permanent error means that the target cannot make the change in place.
     async fn alter_tables(&mut self, alteration: &SchemaAlteration) -> Result<()> {
         let _ = alteration;

@@ -1,4 +1,4 @@
-//! Drops the foreign keys that the source dropped, and suspends those that are in the way of a change.
+//! Drops the foreign keys that the source dropped, and suspends those that block a change.
 //!
 //! Even without `foreign_key_checks`, the server refuses to change a key's columns or to drop its
 //! index. Only planned keys are suspended, because a retry can restore only those.

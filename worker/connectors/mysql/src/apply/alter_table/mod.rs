@@ -32,7 +32,7 @@ use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
 
 /// Server errors for a change that a foreign key or a CHECK constraint prevents. The planned ones are
-/// out of the way, so only the target has the constraint.
+/// absent by then, so only the target has the constraint.
 const PREVENTED_BY_CONSTRAINT: [u16; 7] = [1553, 1828, 1829, 1832, 1833, 3780, 3959];
 
 /// The statements of an alteration, in order. The foreign keys are absent while `tables` run.
