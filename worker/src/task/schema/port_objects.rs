@@ -12,7 +12,7 @@ use common::schema::ported_object::{ObjectStatus, PortState};
 use common::spec::job::VerifyMode;
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::shared::fault_injection;
-use connector_base::{Error, RejectedDefinition, Result, TableSwap};
+use connector_base::{Error, RejectedDefinition, Result};
 
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -106,12 +106,12 @@ fn created_status(ctx: &TaskContext, step: &PortStep<'_>) -> Result<ObjectStatus
     Ok(ObjectStatus::unverified(source, reason))
 }
 
-/// Drops the translated views and triggers of tables that are about to be replaced by reloaded
-/// ones, whose columns they may not fit. The job creates them again at its end or cutover.
-pub async fn drop_before_swap(
+/// Drops the translated views and triggers of tables that are about to be altered or reloaded, and
+/// whose columns they may not fit. The job creates them again at its end or cutover.
+pub async fn drop_dependents(
     ctx: &TaskContext,
     current: &[TablePlan],
-    swaps: &[TableSwap],
+    tables: &[&TablePlan],
 ) -> Result<()> {
     let plan = ctx.plan()?;
     if !plan.strategy.ports_objects || plan.source.engine == plan.target.engine {
@@ -119,8 +119,7 @@ pub async fn drop_before_swap(
     }
     let mut before = plan.header();
     (before.tables, before.ported) = (current.to_vec(), plan.ported.clone());
-    let tables = Vec::from_iter(swaps.iter().map(|swap| &swap.table));
-    let dependents = objects::objects_on_tables(&before, &ctx.job.spec, &tables);
+    let dependents = objects::objects_on_tables(&before, &ctx.job.spec, tables);
     if !dependents.is_empty() {
         // The swap transfers whatever remains, or reports why it cannot.
         open_editor(ctx)

@@ -17,7 +17,7 @@ use connector_base::{Error, Result};
 use super::reconcile::Progress;
 use super::state::{Adoption, Ahead, set_constraints};
 use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
-use crate::task::schema::mirror_objects;
+use crate::task::schema::{mirror_objects, port_objects};
 
 type Intent = BTreeMap<TableNo, Adoption>;
 
@@ -129,10 +129,15 @@ impl CdcTask<'_> {
         request
             .objects
             .clone_from(&buffer.checkpoints.schema().objects);
-        if intent
-            .values()
-            .any(|it| it.alteration.iter().any(may_drop_views))
-        {
+        let alterations = intent.values().flat_map(|it| &it.alteration);
+        let redefined = Vec::from_iter(
+            alterations
+                .filter(|it| may_drop_views(it))
+                .map(|it| &it.before),
+        );
+        if !redefined.is_empty() {
+            let plans = buffer.plans();
+            Box::pin(port_objects::drop_dependents(ctx, plans, &redefined)).await?;
             let views = Box::pin(mirror_objects::mirrored_views(ctx)).await?;
             request.recreated = views.map(|it| it.to_vec());
         }
@@ -177,14 +182,15 @@ impl CdcTask<'_> {
             return Ok(());
         };
         let (before, after) = (&alteration.before.target, &alteration.after.target);
-        let [old, new] = [before, after].map(|table| table.columns.iter().map(|it| &it.name));
+        let [old, new] = [before, after]
+            .map(|table| BTreeSet::from_iter(table.columns.iter().map(|it| &it.name)));
         let frees_name = |it: &TableChange| {
             matches!(
                 it,
                 TableChange::DropColumn(_) | TableChange::RenameColumn { .. }
             )
         };
-        if old.eq(new) && alteration.difference.changes.iter().any(frees_name) {
+        if old == new && alteration.difference.changes.iter().any(frees_name) {
             alteration.difference =
                 TableDifference::by_name(self.ctx.plan()?.target.engine, before, after);
             alteration.is_synced = true;

@@ -6,6 +6,7 @@ use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::cdc::{LogOrder, StaleCause, TableSuspension, UnreplicatedTables};
 use common::cutover::schema_changes::joins_other_tenants;
+use common::plan::definition_policy::DefinitionPolicy;
 use common::plan::{Plan, TablePlan};
 use common::schema::difference::{Backfill, ChangeAction, TableChange};
 use common::schema::history::{TableHistory, TableTrace};
@@ -23,6 +24,7 @@ use super::target_fit;
 use super::trace::Trigger;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
+use crate::task::row_scope::may_hold_foreign_rows;
 use crate::task::verify::schema_check::is_same_dialect;
 
 /// The estimated size up to which a source table is counted to find out whether it is empty.
@@ -128,7 +130,10 @@ impl Resolver<'_> {
     pub async fn resolve(&self, mut table: ChangedTable<'_>) -> Result<Resolution> {
         let (no, traced) = (table.no, table.traced);
         let mut reason = self.sync_reason(&table);
-        let situation = self.situation(&table, reason.is_some());
+        let mut situation = self.situation(&table, reason.is_some());
+        if decide(situation) == Decision::Alter && self.affects_other_tenants(&table).await? {
+            situation.action = ChangeAction::Rebuild;
+        }
         let decision = decide(situation);
         match decision {
             Decision::Postpone => return Ok(Resolution::Postpone),
@@ -172,10 +177,7 @@ impl Resolver<'_> {
             tracing::warn!(lease = %self.ctx.lease, table = %table.before.source.full_name(), why, "the table cannot be synced; only verification checks the values of the target's own migration");
         }
         let mut adoption = self.adoption(&table, decision, reason.as_ref());
-        let is_about_values = matches!(
-            reason,
-            Some((StaleCause::SchemaChange | StaleCause::UnusableEvent, _))
-        );
+        let is_about_values = matches!(reason, Some((StaleCause::SchemaChange, _)));
         if is_about_values
             && self.is_empty(&table).await?
             && let Some(ahead) = &mut adoption.ahead
@@ -183,6 +185,27 @@ impl Resolver<'_> {
             (adoption.stale, ahead.no_rows_until) = (None, Some(self.log_end));
         }
         Ok(Resolution::Adopt(Box::new(adoption)))
+    }
+
+    /// Returns whether altering the table could destroy or reject rows outside its filter.
+    async fn affects_other_tenants(&self, table: &ChangedTable<'_>) -> Result<bool> {
+        let is_harmful = table.has(|it| match it {
+            TableChange::AddColumn { .. } | TableChange::WidenType(_) => false,
+            other => {
+                other.changes_layout()
+                    || other.may_reject_rows()
+                    || *other == TableChange::RenameTable
+            }
+        });
+        if !is_harmful || !table.before.has_filter() {
+            return Ok(false);
+        }
+        let scope = self.plan.scope(&self.ctx.job.spec, table.before).target;
+        // The rows cannot be tested if the user has altered the table first.
+        match may_hold_foreign_rows(&*self.ctx.target()?, table.before, &scope).await {
+            Err(error) if error.class == ErrorClass::Permanent => Ok(true),
+            found => found,
+        }
     }
 
     fn sync_reason(&self, table: &ChangedTable<'_>) -> Option<SyncReason> {
@@ -284,9 +307,7 @@ impl Resolver<'_> {
             )
         });
         Situation {
-            policy: self
-                .applies_drift
-                .then(|| plan.definition_policy(spec, no, before)),
+            policy: self.applies_drift.then(|| self.policy(table)),
             urgency,
             action,
             is_redefined: table.changes_rows()
@@ -294,6 +315,20 @@ impl Resolver<'_> {
                 || (restricts_rows && urgency == Urgency::Blocking),
             can_sync,
             target,
+        }
+    }
+
+    fn policy(&self, table: &ChangedTable<'_>) -> DefinitionPolicy {
+        let only_adds = !table.has(|it| !matches!(it, TableChange::AddColumn { .. }));
+        match self
+            .plan
+            .definition_policy(&self.ctx.job.spec, table.no, table.before)
+        {
+            // A job that an older version has planned adds columns to any table.
+            DefinitionPolicy::Keep if only_adds && !self.plan.strategy.syncs_tables => {
+                DefinitionPolicy::Alter
+            }
+            policy => policy,
         }
     }
 
@@ -380,6 +415,7 @@ impl Resolver<'_> {
             .get(&table.no)
             .is_some_and(|it| it.table_id == history.table_id);
         let is_candidate = is_same_table
+            && table.change.source.changes_layout()
             && *history != TableHistory::default()
             && !table.loses_key()
             && !matches!(self.trigger, Trigger::Spooled(_) | Trigger::Unexplained(_))
@@ -415,6 +451,7 @@ impl Resolver<'_> {
         let (old, new) = (&table.before.source, &table.change.after.source);
         // A difference omits the names that only follow a rename.
         let is_changed = !table.change.source.is_empty()
+            || (decision == Decision::Alter && table.change.target.changes_layout())
             || !traced.dropped_partitions.is_empty()
             || (&old.foreign_keys, &old.native_ddl, &old.native_key)
                 != (&new.foreign_keys, &new.native_ddl, &new.native_key);
@@ -432,7 +469,10 @@ impl Resolver<'_> {
             ahead.held_back = hold_back_constraints(alteration);
             plan.target.clone_from(&alteration.after.target);
         } else if is_changed && decision == Decision::Adopt {
-            ahead.held_back.clear();
+            ahead
+                .held_back
+                .retain(|it| table.change.target.changes.contains(it));
+            set_constraints(&mut plan.target, &ahead.held_back, false);
         }
         let statement = abbreviate(&traced.statement);
         let is_ahead = reason.is_some() || (is_changed && decision != Decision::RecordKeys);

@@ -106,7 +106,8 @@ async fn swap_tables<'a>(
         return Ok(buffer);
     }
     let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
-    Box::pin(port_objects::drop_before_swap(ctx, buffer.plans(), &swaps)).await?;
+    let tables = Vec::from_iter(joining.tables.values());
+    Box::pin(port_objects::drop_dependents(ctx, buffer.plans(), &tables)).await?;
     Box::pin(saved_access::save_grants(ctx)).await?;
     if let Err(error) = buffer.table_editor().swap(&swaps, guard).await {
         // After a permanent error no table was changed, so cancel the swap.
