@@ -257,7 +257,7 @@ async fn failed_reload_is_retried_on_resume() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn table_removed_from_the_publication_is_reloaded() {
+async fn table_removed_from_the_publication_is_synced() {
     let job = StoppedJob::new(Kind::Postgres, &APPLY_DRIFT_ARGS).await;
     let out = "DO $$ BEGIN EXECUTE format('ALTER PUBLICATION %I DROP TABLE t', (SELECT pubname FROM pg_publication)); \
                END $$";
@@ -271,7 +271,7 @@ async fn a_renamed_table_stops_its_job_once() {
     job.source.exec(&["RENAME TABLE t TO w"]).await;
     let stopped = job.assert_stops(&[], &["--reload 't,w'"]).await;
     assert!(
-        !stopped.stderr.contains("the same change on the target"),
+        stopped.stderr.contains("the same change on the target"),
         "{stopped}"
     );
     job.assert_completes_equal(&["--reload", "t,w", "--dropped", "drop"])
@@ -366,11 +366,8 @@ async fn appended_table_is_not_reloaded() {
         source,
         target,
     };
-    job.assert_stops(
-        &appends,
-        &["would also replace the rows that it did not write", "-x t"],
-    )
-    .await;
+    job.assert_stops(&appends, &["ST2015", "run on the target: ALTER TABLE"])
+        .await;
     assert_eq!(
         job.target.query_bool("SELECT count(*) = 2 FROM t").await,
         Ok(true)
@@ -480,7 +477,7 @@ async fn reload_does_not_drop_target_only_objects() {
         "INSERT INTO own.history SELECT t FROM t",
     ];
     job.target.exec(&own).await;
-    let rewritten = "ALTER TABLE t ALTER v TYPE bigint USING v + 1";
+    let rewritten = "ALTER TABLE t DROP CONSTRAINT t_pkey, ADD PRIMARY KEY (id, v)";
     job.source.exec(&[rewritten]).await;
     job.assert_stops(&APPLY_DRIFT_ARGS, &["other objects depend"])
         .await;

@@ -127,6 +127,13 @@ async fn a_new_column_leaves_the_other_definitions_unchanged() {
     source
         .exec(&["ALTER TABLE sale ADD tax int", "UPDATE sale SET tax = 5"])
         .await;
+    let stopped = lab
+        .follow(&source, &target, &options)
+        .args(&["--complete"])
+        .run()
+        .await;
+    assert!(stopped.stderr.contains("ST2015"), "{stopped}");
+    target.exec(&["ALTER TABLE sale ADD tax int"]).await;
     lab.follow(&source, &target, &options)
         .args(&["--complete"])
         .ok()

@@ -343,8 +343,9 @@ async fn rows_that_arrive_just_before_a_swap_are_kept() {
         let job = || lab.follow(&source, &target, &FILTER);
         let hold = FaultHold::new();
         source.exec(&[RENAME_COLUMN]).await;
+        job().run().await;
         let mut reloading = job()
-            .args(&["--drift", "apply"])
+            .args(&["--reload", "t"])
             .env("STERNA_LOG", "warn")
             .env("STERNA_FAULT", &hold.at(POINT))
             .spawn();

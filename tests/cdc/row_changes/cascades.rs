@@ -232,7 +232,8 @@ async fn cascades_while_an_intermediate_table_is_reloaded() {
         let forum = ForumFixture::new(to).await;
         forum.follow_a_while().await;
         forum.source.exec(&["ALTER TABLE post DROP body"]).await;
-        let job = forum.complete(&["--drift", "apply"]);
+        forum.complete(&[]).run().await;
+        let job = forum.complete(&["--reload", "post"]);
         let deletes = ["DELETE FROM member WHERE id IN (2, 13)"];
         let ended = forum
             .run_with_changes(job, "worker-before-prepare", &deletes)

@@ -189,7 +189,10 @@ async fn dependent_objects_survive_reloading_tables_together() {
                ON FUNCTION every_t TO pg_monitor";
     target.exec(&[own]).await;
     let rewritten = |name| {
-        format!("ALTER TABLE {name} ADD luck float DEFAULT random(); INSERT INTO {name} VALUES (1)")
+        format!(
+            "ALTER TABLE {name} ADD luck float DEFAULT random(), DROP CONSTRAINT {name}_pkey, \
+             ADD PRIMARY KEY (id, luck); INSERT INTO {name} VALUES (1)"
+        )
     };
     source.exec(&["t", "u"].map(rewritten)).await;
     let ended = lab

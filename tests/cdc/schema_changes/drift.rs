@@ -26,18 +26,6 @@ async fn check_drift_is_applied(from: Engine, to: Engine) {
     fixture.complete().await;
 }
 
-/// PostgreSQL's WAL contains no DDL, so the values of a new column are unknown and its table is
-/// reloaded. The table lags behind the others meanwhile, so the auditor is not started.
-async fn check_drift_reloads_table(from: Engine, to: Engine) {
-    let Some(mut fixture) = CdcSetup::new(from, to).drift("apply").start().await else {
-        return;
-    };
-    fixture.until_following().await;
-    add_columns_under_load(&fixture).await;
-    fixture.drain().await;
-    fixture.complete().await;
-}
-
 /// Checks that the job stops on a new column and resumes once the user has added it to the target.
 async fn check_drift_stops_job(from: Engine, to: Engine) {
     let Some(mut fixture) = CdcSetup::new(from, to).start_caught_up().await else {
@@ -145,7 +133,7 @@ async fn tables_that_leave_the_job_are_dropped_on_completion() {
 }
 
 /// Renames a table and another table's key column, and checks that their indexes, constraints and
-/// sequences keep their names, although the old target tables use those names until the end. Also
+/// sequences keep their names. Also
 /// replaces a table with a view and a view with a table, and changes only the case of one name,
 /// which SQLite ignores.
 async fn check_renames(lab: &TestEnv, kind: Kind) {
@@ -270,7 +258,7 @@ async fn old_copies_lose_their_foreign_keys() {
 pairs! {
     applied_from_mariadb: check_drift_is_applied, Mariadb, Mariadb;
     applied_from_mysql9: check_drift_is_applied, Mysql9, Mariadb;
-    reloaded_from_postgres: check_drift_reloads_table, PostgresPrepared, PostgresPrepared;
+    applied_from_postgres: check_drift_is_applied, PostgresPrepared, PostgresPrepared;
     applied_from_mariadb_to_postgres: check_drift_is_applied, Mariadb, PostgresPrepared;
     stopped_from_mariadb: check_drift_stops_job, Mariadb, Mariadb;
     stopped_from_postgres: check_drift_stops_job, PostgresPrepared, PostgresPrepared;

@@ -1,5 +1,5 @@
 //! Values added to a PostgreSQL enum type during CDC, which the WAL does not report. They are added
-//! to the target's type, or the table is reloaded if the target represents enums differently.
+//! to the target's type, or to the column if the target represents enums differently.
 
 use test_support::oracle::row_diff;
 use test_support::test_env::{Database, Kind, TestEnv};
@@ -46,6 +46,6 @@ async fn enum_values_are_added_to_the_postgres_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn enum_values_reach_mariadb_through_a_reload() {
+async fn enum_values_reach_mariadb() {
     replicate_new_enum_values(Kind::Mariadb).await;
 }

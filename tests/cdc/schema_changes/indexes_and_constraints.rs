@@ -2,7 +2,7 @@
 //! whether or not the change log records them. The tests probe the target with application
 //! statements.
 
-use test_support::oracle::row_diff;
+use test_support::oracle::{row_diff, schema_dumps};
 use test_support::test_env::{Database, Kind, TestEnv};
 
 use crate::apps::AppStep::{Done, Refused};
@@ -112,7 +112,7 @@ async fn indexes_and_defaults_between_engines() {
 
 /// The target rejects a row before the job has noticed that the source's constraints changed.
 #[tokio::test(flavor = "multi_thread")]
-async fn constraint_changes_are_applied_by_a_reload() {
+async fn constraint_changes_are_applied() {
     let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
     let source = lab.database(Kind::Postgres, "constrained").await;
     let target = lab.database(Kind::Postgres, "constrained_copy").await;
@@ -131,10 +131,8 @@ async fn constraint_changes_are_applied_by_a_reload() {
     assert_steps(&steps, &target, "constraints").await;
 }
 
-/// A changed comment does not cause a reload, but it must be reported even if other changes to the
-/// table are applied.
 #[tokio::test(flavor = "multi_thread")]
-async fn unapplied_comment_is_reported() {
+async fn comments_are_applied() {
     for (kind, comment) in [
         (Kind::Mariadb, "ALTER TABLE t COMMENT = 'of today'"),
         (Kind::Postgres, "COMMENT ON TABLE t IS 'of today'"),
@@ -151,9 +149,8 @@ async fn unapplied_comment_is_reported() {
         let ended = lab
             .follow(&source, &target, &APPLY_DRIFT_ARGS)
             .args(&["--complete"]);
-        let ended = ended.ok().await;
-        let is_named = |line: &str| line.contains("of today") && line.contains("not migrated");
-        assert!(ended.stdout.lines().any(is_named), "{ended}");
+        ended.ok().await;
+        schema_dumps::assert_same(&source, &target, &[]).await;
     }
 }
 

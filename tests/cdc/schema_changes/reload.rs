@@ -113,7 +113,7 @@ async fn new_source_table_keeps_the_rows_of_a_namesake_on_the_target() {
     assert_eq!(outcome["event"], "not_reloaded");
 }
 
-/// Checks automatic reloads after a type change, a dropped column and a new table.
+/// Checks the automatic reload of a new table beside a type change and a dropped column.
 async fn check_automatic_reload(from: Engine, to: Engine) {
     let setup = CdcSetup::new(from, to).drift("apply").setup_sql(|_| {
         vec![

@@ -20,12 +20,14 @@ async fn writes_during_the_handover_arrive(from: Kind, columns: &str) {
     source
         .exec(&["DROP TABLE t", &create, "INSERT INTO t VALUES (1)"])
         .await;
+    let stopped = lab.follow(&source, &target, &["--complete"]).run().await;
+    assert!(stopped.stderr.contains("ST2015"), "{stopped}");
     let (before, after) = (FaultHold::new(), FaultHold::new());
     let faults = [
         before.at("join-before-replay"),
         after.at("join-after-replay"),
     ];
-    let job = lab.follow(&source, &target, &["--drift", "apply", "--complete"]);
+    let job = lab.follow(&source, &target, &["--reload", "t", "--complete"]);
     let mut job = job
         .env("STERNA_FAULT", &faults.join(","))
         .env("STERNA_LOG", "warn")

@@ -1,0 +1,199 @@
+//! Schema changes that alter the target's tables in place. The job is stopped during each deployment,
+//! so the catalog is far ahead of the change log.
+
+use test_support::oracle::{row_diff, schema_dumps};
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
+
+use crate::faults::fixture::server_control::query_strings;
+
+struct Deployment {
+    lab: TestEnv,
+    source: Database,
+    target: Database,
+    options: Vec<&'static str>,
+}
+
+/// Runs each line as one request.
+async fn run(database: &Database, script: &str) {
+    database
+        .exec(&Vec::from_iter(script.lines().map(str::trim)))
+        .await;
+}
+
+impl Deployment {
+    async fn start(kinds: [Kind; 2], schemas: [&str; 2], options: &[&'static str]) -> Self {
+        let lab = TestEnv::new(&kinds).await.expect("available");
+        let source = lab.database(kinds[0], "in_place").await;
+        let target = lab.database(kinds[1], "in_place_copy").await;
+        run(&source, schemas[0]).await;
+        run(&target, schemas[1]).await;
+        let options = [&["--drift", "apply"], options].concat();
+        lab.follow_until_synced(&source, &target, &options).await;
+        Self {
+            lab,
+            source,
+            target,
+            options,
+        }
+    }
+
+    fn job(&self) -> Sterna {
+        self.lab
+            .follow(&self.source, &self.target, &self.options)
+            .env("STERNA_LOG", "info")
+    }
+
+    /// Completes the job, which must sync exactly `synced` tables and rebuild none.
+    async fn complete(&self, synced: usize) {
+        let ended = self.job().args(&["--complete"]).ok().await;
+        let count = |text: &str| ended.stderr.matches(text).count();
+        let syncs = count("action=\"synced\"") + count("a table is stale");
+        assert_eq!((syncs, count("action=\"rebuilt\"")), (synced, 0), "{ended}");
+    }
+
+    async fn assert_same(&self) {
+        row_diff::assert_same(&self.source, &self.target, &[]).await;
+        if self.source.kind == self.target.kind {
+            schema_dumps::assert_same(&self.source, &self.target, &[]).await;
+        }
+    }
+}
+
+const SHOP: &str = "CREATE TABLE client (id int PRIMARY KEY, name varchar(5), a int, b int, old int)
+    CREATE TABLE sale (id int PRIMARY KEY, client int, n int, CONSTRAINT buyer FOREIGN KEY (client) REFERENCES client (id) ON DELETE CASCADE)
+    CREATE TABLE unused (id int PRIMARY KEY, n int)
+    CREATE TABLE retyped (id int PRIMARY KEY, n int)
+    INSERT INTO client VALUES (1, 'ann', 1, 2, 3), (2, 'bob', 4, 5, 6), (9, 'idle', 7, 8, 9)
+    INSERT INTO sale VALUES (1, 1, NULL), (2, 2, -1)
+    INSERT INTO retyped VALUES (1, 1)";
+const SWAP: &str = "ALTER TABLE client RENAME COLUMN a TO c
+    ALTER TABLE client RENAME COLUMN b TO a
+    ALTER TABLE client RENAME COLUMN c TO b";
+
+async fn check_burst(kinds: [Kind; 2]) {
+    let deployment = Deployment::start(kinds, [SHOP, ""], &[]).await;
+    let (modify, to, required) = match kinds[0] {
+        Kind::Postgres => ("ALTER", "TYPE", "SET NOT NULL"),
+        _ => ("MODIFY", "", "int NOT NULL"),
+    };
+    let script = format!(
+        "INSERT INTO client VALUES (3, 'cy', 1, 1, 1)
+        ALTER TABLE client ADD state varchar(9) NOT NULL DEFAULT 'paid'
+        ALTER TABLE client ALTER state SET DEFAULT 'new'
+        INSERT INTO client (id) VALUES (4)
+        ALTER TABLE client DROP old
+        ALTER TABLE client {modify} name {to} varchar(50)
+        UPDATE client SET name = 'a longer name' WHERE id = 1
+        ALTER TABLE client RENAME COLUMN id TO nr
+        ALTER TABLE client RENAME TO customer
+        INSERT INTO sale VALUES (3, 3, NULL)
+        DELETE FROM customer WHERE nr = 2
+        ALTER TABLE sale ADD tax int
+        UPDATE sale SET n = 1, tax = id
+        ALTER TABLE sale {modify} n {required}, {modify} tax {required}, ADD CONSTRAINT positive CHECK (n > 0)
+        ALTER TABLE unused {modify} n {to} varchar(9)
+        ALTER TABLE retyped {modify} n {to} varchar(9)
+        INSERT INTO retyped VALUES (2, 'two')"
+    );
+    run(&deployment.source, &script).await;
+    deployment.complete(1).await;
+    deployment.assert_same().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_within_postgres() {
+    check_burst([Kind::Postgres; 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_within_mariadb() {
+    check_burst([Kind::Mariadb; 2]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_between_engines() {
+    check_burst([Kind::Mariadb, Kind::Postgres]).await;
+}
+
+/// Only the exchanged names do not show that the DDL has run.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_crash_between_the_ddl_and_its_checkpoint_is_recovered() {
+    let deployment = Deployment::start([Kind::Mariadb; 2], [SHOP, ""], &[]).await;
+    run(&deployment.source, SWAP).await;
+    let more = "ALTER TABLE retyped RENAME COLUMN n TO m, ADD n int DEFAULT 7
+        ALTER TABLE retyped RENAME TO renamed";
+    run(&deployment.source, more).await;
+    let hold = FaultHold::new();
+    let job = deployment.job().args(&["--complete"]);
+    let mut job = job
+        .env("STERNA_FAULT", &hold.at("follow-after-apply"))
+        .spawn();
+    job.wait_output("fault point stalls", short_wait()).await;
+    job.kill().await;
+    let is_altered = "SELECT m = 1 AND n = 7 FROM renamed";
+    assert_eq!(deployment.target.query_bool(is_altered).await, Ok(true));
+    deployment.complete(1).await;
+    deployment.assert_same().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_follow_renames_and_apply_to_backfills() {
+    const RULE: &str = "table=[{ name = 'person', column = [{ name = 'note', drop = true }, \
+        { name = 'mail', mask = { redact = 'x' } }] }]";
+    let schema = "CREATE TABLE person (id int PRIMARY KEY, mail text, note text)
+        INSERT INTO person VALUES (1, 'secret', 'secret')";
+    let deployment = Deployment::start([Kind::Postgres; 2], [schema, ""], &["--set", RULE]).await;
+    let script = "ALTER TABLE person RENAME mail TO old_mail
+        ALTER TABLE person RENAME note TO remark
+        ALTER TABLE person ADD mail text DEFAULT 'secret'
+        ALTER TABLE person ALTER mail DROP DEFAULT
+        ALTER TABLE person RENAME TO member
+        INSERT INTO member VALUES (2, 'secret', 'secret', 'secret')";
+    run(&deployment.source, script).await;
+    deployment.complete(0).await;
+    let rows = query_strings(
+        &deployment.target,
+        "SELECT m::text FROM member m ORDER BY id",
+    )
+    .await;
+    assert_eq!(rows, ["(1,x,x)", "(2,x,x)"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_applications_table_is_migrated_in_either_order() {
+    let schemas = [
+        "CREATE TABLE t (id int PRIMARY KEY, active boolean, old int)
+         INSERT INTO t VALUES (1, 1, 1)",
+        "CREATE TABLE t (id bigint PRIMARY KEY, active boolean, old int)",
+    ];
+    let deployment = Deployment::start(
+        [Kind::Mariadb, Kind::Postgres],
+        schemas,
+        &["--target-mode", "truncate"],
+    )
+    .await;
+    let Deployment { source, target, .. } = &deployment;
+    let mut job = deployment.job().spawn();
+    run(source, "ALTER TABLE t ADD n int DEFAULT 7").await;
+    job.wait_output("run on the target: ALTER TABLE", short_wait())
+        .await;
+    // The existing row lacks the source's value.
+    run(target, "ALTER TABLE t ADD n bigint").await;
+    until("the table sync", short_wait(), || async {
+        (target.query_bool("SELECT n = 7 FROM t").await == Ok(true)).then_some(())
+    })
+    .await;
+    let rename = "ALTER TABLE t RENAME COLUMN old TO fresh";
+    run(target, rename).await;
+    run(source, "INSERT INTO t VALUES (2, 0, 2, 2)").await;
+    job.wait_output("make the same change on the source", short_wait())
+        .await;
+    job.kill().await;
+    run(source, rename).await;
+    deployment.complete(0).await;
+    let rows = query_strings(target, "SELECT t::text FROM t ORDER BY id").await;
+    assert_eq!(rows, ["(1,t,1,7)", "(2,f,2,2)"]);
+}
