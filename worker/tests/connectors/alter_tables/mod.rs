@@ -5,7 +5,7 @@
 //! - `--- plan`: plans the source's tables, as the older side of the next alteration.
 //! - `--- alter [CODE]`: alters the target to the source's definitions twice, or expects an error. The
 //!   lines that follow are the evidence, by new names: `renamed TABLE[.COLUMN] OLD_NAME`,
-//!   `added TABLE.COLUMN [VALUE]`, `synced TABLE`, `dropped TABLE PARTITION` and `leftover TABLE`.
+//!   `added TABLE.COLUMN [VALUE]`, `synced TABLE` and `dropped TABLE PARTITION`.
 //! - `--- same`: compares the schema dumps and the rows.
 //! - `--- assert`: expects each of the following queries to return true on the target.
 
@@ -216,13 +216,6 @@ fn origins(before: &TablePlan, after: &TablePlan, evidence: &str) -> ColumnOrigi
 fn alteration(before: &Plan, after: &Plan, evidence: &str) -> SchemaAlteration {
     let mut alteration = SchemaAlteration::default();
     alteration.objects.clone_from(&after.objects);
-    let leftovers = before
-        .tables
-        .iter()
-        .filter(|it| find(evidence, "leftover", &it.source.name).is_some());
-    alteration
-        .leftovers
-        .extend(leftovers.map(|it| it.target.place()));
     let mut pairs = Vec::new();
     for new in &after.tables {
         let name = find(evidence, "renamed", &new.source.name).unwrap_or(&new.source.name);

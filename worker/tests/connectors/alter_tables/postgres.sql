@@ -99,7 +99,7 @@ DROP VIEW report;
 --- alter
 renamed article product
 
--- Table partitions, a child table, and the name of a dropped table.
+-- Table partitions, a child table, and a reused table name.
 --- both
 CREATE TABLE event (id int NOT NULL, a int, b int) PARTITION BY RANGE (id);
 CREATE TABLE early PARTITION OF event FOR VALUES FROM (0) TO (10);
@@ -123,7 +123,8 @@ ALTER TABLE event RENAME a TO amount;
 ALTER TABLE event RENAME TO history;
 ALTER TABLE ONLY base DROP b;
 ALTER TABLE base ADD d int NOT NULL DEFAULT 4;
-DROP TABLE tag;
+ALTER TABLE tag RENAME TO old_tag;
+ALTER INDEX tag_pkey RENAME TO old_tag_pkey;
 ALTER TABLE label RENAME TO tag;
 ALTER INDEX label_pkey RENAME TO tag_pkey;
 --- alter
@@ -137,9 +138,13 @@ added late.n 5
 added base.d 4
 added derived.d 4
 renamed tag label
-leftover tag
---- assert
-SELECT id = 1 FROM tag_dropped
---- target
-DROP TABLE tag_dropped;
+renamed old_tag tag
+--- same
+
+-- Values that cannot be cast are discarded only before a sync.
+--- source
+ALTER TABLE article ALTER a TYPE jsonb USING '0';
+--- alter ST3003
+--- alter
+synced article
 --- same

@@ -4,7 +4,7 @@ use common::base::error_code::Code;
 use common::base::remedy::Remedy;
 use common::plan::TablePlan;
 use common::schema::difference::{Backfill, TableChange, TableDifference};
-use common::schema::{Column, ColumnDefault, Engine, SchemaObject, TableRef};
+use common::schema::{Column, ColumnDefault, Engine, SchemaObject};
 use serde::{Deserialize, Serialize};
 
 use super::error::{Error, Result};
@@ -158,8 +158,6 @@ pub struct SchemaAlteration {
     /// `Some` if the caller recreates triggers, policies and the named views afterwards, so that
     /// those that do not fit the new definitions may be dropped.
     pub recreated: Option<Vec<String>>,
-    /// The job's copies of dropped tables. One whose name a renamed table needs gets another name.
-    pub leftovers: Vec<TableRef>,
 }
 
 impl SchemaAlteration {

@@ -131,18 +131,14 @@ pub struct PendingTables {
 impl PendingTables {
     /// Returns the names whose existence [`PendingTables::new`] must know.
     pub fn candidates(alteration: &SchemaAlteration) -> BTreeSet<TableRef> {
-        let mut names = BTreeSet::new();
-        for table in &alteration.tables {
-            let new = table.after.target.place();
-            if alteration.leftovers.contains(&new) {
-                names.extend(spare_names(&new));
-            }
-            names.extend([table.before.target.place(), new]);
-        }
-        names
+        let plans = alteration
+            .tables
+            .iter()
+            .flat_map(|it| [&it.before, &it.after]);
+        plans.map(|plan| plan.target.place()).collect()
     }
 
-    /// Fails if a table is missing, or if a table outside the job has its new name.
+    /// Fails if a table is missing, or if another one has its new name.
     pub fn new(alteration: &SchemaAlteration, existing: &BTreeSet<TableRef>) -> Result<Self> {
         let tables = &alteration.tables;
         let old_names = BTreeSet::from_iter(tables.iter().map(|it| it.before.target.place()));
@@ -161,13 +157,9 @@ impl PendingTables {
                 continue;
             }
             if existing.contains(&new) && !old_names.contains(&new) {
-                let spare = spare_names(&new).find(|name| !existing.contains(name));
-                let Some(spare) = spare.filter(|_| alteration.leftovers.contains(&new)) else {
-                    return Err(
-                        table.blocked(&format!("another table or view has the name {}", new.name))
-                    );
-                };
-                renames.push((new.clone(), spare));
+                return Err(
+                    table.blocked(&format!("another table or view has the name {}", new.name))
+                );
             }
             current.push(old.clone());
             renames.push((old, new));
@@ -175,15 +167,6 @@ impl PendingTables {
         let renames = ordered_renames(renames, |table| &mut table.name);
         Ok(Self { current, renames })
     }
-}
-
-fn spare_names(table: &TableRef) -> impl Iterator<Item = TableRef> {
-    ["", "2", "3", "4", "5"]
-        .into_iter()
-        .map(move |number| TableRef {
-            schema: table.schema.clone(),
-            name: with_suffix(&table.name, &format!("dropped{number}")),
-        })
 }
 
 /// Returns `name_suffix`, shortened as necessary.

@@ -1,7 +1,7 @@
 //! Generates the statements that drop, rename, convert and add columns, and set their attributes.
 
 use common::schema::difference::{Backfill, TableChange, widens};
-use common::schema::{CanonicalType, Column, Engine};
+use common::schema::{CanonicalType, CellForm, Column, Engine};
 use connector_base::Result;
 use connector_base::shared::pending_changes::{ordered_renames, with_suffix};
 
@@ -17,7 +17,7 @@ use crate::load::copy_in::CopyInSpec;
 
 pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
     drop_and_rename(script, table);
-    let mut conversions = Vec::new();
+    let (mut conversions, mut fallbacks) = (Vec::new(), Vec::new());
     for column in &table.change.after.target.columns {
         let mut is_converted = false;
         if table.pending.added.contains(&column.name.as_str()) {
@@ -30,7 +30,12 @@ pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()
                     .push(changed_column(table, existing, false));
                 let mut ancestors = table.ancestors.iter();
                 if !existing.is_inherited || !ancestors.any(|it| it.is_retyped(&column.name)) {
-                    conversions.push(conversion(table, column));
+                    conversions.push(conversion(table, column, None));
+                    fallbacks.push(conversion(
+                        table,
+                        column,
+                        placeholder(table, column, existing),
+                    ));
                 }
             }
             set_generation(script, table, column, existing);
@@ -46,6 +51,8 @@ pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()
     // One statement rewrites the table at most once.
     if !conversions.is_empty() {
         script.alter(Phase::ChangeTypes, table, &conversions.join(", "));
+        let fallback = format!("ALTER TABLE {} {}", table.name(), fallbacks.join(", "));
+        script.placeholder_conversions.push(fallback);
     }
     Ok(())
 }
@@ -146,9 +153,29 @@ fn needs_conversion(table: &AlteredTable<'_>, column: &Column, existing: &Existi
         || (old.collation != column.collation && existing.collation != column.collation)
 }
 
+/// Returns a value that may replace all others of a column, because a sync compares it exactly.
+fn placeholder(
+    table: &AlteredTable<'_>,
+    column: &Column,
+    existing: &ExistingColumn,
+) -> Option<&'static str> {
+    let plan = &table.change.after;
+    if plan.form != CellForm::Native
+        || plan.change_key().contains(&column.name)
+        || table.descendants.iter().any(|it| !it.is_synced)
+    {
+        return None;
+    }
+    Some(match &column.canonical {
+        _ if !existing.not_null => "NULL",
+        dated if dated.is_dated() => "'epoch'",
+        _ => "'0'",
+    })
+}
+
 /// Returns the actions that change a column's type. An explicit cast may truncate a value, so it is
 /// used only before a sync.
-fn conversion(table: &AlteredTable<'_>, column: &Column) -> String {
+fn conversion(table: &AlteredTable<'_>, column: &Column, placeholder: Option<&str>) -> String {
     let (name, r#type) = (ident(&column.name), &column.native_type);
     let may_lose =
         table.change.is_synced && table.change.changes(TableChange::ChangeType, &column.name);
@@ -168,7 +195,7 @@ fn conversion(table: &AlteredTable<'_>, column: &Column) -> String {
         | (CanonicalType::Int { .. }, CanonicalType::Bool) => {
             format!(" USING {name}::integer::{type}")
         }
-        _ => format!(" USING {name}::{type}"),
+        _ => format!(" USING {}::{type}", placeholder.unwrap_or(&name)),
     };
     let convert = format!("ALTER COLUMN {name} TYPE {}{using}", type_clause(column));
     // USING does not apply to the default.

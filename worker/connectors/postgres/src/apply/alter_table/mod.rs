@@ -12,16 +12,14 @@ mod table_statements;
 
 use std::collections::BTreeMap;
 
-use common::base::error_code::ErrorClass;
+use common::base::error_code::{ErrorClass, ServerCode};
 use common::base::limits;
 use common::plan::TablePlan;
 use common::schema::{TableRef, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::Result;
 use connector_base::api::table_alteration::SchemaAlteration;
-use connector_base::shared::pending_changes::{
-    PendingColumns, PendingTables, ordered_renames, with_suffix,
-};
+use connector_base::shared::pending_changes::{PendingColumns, PendingTables, ordered_renames};
 
 use self::existing_table::ExistingTable;
 use self::native_definition::NativeDefinition;
@@ -54,14 +52,13 @@ pub async fn alter_tables(
         ident(&ddl.schema)
     );
     ddl.session.run(&settings).await?;
-    let mut names = PendingTables::candidates(alteration);
-    names.extend(alteration.leftovers.clone());
+    let names = PendingTables::candidates(alteration);
     let mut existing = existing_table::read_tables(ddl, names).await?;
     let mut required = RequiredObjects::read(&mut ddl.session, alteration).await?;
     for table in existing.values_mut() {
         table.rename_types(&required.renamed_types);
     }
-    let script = build_script(host, ddl.session.server.version_num, alteration, &existing)?;
+    let mut script = build_script(host, ddl.session.server.version_num, alteration, &existing)?;
     required
         .missing
         .retain(|object| !script.kept_sequences.contains(&object.name));
@@ -77,11 +74,7 @@ pub async fn alter_tables(
     }
     if !is_preview {
         Box::pin(create_objects(ddl, &required)).await?;
-        if let Err(error) = Box::pin(run_script(ddl, alteration, &script, plans)).await {
-            // This fails only if the connection is lost, which the first error reports.
-            let _ = ddl.session.run("ROLLBACK").await;
-            return Err(error);
-        }
+        Box::pin(run_with_fallback(ddl, alteration, &mut script, plans)).await?;
         if !script.changed_columns.is_empty() {
             drop_outdated_types(&mut ddl.session).await?;
         }
@@ -152,6 +145,34 @@ async fn create_objects(ddl: &mut DdlSession, required: &RequiredObjects<'_>) ->
     }
 }
 
+/// Runs the script, and again with placeholders if a value cannot be cast. The source may have
+/// corrected such values first, or used another expression. A failback target keeps its values.
+async fn run_with_fallback(
+    ddl: &mut DdlSession,
+    alteration: &SchemaAlteration,
+    script: &mut Script,
+    plans: &[TablePlan],
+) -> Result<()> {
+    const DATA_EXCEPTION_CLASS: &str = "22";
+    const CANNOT_COERCE: &str = "42846";
+    while let Err(error) = Box::pin(run_script(ddl, alteration, script, plans)).await {
+        // This fails only if the connection is lost, which the first error reports.
+        let _ = ddl.session.run("ROLLBACK").await;
+        let is_cast = error.failure.server_error().is_some_and(|server| {
+            matches!(&server.code, ServerCode::SqlState(state) if state.starts_with(DATA_EXCEPTION_CLASS) || state == CANNOT_COERCE)
+        });
+        let conversions = script.phases.entry(Phase::ChangeTypes).or_default();
+        if !is_cast
+            || alteration.recreated.is_some()
+            || *conversions == script.placeholder_conversions
+        {
+            return Err(error);
+        }
+        conversions.clone_from(&script.placeholder_conversions);
+    }
+    Ok(())
+}
+
 async fn run_script(
     ddl: &mut DdlSession,
     alteration: &SchemaAlteration,
@@ -209,30 +230,7 @@ fn build_script(
         table_statements::alter_table(&mut script, table)?;
         column_statements::alter_columns(&mut script, table)?;
     }
-    let mut renames = std::mem::take(&mut script.relation_renames);
-    for leftover in alteration
-        .leftovers
-        .iter()
-        .filter(|name| !names.current.contains(name))
-    {
-        let Some(table) = existing.get(leftover) else {
-            continue;
-        };
-        let relation = |name: String| TableRef {
-            schema: leftover.schema.clone(),
-            name,
-        };
-        for name in table
-            .indexes
-            .iter()
-            .chain(table.columns.iter().flat_map(|it| &it.sequence))
-        {
-            let held = relation(name.clone());
-            if renames.iter().any(|(_, to)| *to == held) {
-                renames.push((held, relation(with_suffix(name, &table.oid.to_string()))));
-            }
-        }
-    }
+    let renames = std::mem::take(&mut script.relation_renames);
     let renames = ordered_renames(renames, |relation| &mut relation.name);
     for (phase, renames) in [
         (Phase::RenameTables, &names.renames),

@@ -46,6 +46,8 @@ pub struct ChangedColumn {
 #[derive(Default)]
 pub struct Script {
     pub phases: BTreeMap<Phase, Vec<String>>,
+    /// A replacement for [`Phase::ChangeTypes`] that discards the values that a sync restores.
+    pub placeholder_conversions: Vec<String>,
     pub changed_columns: Vec<ChangedColumn>,
     /// The indexes and sequences to rename. Their names are unique within a schema.
     pub relation_renames: Vec<(TableRef, TableRef)>,
