@@ -12,8 +12,8 @@ use super::fixture::initial_copy;
 use crate::sqlite::support::*;
 use crate::support::ddl_statements_page::{StatementGroup, assert_section_up_to_date};
 
-const COLUMNS: &str = "**column change**";
-const RELOAD: &str = "**reload**";
+const COLUMNS: &str = "**sync**";
+const RELOAD: &str = "**sync** or **rebuild**";
 const IGNORED: &str = "ignored";
 
 const STATEMENTS: &[StatementGroup] = &[

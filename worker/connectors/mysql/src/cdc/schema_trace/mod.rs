@@ -169,8 +169,9 @@ impl TraceRequest<'_> {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
-            drop(busy);
             let mut trace = self.finish(settled, scan.end()).await?;
+            busy.into_iter()
+                .for_each(|table| self.postpone(table.no, &mut trace));
             trace.objects.clone_from(&catalog.objects);
             return Ok((trace, catalog));
         }
@@ -253,9 +254,18 @@ impl TraceRequest<'_> {
                     omit_generated_backfills(&mut traced);
                 }
                 trace.changed.insert(table.no, traced);
+            } else {
+                self.postpone(table.no, &mut trace);
             }
         }
         Ok(trace)
+    }
+
+    /// Lists a table as unchanged, so that the caller does not adopt its definition by name.
+    fn postpone(&self, no: TableNo, trace: &mut SchemaTrace) {
+        trace
+            .unchanged
+            .insert(no, self.history.get(&no).cloned().unwrap_or_default());
     }
 }
 

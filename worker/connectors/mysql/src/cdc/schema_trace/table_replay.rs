@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::column_replay::{ColumnReplay, next_id};
 use super::ddl_scan::{LoggedDdl, SourceSettings, equals_ignoring_case};
+use crate::cdc::binlog::sql_lexer::{LexerMode, StatementTokens};
 use crate::cdc::ddl_parser::TableOperation;
 use crate::cdc::ddl_parser::alter_table::{AlterClause, REASON_PARTITION};
 use crate::cdc::decode::layouts::{REASON_FAILOVER, is_lost_by_failover};
@@ -239,16 +240,13 @@ impl<'a> TableReplay<'a> {
         };
         let has_other_cascades =
             !self.source.logs_cascades && cascades(self.planned) != cascades(current);
-        // The target's table partition of that name may hold other rows.
-        let drops_redefined = self.dropped_partitions.iter().any(|(_, name)| {
-            let redefined = &self.native.redefined_partitions;
-            redefined.contains(ALL_PARTITIONS) || redefined.contains(&name.to_lowercase())
-        });
         let why = self
             .unlogged_rows
             .or(has_other_cascades.then_some(REASON_CASCADES));
         trace.unlogged_rows = why
-            .or(drops_redefined.then_some(REASON_PARTITION))
+            .or(self
+                .may_drop_other_rows(current)
+                .then_some(REASON_PARTITION))
             .map(str::to_owned);
         for (traced, column) in self.columns.columns.iter().zip(&current.columns) {
             let name = &column.name;
@@ -264,6 +262,24 @@ impl<'a> TableReplay<'a> {
                 trace.unlogged_rows = Some(format!("the values of column {name} may have changed"));
             }
         }
+    }
+
+    /// Returns whether a dropped table partition may have other bounds in the plan. The plan can also
+    /// lack a statement that the reader has passed.
+    fn may_drop_other_rows(&self, current: &TableSchema) -> bool {
+        let dropped = BTreeSet::from_iter(
+            self.dropped_partitions
+                .iter()
+                .map(|(_, name)| name.to_lowercase()),
+        );
+        let redefined = &self.native.redefined_partitions;
+        let [old, new] = [self.planned, current].map(partition_names);
+        let mut differing = old.symmetric_difference(&new);
+        let is_explained = !redefined.contains(ALL_PARTITIONS)
+            && dropped.is_disjoint(redefined)
+            && dropped.is_subset(&old)
+            && differing.all(|name| dropped.contains(name) || redefined.contains(name));
+        !dropped.is_empty() && !is_explained
     }
 
     /// Returns the position of the first `DROP PARTITION` if the reader has rows to apply before it,
@@ -320,4 +336,15 @@ fn is_change_key(table: &TableSchema, index_name: &str) -> bool {
                 && equals_ignoring_case(&index.name, index_name)
                 && index.columns.iter().map(|it| &it.name).eq(&key)
         })
+}
+
+/// Returns the lower-case names of the table's `RANGE` or `LIST` partitions.
+fn partition_names(table: &TableSchema) -> BTreeSet<String> {
+    let words = StatementTokens::tokenize(&table.native_options, LexerMode::default());
+    let starts = (0..words.len())
+        .filter(|at| words.is_keyword(*at, "PARTITION") && !words.is_keyword(at + 1, "BY"));
+    starts
+        .filter_map(|at| words.identifier(at + 1))
+        .map(str::to_lowercase)
+        .collect()
 }
