@@ -165,7 +165,15 @@ impl CdcTask<'_> {
             let (members, others): (Vec<TableNo>, Vec<TableNo>) = batch
                 .iter()
                 .partition(|no| intent[*no].plan.target.member.is_some());
-            if batch.len() == 1 || others.is_empty() {
+            if let [no] = batch[..]
+                && let Some(adoption) = intent.get_mut(&no)
+                && self.allow_lossy_conversion(adoption, &error)?
+            {
+                // After a crash, the converted column would not show that it needs the sync.
+                buffer.checkpoints.schema_mut().intent.clone_from(intent);
+                buffer.table_editor().commit().await?;
+                batches.push(batch);
+            } else if batch.len() == 1 || others.is_empty() {
                 failures.extend(batch.into_iter().map(|no| (no, error.clone())));
             } else {
                 batches.extend(others.into_iter().map(|no| vec![no]));
@@ -174,6 +182,30 @@ impl CdcTask<'_> {
             }
         }
         Ok(failures)
+    }
+
+    /// Adds a sync after a rejected conversion, because the target may still have values that the source
+    /// changed before it converted them. Returns whether it did.
+    fn allow_lossy_conversion(&self, adoption: &mut Adoption, error: &Error) -> Result<bool> {
+        let can_sync = self
+            .ctx
+            .plan()?
+            .syncs_when_stale(&self.ctx.job.spec, &adoption.plan);
+        let Some(alteration) = adoption.alteration.as_mut().filter(|it| {
+            can_sync
+                && !it.is_synced
+                && it
+                    .difference
+                    .changes
+                    .iter()
+                    .any(|it| matches!(it, TableChange::ChangeType(_)))
+        }) else {
+            return Ok(false);
+        };
+        alteration.is_synced = true;
+        let why = format!("{}; {}", adoption.statement, error.failure.what);
+        adoption.stale = Some(TableSuspension::stale(StaleCause::SchemaChange, &why));
+        Ok(true)
     }
 
     /// If the column names do not show whether the DDL has run, matches columns by name and syncs.

@@ -267,8 +267,7 @@ impl Resolver<'_> {
 
     fn situation(&self, table: &ChangedTable<'_>, needs_sync: bool) -> Situation {
         let (plan, spec, no) = (self.plan, &self.ctx.job.spec, table.no);
-        let (before, change) = (table.before, &table.change);
-        let mut action = change.source.action().max(change.target.action());
+        let (before, mut action) = (table.before, table.action());
         if self.needs_rebuild(table) {
             action = ChangeAction::Rebuild;
         } else if needs_sync {
@@ -409,11 +408,12 @@ impl Resolver<'_> {
     /// sync, unless the log shows that it had rows in between.
     async fn is_empty(&self, table: &ChangedTable<'_>) -> Result<bool> {
         let (after, history) = (&table.change.after, &table.traced.history);
-        let is_same_table = self
-            .state
-            .history
-            .get(&table.no)
-            .is_some_and(|it| it.table_id == history.table_id);
+        let is_same_table = history.table_id.is_none()
+            || self
+                .state
+                .history
+                .get(&table.no)
+                .is_some_and(|it| it.table_id == history.table_id);
         let is_candidate = is_same_table
             && table.change.source.changes_layout()
             && *history != TableHistory::default()

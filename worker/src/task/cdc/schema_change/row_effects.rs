@@ -6,7 +6,7 @@ use common::cdc::foreign_key_cascade::cascading_clause;
 use common::plan::{Plan, TablePlan};
 use common::schema::difference::{ChangeAction, TableChange};
 use common::schema::history::TableTrace;
-use common::schema::{CanonicalType, Column, ForeignKey, SchemaObject};
+use common::schema::{CanonicalType, CellForm, Column, ForeignKey, SchemaObject};
 use common::spec::job::JobSpec;
 use common::spec::transform_rules::ColumnRule;
 
@@ -72,20 +72,43 @@ impl ChangedTable<'_> {
         !is_still_key || new.iter().any(|name| old_name(origins, name).is_none())
     }
 
-    /// Returns why the target's existing values cannot be derived from the change.
-    pub fn unknown_values(&self) -> Option<&str> {
+    /// Returns the most expensive action that the changes on either side need.
+    pub fn action(&self) -> ChangeAction {
         let PlannedChange {
             after,
             source,
             target,
         } = &self.change;
-        let has_expressions = after
+        // Logged statements can prove that a conversion has kept every value. A target with the same
+        // native types converts alike, but a rule may depend on the text.
+        let is_proven = after.rule.is_none()
+            && self.traced.unlogged_rows.is_none()
+            && !self.traced.changed_at.is_empty();
+        let key = after.source.change_key();
+        let sides = [(source, true), (target, after.form == CellForm::Native)];
+        let actions = sides.into_iter().flat_map(|(side, is_native)| {
+            let (key, keeps_values) = (&key, is_proven && is_native && !key.is_empty());
+            side.changes.iter().map(move |change| match change {
+                TableChange::ChangeType(name) if keeps_values && !key.contains(name) => {
+                    ChangeAction::Alter
+                }
+                other => other.action(),
+            })
+        });
+        actions.max().unwrap_or(ChangeAction::Ignore)
+    }
+
+    /// Returns why the target's existing values cannot be derived from the change.
+    pub fn unknown_values(&self) -> Option<&str> {
+        let has_expressions = self
+            .change
+            .after
             .rule
             .iter()
             .any(|it| it.filter.is_some() || !it.computed.is_empty());
         if self.traced.unlogged_rows.is_some() {
             self.traced.unlogged_rows.as_deref()
-        } else if source.action().max(target.action()) >= ChangeAction::AlterAndSync {
+        } else if self.action() >= ChangeAction::AlterAndSync {
             Some("the change log does not have the new values of existing rows")
         } else if self.converts_differently() || (has_expressions && self.reuses_names()) {
             Some("its rules or conversions give other values")

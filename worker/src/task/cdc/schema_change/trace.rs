@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
-use common::schema::difference::{TableChange, origins_by_name};
+use common::schema::difference::{ChangeAction, TableChange, origins_by_name};
 use common::schema::history::{SchemaTrace, TableTrace};
 use common::schema::table_index::TableIndex;
 use connector_base::api::change_stream_and_applier::{DdlEffect, SchemaChangeEvent};
@@ -174,7 +174,12 @@ impl Observed {
                     } else {
                         event.is_some() || !changes.is_empty()
                     };
-                if !is_relevant {
+                // The source may have left the table's change to a later trace.
+                let is_postponed = self.trace.unchanged.contains_key(&no)
+                    && !trigger.blocks(no)
+                    && !stale.contains(&no)
+                    && changes.iter().any(|it| it.action() != ChangeAction::Ignore);
+                if !is_relevant || is_postponed {
                     continue;
                 }
                 trace_by_name(table, now)
