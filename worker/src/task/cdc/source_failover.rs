@@ -54,6 +54,7 @@ async fn distrust_plans_ahead(ctx: &TaskContext) -> Result<()> {
     let mut ahead = Vec::from_iter(schema.ahead.keys().copied());
     ahead.retain(|no| schema.is_ahead(*no, checkpoint.position.order));
     ahead.extend(schema.intent.keys());
+    ahead.extend(spool::tables_ahead_of_end(&stored)?);
     if ahead.is_empty() {
         return Ok(());
     }

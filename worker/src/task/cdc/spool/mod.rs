@@ -20,6 +20,7 @@ mod writer;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use common::base::id::TableNo;
 use common::cdc::{LogOrder, Position};
 use common::plan::Plan;
 use common::schema::history::{SchemaHistory, SchemaTrace};
@@ -122,6 +123,15 @@ pub async fn final_end(ctx: &TaskContext, stored: &StoredCheckpoints) -> Result<
     }
     let writer = SpoolWriter::claim(ctx, &Position::default()).await?;
     Ok(Some(writer.end().clone()))
+}
+
+/// Returns the tables whose spooled definitions may include schema changes after the spool's end.
+pub fn tables_ahead_of_end(stored: &StoredCheckpoints) -> Result<Vec<TableNo>> {
+    let head = SpoolHead::parse(stored.lanes.get(&SPOOL_HEAD_LANE))?;
+    let end = head.map(|head| head.end.order).unwrap_or_default();
+    let mut tables = writer::parse_tables_ahead(&stored.lanes)?;
+    tables.retain(|_, table| table.is_ahead_of(end));
+    Ok(tables.into_keys().collect())
 }
 
 /// Discards the spool, if there is one, because the job continues at `position` instead.

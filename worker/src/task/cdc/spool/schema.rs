@@ -34,6 +34,17 @@ pub struct TableAhead {
     history: Option<TableHistory>,
 }
 
+impl TableAhead {
+    /// Returns whether the plan may include schema changes after `position`.
+    pub fn is_ahead_of(&self, position: LogOrder) -> bool {
+        self.plan.is_some()
+            && self
+                .history
+                .as_ref()
+                .is_none_or(|it| it.traced_to > position)
+    }
+}
+
 /// The plans and the schema history with which the writer reads the source.
 pub struct SpoolSchema {
     pub plan: Arc<Plan>,

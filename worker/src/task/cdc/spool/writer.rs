@@ -69,6 +69,11 @@ impl SpoolHead {
     }
 }
 
+pub fn parse_tables_ahead(lanes: &BTreeMap<u32, String>) -> Result<TablesAhead> {
+    let text = lanes.get(&SPOOL_SCHEMA_LANE).map_or("{}", String::as_str);
+    serde_json::from_str(text).map_err(invalid_head)
+}
+
 fn to_json(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value).map_err(invalid_head)
 }
@@ -112,7 +117,6 @@ impl SpoolWriter {
         let mut session = spool_session(ctx).await?;
         let lanes = session.begin().await?.lanes;
         let stored = SpoolHead::parse(lanes.get(&SPOOL_HEAD_LANE))?;
-        let ahead = lanes.get(&SPOOL_SCHEMA_LANE).map_or("{}", String::as_str);
         let next_row = stored
             .as_ref()
             .map_or(SPOOL_ROWS.start, |head| head.next_row);
@@ -128,7 +132,7 @@ impl SpoolWriter {
         Ok(SpoolWriter {
             session,
             committed: head.clone(),
-            stored_ahead: serde_json::from_str(ahead).map_err(invalid_head)?,
+            stored_ahead: parse_tables_ahead(&lanes)?,
             frame: Frame::new(head.end.order),
             frame_bytes: 0,
             hidden: BTreeMap::new(),
