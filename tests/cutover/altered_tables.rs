@@ -108,7 +108,10 @@ async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
         ])
         .await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
-    fixture.switch("cutover").await;
+    // With `--drift stop`, this is a warning both in the dry run and in the cutover.
+    let optional = ["ALTER TABLE word ALTER n DROP NOT NULL"];
+    deploy_and_switch(&fixture, source, &optional, "cutover").await;
+    target.exec(&optional).await;
     source
         .exec(&["CREATE PUBLICATION warehouse FOR TABLE tag"])
         .await;

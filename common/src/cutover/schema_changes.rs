@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::{DriftMode, refresh_planned_objects};
+use crate::plan::definition_policy::DefinitionPolicy;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::plan::{Plan, TablePlan, objects};
 use crate::schema::SchemaObject;
@@ -18,17 +19,24 @@ const CHECK_NAME: &str = "definitions";
 /// Builds the `definitions` check before a cutover, from the source's schema changes since `plan`
 /// was created.
 pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &JobSpec) -> Check {
+    let alters = spec.drift == DriftMode::Apply && plan.strategy.syncs_tables;
     let lost = schema_drift_and_failures::changes_affecting_data(changed, plan, spec);
     if !lost.is_empty() {
         let failure = schema_drift_and_failures::drift_failure(&lost, &plan.tables, spec, true);
         let check = Check::failed(CHECK_NAME, CheckScope::Both, failure.code, failure.what);
-        let check = check.means("data would be missing on the target after the cutover");
+        let mut check = check.means("data would be missing on the target after the cutover");
         if spec.has_fixed_tables() {
             return check.fix("-- make the same changes on the inactive side");
         }
+        if alters {
+            check = check.fix("-- first wait for the job to apply these changes; `sterna status` shows any DDL that it needs");
+        }
         return failure.fixes.into_iter().fold(check, Check::fix);
     }
-    let is_applied = |change: &SchemaDifference| is_applied_at_cutover(change, plan, spec);
+    let is_applied = |change: &SchemaDifference| {
+        is_applied_at_cutover(change, plan, spec)
+            || (alters && is_altered_by_cdc(change, plan, spec))
+    };
     let (applied, others): (Vec<_>, Vec<_>) = changed.iter().cloned().partition(is_applied);
     if others.is_empty() && !applied.is_empty() {
         let found = format!(
@@ -38,6 +46,18 @@ pub fn check_schema_changes(changed: &[SchemaDifference], plan: &Plan, spec: &Jo
         return Check::passed(CHECK_NAME, CheckScope::Both, found);
     }
     check_unapplied_changes(&others)
+}
+
+/// Returns whether the catch-up that precedes a cutover makes a change of nullability.
+fn is_altered_by_cdc(change: &SchemaDifference, plan: &Plan, spec: &JobSpec) -> bool {
+    use DefinitionPolicy::{Alter, Rebuild};
+    let mut tables = (0u32..).map(TableNo).zip(&plan.tables);
+    change.kind == "nullability"
+        && !plan.target.engine.facts().is_file
+        && tables.any(|(no, table)| {
+            table.source.full_name() == change.object
+                && matches!(plan.definition_policy(spec, no, table), Alter | Rebuild)
+        })
 }
 
 /// Returns whether a cutover applies this schema change to the target automatically.
