@@ -82,7 +82,7 @@ impl KeyStatements {
                 continue;
             }
             if found.is_some() {
-                clauses.extend(keep_index_clauses(existing, old));
+                clauses.extend(keep_index_clauses(planned, existing, old));
             }
             for (list, key) in [(&mut self.restores, &new), (&mut self.rollbacks, old)] {
                 let clause = foreign_key_sql(database, &name, key);
@@ -99,11 +99,13 @@ impl KeyStatements {
 }
 
 /// Adding a key replaces an index that the server created for it, unless that was renamed.
-fn keep_index_clauses(table: &TableSchema, key: &ForeignKey) -> Vec<String> {
+/// An unplanned index with the name of the key stays replaceable, because a planned one may follow.
+fn keep_index_clauses(planned: &TableSchema, table: &TableSchema, key: &ForeignKey) -> Vec<String> {
     let indexes = table
         .indexes
         .iter()
-        .filter(|it| is_key_index(it, &key.columns));
+        .filter(|it| is_key_index(it, &key.columns))
+        .filter(|it| it.name != key.name || planned.indexes.contains(it));
     indexes
         .map(|it| format!("RENAME INDEX {0} TO {0}", quote_ident(&it.name)))
         .collect()

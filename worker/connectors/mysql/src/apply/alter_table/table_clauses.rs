@@ -290,7 +290,17 @@ impl<'a> TableClauses<'a> {
                 .dropped
                 .iter()
                 .any(|name| parts.contains(&quote_ident(name)));
-            if !is_affected || dropped.contains(&index.name.as_str()) {
+            let is_planned = before
+                .indexes
+                .iter()
+                .chain(&self.change.after.target.indexes)
+                .any(|it| it.name == index.name);
+            let own_key = keys
+                .iter()
+                .position(|(name, key)| *name == index.name && is_key_index(index, &key.columns));
+            let is_orphan =
+                !is_planned && own_key.is_some_and(|it| self.change.drops_foreign_key(it));
+            if !(is_affected || is_orphan) || dropped.contains(&index.name.as_str()) {
                 continue;
             }
             // The server creates an index for a foreign key that has none.
@@ -303,6 +313,8 @@ impl<'a> TableClauses<'a> {
                     .blocked(&format!("index {} uses a dropped column", index.name)));
             }
             dropped.push(&index.name);
+            self.key_columns
+                .extend(index.columns.first().map(|it| it.name.clone()));
         }
         for index in before
             .indexes
