@@ -241,3 +241,17 @@ async fn partition_is_dropped_exactly_at_its_position() {
     );
     assert_eq!(fixture.read_projected(&start, &history).await.0, ["drift"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn layouts_of_another_server_are_not_used() {
+    let (mut fixture, start) = migrate(shared_port(), "foreign_layout", &["DROP n"]).await;
+    let mut history = SchemaHistory::new();
+    fixture.adopt_trace(&start, &mut history).await;
+    // The upper half of the file number counts the failovers.
+    history.get_mut(&TableNo(0)).expect("traced").layouts[0]
+        .until
+        .0 += 1 << 32;
+    assert_eq!(fixture.read_projected(&start, &history).await.0, ["drift"]);
+    let trace = fixture.adopt_trace(&start, &mut history).await;
+    assert!(trace.changed[&TableNo(0)].unlogged_rows.is_some());
+}
