@@ -114,7 +114,7 @@ async fn run_file(name: &str, from: Kind, to: Kind) {
             (("alter", code), Some(before)) => {
                 let after = new_plan().await;
                 let outcome = alter(
-                    writer.as_ref(),
+                    &target,
                     (&job, Epoch(number)),
                     before,
                     &alteration(before, &after, body),
@@ -138,7 +138,7 @@ async fn run_file(name: &str, from: Kind, to: Kind) {
 }
 
 async fn alter(
-    target: &dyn Connector,
+    target: &Database,
     (job, epoch): (&JobUid, Epoch),
     before: &Plan,
     alteration: &SchemaAlteration,
@@ -151,7 +151,8 @@ async fn alter(
         tables: before.tables.clone(),
         current: LeaseCheck::always(),
     };
-    let mut applier = target.writable()?.applier(request).await?;
+    let (connector, mut dumps) = (open(target), Vec::new());
+    let mut applier = connector.writable()?.applier(request).await?;
     applier.begin().await?;
     for _ in 0..2 {
         println!(
@@ -159,7 +160,12 @@ async fn alter(
             applier.alteration_sql(alteration).await?.join(";\n")
         );
         applier.alter_tables(alteration).await?;
+        dumps.push(schema_dumps::dump(target).await);
     }
+    assert_eq!(
+        dumps[0], dumps[1],
+        "a repeated alteration changed the target"
+    );
     Ok(())
 }
 

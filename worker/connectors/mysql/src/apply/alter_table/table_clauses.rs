@@ -93,7 +93,15 @@ impl<'a> TableClauses<'a> {
 
     fn definition(&self, table: &TableSchema, column: &Column) -> ColumnDefinition {
         let mut definition = ColumnDefinition::new(table, column);
-        if default_collation(self.existing) != default_collation(&self.change.after.target) {
+        let [old, new] =
+            [&self.change.before.target, &self.change.after.target].map(default_collation);
+        let is_replaced = old != new && self.change.has(&TableChange::Options);
+        let effective = if is_replaced {
+            new
+        } else {
+            default_collation(self.existing)
+        };
+        if default_collation(table) != effective {
             definition.state_collation(column);
         }
         definition
@@ -249,6 +257,14 @@ impl<'a> TableClauses<'a> {
                 "CHANGE COLUMN {from} {}{position}",
                 merged.sql(&column.name)
             ));
+            // In MySQL, a nullable column may lack a default, which no definition expresses.
+            if merged.default.is_empty()
+                && merged.nullability == " NULL"
+                && self.change.after.keeps_definition()
+                && !is_large_object(column)
+            {
+                self.set_default(column, &merged);
+            }
         } else {
             self.clauses
                 .extend(is_renamed.then(|| format!("RENAME COLUMN {from} TO {to}")));

@@ -200,8 +200,10 @@ fn conversion(table: &AlteredTable<'_>, column: &Column, placeholder: Option<&st
     let convert = format!("ALTER COLUMN {name} TYPE {}{using}", type_clause(column));
     // USING does not apply to the default.
     match table.before.default_expression(old) {
-        Some(_) => format!("ALTER COLUMN {name} DROP DEFAULT, {convert}"),
-        None => convert,
+        Some(_) if table.change.changes(TableChange::ChangeType, &column.name) => {
+            format!("ALTER COLUMN {name} DROP DEFAULT, {convert}")
+        }
+        _ => convert,
     }
 }
 
@@ -377,9 +379,10 @@ fn set_attributes(
     let (name, old) = (ident(&column.name), table.change.old_column(&column.name));
     let is_reset = is_converted || old.is_none();
     let has_other_default = table.change.changes(TableChange::Default, &column.name);
+    let lacks_default = is_reset && !table.change.changes(TableChange::WidenType, &column.name);
     let mut actions = Vec::new();
     match table.after.default_expression(column) {
-        Some(default) if is_reset || has_other_default => {
+        Some(default) if lacks_default || has_other_default => {
             actions.push(format!("SET DEFAULT {default}"))
         }
         None if has_other_default && !column.auto_increment => {
