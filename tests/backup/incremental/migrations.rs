@@ -97,7 +97,7 @@ impl Application {
             (5, _) => format!("ALTER TABLE t5 ALTER n SET DEFAULT {new}"),
             (6, true) => format!("ALTER TYPE state ADD VALUE 'v{new}' BEFORE 'z'"),
             (6, false) => {
-                format!("ALTER TABLE t6 MODIFY state enum('a', {labels}, 'z') DEFAULT 'z'")
+                format!("ALTER TABLE t6 MODIFY state enum('a', 'z', {labels}) DEFAULT 'z'")
             }
             (7, _) => format!("ALTER TABLE {table} RENAME TO renamed{new}"),
             (8, true) => {
@@ -214,5 +214,28 @@ async fn unknown_definition_is_restored_only_on_request() {
         .await;
     let rows = "SELECT n = 1 AND length(content) = 9000 AND state = 'open' FROM doc, job";
     assert_eq!(target.query_bool(rows).await, Ok(true));
+    chain.assert_continues().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_renumbered_enum_needs_a_copy() {
+    let setup = [
+        "CREATE TABLE job (id int PRIMARY KEY, state enum('a', 'z')) SELECT 1 id, 'z' state",
+        "CREATE TABLE keyless (a int, b int); INSERT INTO keyless VALUES (1, 1), (1, 2), (1, 3)",
+    ];
+    let chain = ChainFixture::new(Kind::Mariadb, &setup).await;
+    chain.create(&["--keep-log"]).ok().await;
+    let statements = [
+        "DELETE FROM keyless WHERE b = 3",
+        "ALTER TABLE keyless DROP b, ADD c enum('x', 'y') DEFAULT 'y' FIRST, MODIFY a bigint",
+        "DELETE FROM keyless LIMIT 1",
+        "CREATE TABLE filled SELECT * FROM keyless",
+        "ALTER TABLE job MODIFY state enum('a', 'm', 'z')",
+    ];
+    chain.source.exec(&statements).await;
+    let backup = chain.create(&["--since", "latest", "-o", "json"]);
+    let report = backup.ok().await.json();
+    let copied = &report["report"]["changes"]["table_changes"]["copy"]["tables"];
+    assert_eq!(*copied, serde_json::json!({"job": "job"}), "{report}");
     chain.assert_continues().await;
 }

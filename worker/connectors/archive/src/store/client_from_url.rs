@@ -112,9 +112,12 @@ fn utf8_pair(pair: (std::ffi::OsString, std::ffi::OsString)) -> Option<(String, 
 
 fn local_location(url: &Url, keys: Option<Arc<EncryptionKeys>>) -> Result<ArchiveLocation> {
     let wrong = || invalid_url("is not a valid local path: use the form file:///PATH");
-    if url.query_pairs().any(|(name, _)| name != "age") {
+    if url
+        .query_pairs()
+        .any(|(name, _)| name != "age" && name != "definitions")
+    {
         return Err(invalid_url(
-            "of a local directory supports only the option ?age=",
+            "of a local directory supports only the options ?age= and ?definitions=",
         ));
     }
     let folder = url.to_file_path().map_err(|()| wrong())?;

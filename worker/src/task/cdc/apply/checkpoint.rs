@@ -186,7 +186,11 @@ impl Checkpointer {
             identity: identity.to_owned(),
             since,
             choice: spec.reload.is_none().then(|| spec.clone()),
-            strangers: self.pending.apart.newcomers.clone(),
+            strangers: match spec.since() {
+                // An incremental backup needs the statements that created the new tables.
+                Some(_) => Default::default(),
+                None => self.pending.apart.newcomers.clone(),
+            },
             // If this incremental backup is canceled, the next one starts from the same position.
             kept_from: spec.since().map(|_| self.start),
         }

@@ -16,7 +16,8 @@ use common::schema::difference::{ChangeAction, ColumnOrigin, TableChange, TableD
 use common::schema::history::{SchemaHistory, TableHistory, TableTrace};
 use common::schema::table_index::TableIndex;
 use common::schema::{
-    Catalog, CellForm, ForeignKey, InspectedTable, KeySample, PartitionRole, TableSchema,
+    CanonicalType, Catalog, CellForm, ForeignKey, InspectedTable, KeySample, PartitionRole,
+    TableSchema,
 };
 use connector_archive::incremental::parent_validation::stored_layout_difference;
 use connector_archive::store::schema_timeline::EarlierDefinition;
@@ -124,6 +125,7 @@ impl CdcTask<'_> {
                         .column(name)
                         .is_some_and(|it| it.generated.is_none())
             }
+            TableChange::WidenType(name) => keeps_numbers(&before.source, trace, name),
             TableChange::AddForeignKey(key) => logs_cascades || !cascades(key),
             TableChange::RenameColumn { .. } => logs_cascades || !is_in_cascade,
             TableChange::RenameTable => {
@@ -373,6 +375,24 @@ impl CdcTask<'_> {
             && !is_known(name)
             && !naming::is_shadow_table(name, is_known)
     }
+}
+
+/// Returns false if the widened column `name` has renumbered values. Where the column's type lists the
+/// values of an enum or set, a native cell holds their numbers.
+fn keeps_numbers(before: &TableSchema, trace: &TableTrace, name: &str) -> bool {
+    use CanonicalType::{Enum, Set};
+    let Some(ColumnOrigin::Kept(old_name)) = trace.origins.get(name) else {
+        return false;
+    };
+    let new = trace.definition.as_ref().and_then(|it| it.column(name));
+    before.column(old_name).zip(new).is_some_and(|(old, new)| {
+        match (&old.canonical, &new.canonical) {
+            (Enum { values: from } | Set { values: from }, Enum { values } | Set { values }) => {
+                old.native_type == new.native_type || values.starts_with(from)
+            }
+            _ => true,
+        }
+    })
 }
 
 fn cascades(key: &ForeignKey) -> bool {
