@@ -197,3 +197,42 @@ async fn an_applications_table_is_migrated_in_either_order() {
     let rows = query_strings(target, "SELECT t::text FROM t ORDER BY id").await;
     assert_eq!(rows, ["(1,t,1,7)", "(2,f,2,2)"]);
 }
+
+/// The second change arrives between the first one's alteration and its sync.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {
+    let deployment = Deployment::start([Kind::Postgres; 2], [SHOP, ""], &[]).await;
+    let Deployment { source, target, .. } = &deployment;
+    let oid = query_strings(target, "SELECT 'client'::regclass::oid::text").await;
+    run(source, "ALTER TABLE client ADD luck float DEFAULT random()").await;
+    let hold = FaultHold::new();
+    let mut job = deployment
+        .job()
+        .env("STERNA_FAULT", &hold.at("follow-after-apply"))
+        .spawn();
+    job.wait_output("fault point stalls", short_wait()).await;
+    run(
+        source,
+        "ALTER TABLE client DROP old; ALTER TABLE client RENAME TO customer",
+    )
+    .await;
+    hold.release();
+    until("the table sync", short_wait(), || async {
+        (target
+            .query_bool("SELECT count(luck) = 3 FROM customer")
+            .await
+            == Ok(true))
+        .then_some(())
+    })
+    .await;
+    // Every commit rewrites this row, so it must not hold the new plans.
+    let is_small = "SELECT length(mark) < 2000 FROM sterna.follow WHERE lane = 0";
+    assert_eq!(target.query_bool(is_small).await, Ok(true));
+    job.kill().await;
+    deployment.complete(0).await;
+    deployment.assert_same().await;
+    assert_eq!(
+        query_strings(target, "SELECT 'customer'::regclass::oid::text").await,
+        oid
+    );
+}

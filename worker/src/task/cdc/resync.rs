@@ -18,11 +18,12 @@ use common::schema::TableSchema;
 use common::schema::difference::TableChange;
 use common::schema::table_index::TableIndex;
 use connector_base::api::change_stream_and_applier::{
-    SEALED_SYNC_LANE, WRITE_BASELINE_LANE, format_checkpoint,
+    SEALED_SYNC_LANE, StoredCheckpoints, WRITE_BASELINE_LANE,
 };
 use connector_base::{Connector, Error, Result};
 
 use super::apply::checkpoint::Checkpointer;
+use super::apply::checkpoint_rows::checkpoint_rows;
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
 use super::schema_change::state::SchemaState;
 use super::{difference_from_plan, spool, start_position, unlogged_cascades};
@@ -194,11 +195,9 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
                 .map(|no| (*no, suspension.clone())),
         );
     }
-    let schema = SchemaState::parse(&stored.lanes)?;
-    let schema = Box::pin(restart_histories(ctx, from, &checkpoint, schema, &resumed)).await?;
-    session
-        .commit(&[(0, format_checkpoint(&checkpoint)?), schema])
-        .await?;
+    let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
+    lanes.push(Box::pin(restart_histories(ctx, from, &checkpoint, &stored, &resumed)).await?);
+    session.commit(&lanes).await?;
     Ok(checkpoint)
 }
 
@@ -213,19 +212,22 @@ async fn restart_histories(
     ctx: &TaskContext,
     from: &StartPosition,
     checkpoint: &Checkpoint,
-    mut schema: SchemaState,
+    stored: &StoredCheckpoints,
     resumed: &BTreeSet<TableNo>,
 ) -> Result<(u32, String)> {
-    schema.history.retain(|no, _| !resumed.contains(no));
     let mut checkpoints = Checkpointer::resume(
         ctx,
         checkpoint.clone(),
         from,
         &checkpoint.apart,
         None,
-        schema,
+        stored,
     )
     .await?;
+    checkpoints
+        .schema_mut()
+        .history
+        .retain(|no, _| !resumed.contains(no));
     let (request, source) = (
         checkpoints.stream_request(ctx, &from.identity, &ctx.plan()?.tables),
         ctx.source()?,
@@ -310,7 +312,7 @@ async fn capture(
 
 /// Lists `tables` as altered in the checkpoint, so that a cutover builds their missing indexes.
 pub async fn record_late_indexes(ctx: &TaskContext, tables: &[TableNo]) -> Result<()> {
-    let (mut session, _, checkpoint) = hold_fence(ctx).await?;
+    let (mut session, stored, checkpoint) = hold_fence(ctx).await?;
     let Some(mut checkpoint) = checkpoint else {
         return Err(Error::permanent(
             Code::TargetOther,
@@ -324,7 +326,7 @@ pub async fn record_late_indexes(ctx: &TaskContext, tables: &[TableNo]) -> Resul
             .or_insert(ctx.table(*no)?.without_bounds());
     }
     session
-        .commit(&[(0, format_checkpoint(&checkpoint)?)])
+        .commit(&checkpoint_rows(ctx, &stored, &mut checkpoint)?)
         .await
 }
 
@@ -359,7 +361,7 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
     schema.history.clear();
     schema.forget_positions();
     spool::restart_at(ctx, &stored, &start.position).await?;
-    let checkpoint = Checkpoint {
+    let mut checkpoint = Checkpoint {
         position: start.position,
         committed_at: previous.committed_at,
         counts: previous.counts,
@@ -369,9 +371,9 @@ async fn start(ctx: &TaskContext, apart: &UnreplicatedTables) -> Result<Recovery
         resynced: Some(Box::default()),
         ..Checkpoint::default()
     };
-    session
-        .commit(&[(0, format_checkpoint(&checkpoint)?), schema.lane()?])
-        .await?;
+    let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
+    lanes.push(schema.lane()?);
+    session.commit(&lanes).await?;
     Ok(RecoveryResult::Started {
         identity: start.identity,
         servers: ctx.pins.servers(),
@@ -431,7 +433,7 @@ async fn seal(
     from: &StartPosition,
     resynced: Resynced,
 ) -> Result<()> {
-    let (mut session, _, mut checkpoint, plan) = connect_at_checkpoint(ctx, from).await?;
+    let (mut session, stored, mut checkpoint, plan) = connect_at_checkpoint(ctx, from).await?;
     sync.seal(&mut checkpoint, &plan, resynced);
     // The repairs must not count as writes by other clients.
     let baseline = match sync.mode {
@@ -439,7 +441,8 @@ async fn seal(
         _ => DISCARDED_BASELINE,
     };
     let baseline = (WRITE_BASELINE_LANE, baseline.to_owned());
-    let mut lanes = vec![(0, format_checkpoint(&checkpoint)?), baseline];
+    let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
+    lanes.push(baseline);
     lanes.extend(
         sync.step
             .map(|(task, _)| (SEALED_SYNC_LANE, task.0.to_string())),

@@ -8,9 +8,9 @@ use common::cdc::{Checkpoint, LogOrder, Position, StaleCause, TableSuspension};
 use common::protocol::recovery_task::{FailoverTask, NewSource, RecoveryResult};
 use common::protocol::task::TaskResult;
 use common::schema::server_identity::ServerInstance;
-use connector_base::api::change_stream_and_applier::format_checkpoint;
 use connector_base::{Error, Result, Role, SourceHistory};
 
+use super::apply::checkpoint_rows::checkpoint_rows;
 use super::apply::target_session::hold_fence;
 use super::schema_change::state::SchemaState;
 use super::spool;
@@ -66,9 +66,9 @@ async fn distrust_plans_ahead(ctx: &TaskContext) -> Result<()> {
         checkpoint.apart.aside.entry(no).or_insert(stale);
     }
     schema.forget_positions();
-    session
-        .commit(&[(0, format_checkpoint(&checkpoint)?), schema.lane()?])
-        .await
+    let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
+    lanes.push(schema.lane()?);
+    session.commit(&lanes).await
 }
 
 fn previous_server(ctx: &TaskContext) -> Option<&ServerInstance> {

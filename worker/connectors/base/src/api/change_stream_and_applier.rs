@@ -253,6 +253,10 @@ pub const SPOOL_HEAD_LANE: u32 = 0xffff;
 /// The reserved lane numbers whose rows store spooled changes. [`StoredCheckpoints`] omits them.
 pub const SPOOL_ROWS: std::ops::Range<u32> = SPOOL_HEAD_LANE + 1..WRITE_BASELINE_LANE;
 
+/// The reserved lane numbers whose rows store the entries of [`Checkpoint::altered`] that lane 0 omits,
+/// by table number.
+pub const TABLE_PLAN_LANES: std::ops::Range<u32> = 0x1000..0xf000;
+
 /// A job's CDC state as stored on the target.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredCheckpoints {
@@ -261,6 +265,29 @@ pub struct StoredCheckpoints {
     /// The source snapshot in which each partition of a keyless table was read, as recorded in the
     /// ledger.
     pub snapshots: BTreeMap<PartitionNo, String>,
+}
+
+impl StoredCheckpoints {
+    /// Returns the job's checkpoint with all its table plans, or `None` if there is none.
+    pub fn checkpoint(&self) -> Result<Option<Checkpoint>> {
+        let Some(text) = self.lanes.get(&0) else {
+            return Ok(None);
+        };
+        let mut checkpoint = parse_checkpoint(text)?;
+        for (lane, text) in self.lanes.range(TABLE_PLAN_LANES) {
+            let plan = serde_json::from_str(text).map_err(invalid_checkpoint)?;
+            checkpoint
+                .altered
+                .entry(TableNo(lane - TABLE_PLAN_LANES.start))
+                .or_insert(plan);
+        }
+        Ok(Some(checkpoint))
+    }
+}
+
+fn invalid_checkpoint(error: serde_json::Error) -> Error {
+    let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
+    Error::permanent(Code::Internal, what)
 }
 
 /// Maximum number of changed tables that a stored checkpoint lists in its JSON.
@@ -290,10 +317,7 @@ pub fn format_checkpoint(checkpoint: &Checkpoint) -> Result<String> {
 pub fn parse_checkpoint(text: &str) -> Result<Checkpoint> {
     let nibbles: Vec<u32> = text.chars().map_while(|digit| digit.to_digit(16)).collect();
     let mut checkpoint: Checkpoint =
-        serde_json::from_str(&text[nibbles.len()..]).map_err(|error| {
-            let what = format!("cannot parse the CDC checkpoint stored on the target: {error}");
-            Error::permanent(Code::Internal, what)
-        })?;
+        serde_json::from_str(&text[nibbles.len()..]).map_err(invalid_checkpoint)?;
     let is_set = |no: &u32| nibbles[*no as usize / 4] & (1 << (no % 4)) != 0;
     let tables = (0..nibbles.len() as u32 * 4).filter(is_set);
     checkpoint.touched.extend(tables.map(TableNo));

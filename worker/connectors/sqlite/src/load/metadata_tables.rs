@@ -15,7 +15,7 @@ use common::cdc::Checkpoint;
 use common::plan::LoadSummary;
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::{Epoch, TxnId};
-use connector_base::api::change_stream_and_applier::{StoredCheckpoints, parse_checkpoint};
+use connector_base::api::change_stream_and_applier::StoredCheckpoints;
 use connector_base::shared::recovery::job_records;
 use connector_base::{DdlRequest, Error, Result};
 use rusqlite::types::Value;
@@ -240,12 +240,7 @@ pub async fn read_checkpoint(
     if !has_checkpoint_table(session).await? {
         return Ok(None);
     }
-    let sql = "SELECT mark FROM sterna_follow WHERE job = ? AND lane = 0";
-    let text: Option<String> = match session.query_row(sql, args([&job.0])).await? {
-        Some(row) => Some(cell(&row, 0)?),
-        None => None,
-    };
-    text.map(|text| parse_checkpoint(&text)).transpose()
+    read_checkpoints(session, job).await?.checkpoint()
 }
 
 /// Saves the checkpoint of an apply lane in the transaction that applies its changes.

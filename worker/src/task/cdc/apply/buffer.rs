@@ -40,7 +40,6 @@ use super::{foreign_rows, table_errors, text_keys};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::RowChange;
-use crate::task::cdc::schema_change::state::SchemaState;
 use crate::task::verify::repair::cdc_route;
 
 /// Number of changed tables at which a batch is committed. A PostgreSQL transaction locks every table
@@ -116,7 +115,7 @@ impl<'a> ApplyBuffer<'a> {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
     ) -> Result<Self> {
-        let (mut applier, stored, committed, plan) =
+        let (mut applier, mut stored, committed, plan) =
             target_session::connect_at_checkpoint(ctx, from).await?;
         let displaces = !strict && committed.resynced.iter().any(|it| it.has_unique_indexes);
         if displaces {
@@ -133,10 +132,10 @@ impl<'a> ApplyBuffer<'a> {
         let cascades = CascadeTracker::new(foreign_keys, &plan, &ctx.job.spec);
         let mut session = ApplySession::new(ctx, applier, plan)?;
         let route = cdc_route::missing_record(ctx, &stored);
-        let keyless = KeylessSnapshots::new(ctx, stored.snapshots, &committed)?;
-        let schema = SchemaState::parse(&stored.lanes)?;
+        let keyless =
+            KeylessSnapshots::new(ctx, std::mem::take(&mut stored.snapshots), &committed)?;
         let mut checkpoints = Box::pin(Checkpointer::resume(
-            ctx, committed, from, suspended, baseline, schema,
+            ctx, committed, from, suspended, baseline, &stored,
         ))
         .await?;
         checkpoints.route = route;
@@ -683,8 +682,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         self.rereader.release_passed_snapshot();
         self.rereader.forget_source_keys();
-        let lanes = self.checkpoints.pending_lanes()?;
-        let checkpoint = self.checkpoints.pending.clone();
+        let (lanes, checkpoint) = self.checkpoints.pending_lanes()?;
         let applier = Arc::clone(&self.session.applier).lock_owned().await;
         let commit = BackgroundCommit::start(applier, batch, checkpoint, lanes);
         self.session.in_transaction = false;

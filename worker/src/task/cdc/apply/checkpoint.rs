@@ -9,12 +9,13 @@ use common::cdc::{Checkpoint, LogOrder, Position, StartPosition, UnreplicatedTab
 use common::plan::{Plan, TablePlan};
 use common::schema::history::SchemaHistory;
 use connector_base::api::change_stream_and_applier::{
-    SKIP_ALL_CHANGES, SPOOL_HEAD_LANE, WRITE_BASELINE_LANE, format_checkpoint,
+    SKIP_ALL_CHANGES, SPOOL_HEAD_LANE, StoredCheckpoints, WRITE_BASELINE_LANE, format_checkpoint,
 };
 use connector_base::shared::clock::now_ms;
 use connector_base::{CdcSource, Result, StreamRequest, TargetApplier};
 
 use super::background_commit;
+use super::checkpoint_rows::CheckpointRows;
 use super::source_clock::SourceClock;
 use super::target_session::{ApplySession, connect_at_checkpoint};
 use crate::runtime::work_unit_context::TaskContext;
@@ -37,6 +38,9 @@ pub struct Checkpointer {
     schema: SchemaState,
     /// Whether the next commit must store `schema`.
     is_schema_changed: bool,
+    rows: CheckpointRows,
+    /// Whether the next commit must look for changed plans. Only [`Self::commit`] stores new ones.
+    may_have_new_plans: bool,
 }
 
 impl Checkpointer {
@@ -48,7 +52,7 @@ impl Checkpointer {
         from: &StartPosition,
         suspended: &UnreplicatedTables,
         write_baseline: Option<String>,
-        schema: SchemaState,
+        stored: &StoredCheckpoints,
     ) -> Result<Self> {
         let spec = &ctx.job.spec;
         let mut pending = committed.clone();
@@ -81,7 +85,9 @@ impl Checkpointer {
             clock,
             write_baseline,
             route: None,
-            schema,
+            schema: SchemaState::parse(&stored.lanes)?,
+            rows: CheckpointRows::new(ctx, stored)?,
+            may_have_new_plans: true,
             is_schema_changed: false,
         })
     }
@@ -196,11 +202,16 @@ impl Checkpointer {
         }
     }
 
-    /// Returns the rows of the checkpoint table that store the pending checkpoint.
-    pub fn pending_lanes(&mut self) -> Result<Vec<(u32, String)>> {
+    /// Returns the rows of the checkpoint table that store the pending checkpoint, and the argument
+    /// for [`Self::record_committed`].
+    pub fn pending_lanes(&mut self) -> Result<(Vec<(u32, String)>, Checkpoint)> {
         let order = self.pending.position.order;
         self.pending.since.retain(|_, since| *since > order);
-        let mut checkpoints = vec![(0, format_checkpoint(&self.pending)?)];
+        let head = self.rows.head(&mut self.pending);
+        let mut checkpoints = vec![(0, format_checkpoint(&head)?)];
+        if std::mem::take(&mut self.may_have_new_plans) {
+            checkpoints.extend(self.rows.changed_plans(&self.pending)?);
+        }
         checkpoints.extend(
             self.write_baseline
                 .take()
@@ -211,17 +222,20 @@ impl Checkpointer {
         if std::mem::take(&mut self.is_schema_changed) || is_pruned {
             checkpoints.push(self.schema.lane()?);
         }
-        Ok(checkpoints)
+        Ok((checkpoints, head))
     }
 
-    pub fn record_committed(&mut self, checkpoint: Checkpoint) {
-        self.committed = checkpoint;
+    pub fn record_committed(&mut self, mut head: Checkpoint) {
+        let mut altered = std::mem::take(&mut self.committed.altered);
+        altered.append(&mut head.altered);
+        self.committed = Checkpoint { altered, ..head };
     }
 
     /// Commits the target transaction together with the pending checkpoint. No background commit
     /// may be in progress.
     pub async fn commit(&mut self, session: &mut ApplySession<'_>) -> Result<()> {
-        let lanes = self.pending_lanes()?;
+        self.may_have_new_plans = true;
+        let (lanes, _) = self.pending_lanes()?;
         background_commit::commit(&mut **session.applier.lock().await, &lanes).await?;
         session.in_transaction = false;
         session.uncommitted_bytes = 0;
@@ -243,9 +257,8 @@ pub async fn open_for_spooling(
     SchemaHistory,
 )> {
     let (mut applier, stored, committed, plan) = connect_at_checkpoint(ctx, from).await?;
-    let schema = SchemaState::parse(&stored.lanes)?;
     let mut checkpoints =
-        Checkpointer::resume(ctx, committed, from, suspended, None, schema).await?;
+        Checkpointer::resume(ctx, committed, from, suspended, None, &stored).await?;
     let (request, source) = (
         checkpoints.stream_request(ctx, &from.identity, &plan.tables),
         ctx.source()?,

@@ -8,6 +8,7 @@ mod cascade_recopy;
 pub(super) mod cascade_tracker;
 mod cascade_writer;
 pub(super) mod checkpoint;
+pub(super) mod checkpoint_rows;
 mod deferrable_keys;
 mod foreign_rows;
 mod keyless_snapshot_filter;

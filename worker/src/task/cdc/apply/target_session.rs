@@ -13,7 +13,7 @@ use common::protocol::lease::WorkUnit;
 use common::spec::job::JobSpec;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::change_stream_and_applier::{
-    BatchResult, MissingRows, StoredCheckpoints, WRITE_BASELINE_LANE, parse_checkpoint,
+    BatchResult, MissingRows, StoredCheckpoints, WRITE_BASELINE_LANE,
 };
 use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
 use tokio::sync::Mutex;
@@ -137,11 +137,7 @@ pub async fn hold_fence(
 )> {
     // Pass no tables: no row is written, and inspecting many would prolong cutover downtime.
     let (session, stored) = connect(ctx, ApplierTables::Owned(Vec::new())).await?;
-    let checkpoint = stored
-        .lanes
-        .get(&0)
-        .map(|text| parse_checkpoint(text))
-        .transpose()?;
+    let checkpoint = stored.checkpoint()?;
     Ok((session, stored, checkpoint))
 }
 
@@ -208,8 +204,8 @@ pub async fn connect_at_checkpoint(
     let missing = || Error::transient(Code::Internal, "the job has no plan yet");
     let mut plan = ctx.job.plan.clone().ok_or_else(missing)?;
     let (mut applier, mut stored) = connect(ctx, ApplierTables::Shared(Arc::clone(&plan))).await?;
-    let checkpoint = match stored.lanes.get(&0) {
-        Some(text) => parse_checkpoint(text)?,
+    let checkpoint = match stored.checkpoint()? {
+        Some(checkpoint) => checkpoint,
         None => Checkpoint {
             position: from.position.clone(),
             ..Checkpoint::default()

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::cdc::{LogOrder, TableSuspension};
@@ -62,16 +63,20 @@ pub struct Adoption {
 
 impl SchemaState {
     pub fn parse(lanes: &BTreeMap<u32, String>) -> Result<Self> {
-        match lanes.get(&SCHEMA_HISTORY_LANE) {
-            Some(text) => serde_json::from_str(text).map_err(invalid_state),
-            None => Ok(Self::default()),
-        }
+        let Some(text) = lanes.get(&SCHEMA_HISTORY_LANE) else {
+            return Ok(Self::default());
+        };
+        let packed = BASE64_STANDARD.decode(text).map_err(invalid_state)?;
+        let json = zstd::decode_all(packed.as_slice()).map_err(invalid_state)?;
+        serde_json::from_slice(&json).map_err(invalid_state)
     }
 
-    /// Returns the row of the checkpoint table that stores the state.
+    /// Returns the row of the checkpoint table that stores the state. It is compressed, because an
+    /// intent has three similar plans per table, and the row must fit into one packet.
     pub fn lane(&self) -> Result<(u32, String)> {
-        let text = serde_json::to_string(self).map_err(invalid_state)?;
-        Ok((SCHEMA_HISTORY_LANE, text))
+        let json = serde_json::to_vec(self).map_err(invalid_state)?;
+        let packed = zstd::encode_all(json.as_slice(), 0).map_err(invalid_state)?;
+        Ok((SCHEMA_HISTORY_LANE, BASE64_STANDARD.encode(packed)))
     }
 
     /// Starts the histories of the tables that have none. Returns whether there were any.
@@ -177,7 +182,7 @@ pub async fn load_schema_history(ctx: &TaskContext) -> Result<SchemaHistory> {
     Ok(SchemaState::parse(&BTreeMap::from_iter(row))?.history)
 }
 
-fn invalid_state(error: serde_json::Error) -> Error {
+fn invalid_state(error: impl std::fmt::Display) -> Error {
     let what = format!("the schema history on the target is invalid: {error}");
     Error::permanent(Code::Internal, what)
 }

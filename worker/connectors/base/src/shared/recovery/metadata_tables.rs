@@ -16,7 +16,7 @@ use common::plan::LoadSummary;
 use common::protocol::lease::{Epoch, TxnId};
 
 use super::{RecoverySession, SessionId, StatementErrorKind, StatementResult};
-use crate::api::change_stream_and_applier::parse_checkpoint;
+use crate::api::change_stream_and_applier::{StoredCheckpoints, TABLE_PLAN_LANES};
 use crate::shared::fault_injection;
 use crate::{Error, Result};
 
@@ -330,8 +330,23 @@ impl MetadataTables {
         server: &mut S,
         job: &JobUid,
     ) -> Result<Option<Checkpoint>> {
-        let checkpoint = self.read_lane(server, job, 0).await?;
-        checkpoint.as_deref().map(parse_checkpoint).transpose()
+        let sql = format!(
+            "SELECT lane, mark FROM {} WHERE job = '{job}' AND lane < {}",
+            self.checkpoints, TABLE_PLAN_LANES.end
+        );
+        let rows = match server.query(&sql).await {
+            Err(failed) if failed.kind == Some(StatementErrorKind::NoSuchTable) => return Ok(None),
+            rows => rows?,
+        };
+        let lanes = rows.into_iter().filter_map(|row| {
+            let mut cells = row.into_iter().flatten();
+            Some((cells.next()?.parse().ok()?, cells.next()?))
+        });
+        StoredCheckpoints {
+            lanes: lanes.collect(),
+            ..StoredCheckpoints::default()
+        }
+        .checkpoint()
     }
 
     /// Returns the text stored for one of the job's lanes in the checkpoint table.

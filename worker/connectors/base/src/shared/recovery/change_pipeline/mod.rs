@@ -212,7 +212,17 @@ impl<'a, W: TableWriter> Pipeline<'a, W> {
         }
         let trailing_bytes = trailing.iter().map(String::len).sum();
         self.reserve(trailing_bytes).await?;
-        self.send(trailing).await
+        // The plans of many altered tables exceed one request.
+        let (mut counts, mut first, mut bytes) = (Vec::new(), 0, 0);
+        for (at, statement) in trailing.iter().enumerate() {
+            if at > first && bytes + statement.len() > self.bytes_max {
+                counts.extend(self.send(&trailing[first..at]).await?);
+                (first, bytes) = (at, 0);
+            }
+            bytes += statement.len();
+        }
+        counts.extend(self.send(&trailing[first..]).await?);
+        Ok(counts)
     }
 
     async fn add_table(
