@@ -36,7 +36,7 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
     let (source, target) = (&pair.source, &pair.target);
     source.exec(&[
         "CREATE TABLE tag (id int AUTO_INCREMENT PRIMARY KEY, uses mediumint unsigned, \
-         title varchar(9) CHARACTER SET latin1, unused int)",
+         title varchar(9) CHARACTER SET latin1, unused int, CONSTRAINT few CHECK (uses < 2))",
         "INSERT INTO tag VALUES (1, 1, 'a', 1)",
         "CREATE TABLE visit (id int PRIMARY KEY, tag int, FOREIGN KEY (tag) REFERENCES tag (id))",
         "INSERT INTO visit VALUES (1, 1)",
@@ -45,11 +45,11 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
     let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift", "apply"]).await;
     fixture.switch("cutover").await;
     let on_postgres = [
-        "ALTER TABLE tag ADD shown boolean NOT NULL DEFAULT true, DROP unused",
+        "ALTER TABLE tag ADD shown smallint NOT NULL DEFAULT 1, DROP unused, DROP CONSTRAINT few",
         "ALTER TABLE tag ALTER title TYPE varchar(30)",
         "ALTER TABLE tag RENAME uses TO hits",
         "ALTER TABLE tag RENAME TO label",
-        "INSERT INTO label (hits, title, shown) VALUES (2, 'a much longer title', false)",
+        "INSERT INTO label (hits, title, shown) VALUES (2, 'a much longer title', 0)",
         "CREATE UNIQUE INDEX one_title ON label (title)",
         "DROP TABLE visit",
         "CREATE TABLE note (id serial PRIMARY KEY, label int REFERENCES label, body text)",
@@ -63,7 +63,7 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
         [
             "hits mediumint(8) unsigned",
             "id int(11)",
-            "shown tinyint(1)",
+            "shown smallint(6)",
             "title varchar(30) latin1"
         ]
     );
@@ -108,10 +108,15 @@ async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
         ])
         .await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
-    // With `--drift stop`, this is a warning both in the dry run and in the cutover.
     let optional = ["ALTER TABLE word ALTER n DROP NOT NULL"];
-    deploy_and_switch(&fixture, source, &optional, "cutover").await;
+    source.exec(&optional).await;
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    assert!(
+        dry_run.code != 0 && dry_run.stdout.contains("way-back-definitions"),
+        "{dry_run}"
+    );
     target.exec(&optional).await;
+    fixture.switch("cutover").await;
     source
         .exec(&["CREATE PUBLICATION warehouse FOR TABLE tag"])
         .await;

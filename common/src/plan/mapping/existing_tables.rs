@@ -4,6 +4,7 @@
 use crate::engine::{IdentifierRules, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{Column, EndpointFacts, Engine, TableSchema};
+use crate::spec::job::JobSpec;
 use crate::transform::uuid_format::UuidFormat;
 
 /// Finds the existing target table that corresponds to `table`.
@@ -71,6 +72,7 @@ pub fn adopt_existing_table(
     table: &mut TableSchema,
     existing: &TableIndex<'_>,
     target: &EndpointFacts,
+    spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) -> bool {
     let Some(found) = find_existing_table(table, existing, target) else {
@@ -123,7 +125,8 @@ pub fn adopt_existing_table(
     table.primary_key.clone_from(&found.primary_key);
     table.auto_increment = table.auto_increment.max(found.auto_increment);
     table.foreign_keys.clone_from(&found.foreign_keys);
-    table.checks.clear();
+    // The mapped constraints stand for the original ones, so that dropping one reaches this table.
+    table.checks.retain(|_| spec.translates_schema());
     // Indexes that need native DDL already exist, so the plan can omit them.
     let plain = found
         .indexes

@@ -107,7 +107,7 @@ pub(super) fn map_planned_tables(
     for (from, to) in sources.iter().zip(&mut tables) {
         let origin = find_origin(spec, from);
         let onto = needs_existing_definition(&origin, to, existing, (source, target))
-            && existing_tables::adopt_existing_table(to, existing, target, &mut mapping);
+            && existing_tables::adopt_existing_table(to, existing, target, spec, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
         let pair = column_fidelity::TablePair {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::id::TableNo;
 use common::cutover::target_only_columns::{self, TargetOnlyColumn};
 use common::cutover::{
     CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
@@ -10,8 +11,9 @@ use common::cutover::{
 };
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
-use common::schema::TableSchema;
-use common::spec::job::JobSpec;
+use common::schema::table_index::TableIndex;
+use common::schema::{CellForm, Column, TableSchema};
+use common::spec::job::{DriftMode, JobSpec};
 use connector_base::api::write_block::WriteBlockListing;
 use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
@@ -23,7 +25,9 @@ use super::{hooks, missing_parents, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
+use crate::task::verify::schema_check::is_same_dialect;
 
+const SAME_COLUMNS_CHECK: &str = "way-back-definitions";
 const NAMES_SHOWN_MAX: usize = 10;
 
 pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
@@ -46,6 +50,14 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
         tokio::join!(sides, reverse, unreplicated, scope, others, hooks);
     let others = [others?].into_iter().chain(hooks).collect();
     let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
+    if needs_reverse(ctx, step) {
+        let compared = Box::pin(check_same_columns(ctx, step, &old, &new)).await;
+        found.extend(
+            compared.unwrap_or_else(|error| {
+                Some(check_not_run(SAME_COLUMNS_CHECK, new.work.end, error))
+            }),
+        );
+    }
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
@@ -265,6 +277,66 @@ async fn check_reverse_replication(
     }
     named.extend(check_omitted_columns(&omitted));
     Ok(named)
+}
+
+/// Within one dialect, reverse replication starts only if each column of a table without a rule has
+/// the same type and nullability on both sides.
+async fn check_same_columns(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Option<Check>> {
+    let plan = ctx.plan()?;
+    if !is_same_dialect(plan) || plan.target.engine.facts().takes_any_value {
+        return Ok(None);
+    }
+    let (at_old, at_new) = (old.connector.writable()?, new.connector.writable()?);
+    let (at_old, at_new) = tokio::try_join!(at_old.definitions(), at_new.definitions())?;
+    let (at_old, at_new) = (TableIndex::new(&at_old), TableIndex::new(&at_new));
+    let differ = |a: &Column, b: &Column| {
+        a.nullable != b.nullable || (a.native_type != b.native_type && a.canonical != b.canonical)
+    };
+    let numbers = (0u32..)
+        .map(TableNo)
+        .filter(|no| !step.dropped.contains(no));
+    let (spec, mut names) = (&ctx.job.spec, Vec::new());
+    for ((from, to), no) in old.work.tables.iter().zip(&new.work.tables).zip(numbers) {
+        let found = at_old
+            .get(&from.schema, &from.name)
+            .zip(at_new.get(&to.schema, &to.name));
+        let Some((active, inactive)) = found.filter(|_| plan.table(no).form == CellForm::Native)
+        else {
+            continue;
+        };
+        let is_altered = step.mirrored
+            || (step.is_first && spec.drift == DriftMode::Apply && plan.may_rebuild(spec, no));
+        for column in &inactive.columns {
+            // CDC applies the active side's change before reverse replication is planned.
+            let is_pending =
+                is_altered && to.column(&column.name).is_none_or(|it| !differ(it, column));
+            if !is_pending
+                && active
+                    .column(&column.name)
+                    .is_some_and(|it| differ(it, column))
+            {
+                names.push(format!("{}.{}", to.full_name(), column.name));
+            }
+        }
+    }
+    let found = format!(
+        "the two sides differ in the type or nullability of {}",
+        format_name_list(&names)
+    );
+    let check = Check::failed(
+        SAME_COLUMNS_CHECK,
+        CheckScope::Both,
+        Code::TargetDiffers,
+        found,
+    )
+    .means("reverse replication could not start")
+    .fix("-- give these columns the same definition on both sides");
+    Ok((!names.is_empty()).then_some(check))
 }
 
 /// Returns the new side's tables, except deferred ones without a key. Their changes are not applied,
