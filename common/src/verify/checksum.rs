@@ -70,6 +70,8 @@ pub struct RowChecksummer {
     key: Vec<usize>,
     /// Indexes of the JSON columns, whose equal values can be stored differently.
     json_columns: Vec<usize>,
+    /// Indexes of the columns in which NULL counts as a value.
+    ignored: Vec<usize>,
     row: Vec<u8>,
     key_buffer: Vec<u8>,
     raw: Vec<u8>,
@@ -114,6 +116,7 @@ impl RowChecksummer {
                 .collect(),
             encoding,
             json_columns,
+            ignored: Vec::new(),
             row: Vec::new(),
             key_buffer: Vec::new(),
             raw: Vec::new(),
@@ -128,6 +131,13 @@ impl RowChecksummer {
             }
             self.json_columns.retain(|at| at != index);
         }
+        self
+    }
+
+    /// Ignores `columns` entirely, which must be held as [`StoredAs::Otherwise`]. An accepted loss may
+    /// have replaced their values with NULL on one side.
+    pub fn ignoring(mut self, columns: impl Iterator<Item = usize>) -> RowChecksummer {
+        self.ignored.extend(columns);
         self
     }
 
@@ -150,6 +160,13 @@ impl RowChecksummer {
     }
 
     fn hash_row(&mut self, cells: &[Option<&[u8]>]) -> RowHashes {
+        let mut cells = Cow::Borrowed(cells);
+        for at in &self.ignored {
+            if cells.get(*at) == Some(&None) {
+                cells.to_mut()[*at] = Some(b"".as_slice());
+            }
+        }
+        let cells = &*cells;
         let bytes: usize = cells.iter().flatten().map(|cell| cell.len()).sum();
         if bytes > INLINE_BYTES_MAX {
             return self.hash_long_row(cells);

@@ -95,7 +95,9 @@ impl<'a> RangeReader<'a> {
     pub fn hasher(&self) -> RowChecksummer {
         let encoding = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
         let folder = RowChecksummer::new(self.table.rows(), self.table.form, encoding, &self.key);
-        folder.holding(&self.table.held())
+        let verdicts = &self.table.columns;
+        let unlike = (0..verdicts.len()).filter(|at| verdicts[*at].unlike);
+        folder.holding(&self.table.held()).ignoring(unlike)
     }
 
     pub fn is_hash_slice(&self) -> bool {
