@@ -40,7 +40,7 @@ pub use self::job::phase::{Ending, Phase};
 pub use self::job::task_state::{Task, TaskStage};
 pub use self::job::{CopyConsistency, Job, TableTotals};
 use self::staged_pages::{StagedCatalog, StagedPlan};
-pub use self::table::altered_tables::TableChangeCounts;
+pub use self::table::alterations::TableChangeCounts;
 pub use self::table::{TableState, TableStatus};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;

@@ -174,12 +174,7 @@ fn changes_of_only_the_native_text_are_classified() {
             "DEFAULT 1 ON UPDATE now()",
             vec![C::Default(price())],
         ),
-        (
-            Mysql,
-            "InnoDB",
-            "InnoDB ROW_FORMAT=COMPACT",
-            vec![C::Options],
-        ),
+        (Mysql, "InnoDB", "InnoDB MAX_ROWS=9", vec![C::Options]),
         (Mysql, "PARTITIONS 2", "PARTITIONS 3", vec![C::Partitioning]),
         (
             Sqlite,

@@ -31,7 +31,7 @@ use self::task_state::{OpenTasks, set_membership};
 use super::cdc::recovery_state::{Resync, SourceFailover, SyncQueue};
 use super::copy::partition_state::PartitionSplit;
 use super::copy::snapshot_state::SnapshotState;
-use super::table::altered_tables::Alterations;
+use super::table::alterations::Alterations;
 use super::table::record::TableRecords;
 use super::{CutoverAttempt, Ending, Intent, Partition, PartitionStage, Phase, Task};
 use crate::base::error_code::{Code, Failure};

@@ -3,61 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::record::SyncEvent;
 use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::schema::difference::{ChangeAction, TableChange, TableDifference};
 use crate::state::{Job, TableTotals};
-
-/// How often a job has brought one of its tables up to date in each way.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct TableChangeCounts {
-    pub altered: u64,
-    /// Omits resyncs, requested repairs and the syncs of a write stop.
-    pub synced: u64,
-    pub reloaded: u64,
-    /// Tables that were new to the job.
-    pub added: u64,
-}
-
-impl TableChangeCounts {
-    pub fn is_zero(&self) -> bool {
-        *self == Self::default()
-    }
-
-    pub(crate) fn merge(&mut self, other: Self) {
-        self.altered += other.altered;
-        self.synced += other.synced;
-        self.reloaded += other.reloaded;
-        self.added += other.added;
-    }
-}
-
-/// What a job remembers about the schema changes that it has applied.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Alterations {
-    pub counts: TableChangeCounts,
-    /// The number of new tables in the plan whose reload has not been counted yet.
-    pub joining: u64,
-    /// In reverse replication, the names that renamed tables have in the original job's plan.
-    pub former_names: BTreeMap<TableNo, String>,
-    /// Whether a table was altered since the running cutover began to install its write blocks.
-    pub is_late: bool,
-    /// A hash of the definitions that the last failed reload had planned.
-    pub failed_definitions: u64,
-}
-
-impl Alterations {
-    pub fn is_unused(&self) -> bool {
-        *self == Self::default()
-    }
-}
 
 impl Job {
     /// Updates the plan with the altered and new tables in the checkpoint. Partitions are

@@ -3,7 +3,8 @@
 //! [`TableState`] is computed here and nowhere else. Its inputs are the table's suspension in the
 //! checkpoint, whose format is released, and the table's record.
 
-pub(super) mod altered_tables;
+pub(super) mod alterations;
+mod altered_tables;
 mod dropped_tables;
 mod final_sync;
 pub(super) mod record;

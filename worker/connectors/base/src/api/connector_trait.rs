@@ -21,6 +21,7 @@ use super::cdc_source::CdcSource;
 use super::database_identity::{DatabaseIdentity, IdentityMarker};
 use super::endpoint_role_and_diagnostics::{HostInfo, Role, WaitCondition};
 use super::error::{Error, Result};
+pub use super::inspection::Inspection;
 use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
 use super::row_reader::{ReadRequest, SourceReader};
@@ -30,21 +31,6 @@ use super::write_block::WriteBlocker;
 use crate::shared::connection::server_instance_pin::InstancePin;
 use crate::shared::preflight::privileged_query_result::NotVisible;
 use crate::shared::read::row_count::Coverage;
-
-/// The result of inspecting one database.
-#[derive(Clone, Debug)]
-pub struct Inspection {
-    pub facts: EndpointFacts,
-    /// The full definitions of all base tables. For a target, only the parts needed to compare
-    /// names.
-    pub tables: Vec<TableSchema>,
-    /// The current write counters, or `None` if the database has no usable write detection.
-    pub mark: Option<WriteCounters>,
-    /// Schema objects other than tables, such as views, triggers and types.
-    pub objects: Vec<SchemaObject>,
-    /// One note for each object that cannot be migrated, even to the same engine.
-    pub notes: Vec<String>,
-}
 
 /// A handle to a database or archive. It is lightweight: each reader and writer opens its own
 /// connection.

@@ -1,5 +1,5 @@
 //! Alters target tables and adopts their plans. DDL cannot share the checkpoint's transaction, so an
-//! intent is committed first, and whoever finds it runs the DDL again.
+//! intent is committed first, and a task that finds it runs the DDL again.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -29,7 +29,7 @@ pub fn target_state(
     };
     let is_renamed = before.place() != change.after.target.place();
     let old = stored.find(table.before);
-    // Beside the old table, one with the new name is somebody else's.
+    // Beside the old table, one with the new name is not the job's.
     let new = stored
         .find(&change.after)
         .filter(|new| old.is_none_or(|old| old.place() == new.place()));
