@@ -129,6 +129,12 @@ impl TableChange {
         matches!(self, Self::SetNotNull(_) | Self::AddCheck(_))
     }
 
+    /// Returns whether the change renames the table, or changes the layout of existing columns.
+    pub fn redefines_existing(&self) -> bool {
+        *self == Self::RenameTable
+            || (self.changes_layout() && !matches!(self, Self::AddColumn { .. }))
+    }
+
     /// Returns whether the change affects the names, order or types of a row's cells, or its key.
     pub fn changes_layout(&self) -> bool {
         matches!(

@@ -193,6 +193,7 @@ impl CdcTask<'_> {
             .syncs_when_stale(&self.ctx.job.spec, &adoption.plan);
         let Some(alteration) = adoption.alteration.as_mut().filter(|it| {
             can_sync
+                && !matches!(error.failure.code, Code::TargetDiffers | Code::Privileges)
                 && !it.is_synced
                 && it
                     .difference
@@ -225,7 +226,11 @@ impl CdcTask<'_> {
         if old == new && alteration.difference.changes.iter().any(frees_name) {
             alteration.difference =
                 TableDifference::by_name(self.ctx.plan()?.target.engine, before, after);
-            alteration.is_synced = true;
+            // A stale table that the job cannot sync needs a reload.
+            alteration.is_synced = self
+                .ctx
+                .plan()?
+                .syncs_when_stale(&self.ctx.job.spec, &adoption.plan);
             let why = format!("{}; its alteration was interrupted", adoption.statement);
             adoption
                 .stale
@@ -393,8 +398,5 @@ fn may_drop_views(alteration: &TableAlteration) -> bool {
         .difference
         .changes
         .iter()
-        .any(|change| match change {
-            TableChange::AddColumn { .. } => false,
-            other => other.changes_layout() || *other == TableChange::RenameTable,
-        })
+        .any(TableChange::redefines_existing)
 }

@@ -164,10 +164,7 @@ impl Resolver<'_> {
                     return Ok(self.resolve_unplanned(no, traced, &error.failure.what));
                 }
                 reason = self.sync_reason(&table);
-                if reason.is_none()
-                    && situation.can_sync
-                    && !self.has_backfills(&table, decision).await?
-                {
+                if reason.is_none() && !self.has_backfills(&table, decision).await? {
                     let why = "a new column has other values on the target".to_owned();
                     reason = Some((StaleCause::SchemaChange, why));
                 }
@@ -189,13 +186,9 @@ impl Resolver<'_> {
 
     /// Returns whether altering the table could destroy or reject rows outside its filter.
     async fn affects_other_tenants(&self, table: &ChangedTable<'_>) -> Result<bool> {
-        let is_harmful = table.has(|it| match it {
-            TableChange::AddColumn { .. } | TableChange::WidenType(_) => false,
-            other => {
-                other.changes_layout()
-                    || other.may_reject_rows()
-                    || *other == TableChange::RenameTable
-            }
+        let is_harmful = table.has(|it| {
+            it.may_reject_rows()
+                || (it.redefines_existing() && !matches!(it, TableChange::WidenType(_)))
         });
         if !is_harmful || !table.before.has_filter() {
             return Ok(false);
@@ -333,10 +326,10 @@ impl Resolver<'_> {
 
     fn needs_rebuild(&self, table: &ChangedTable<'_>) -> bool {
         // The workers of older plans cannot read rows in an earlier layout.
-        let needs_history = table.has(|it| match it {
-            TableChange::AddColumn { .. } => false,
-            TableChange::RenameTable | TableChange::Partitioning => true,
-            other => other.may_reject_rows() || (other.changes_layout() && table.changes_rows()),
+        let needs_history = table.has(|it| {
+            it.may_reject_rows()
+                || *it == TableChange::Partitioning
+                || (it.redefines_existing() && table.changes_rows())
         });
         table.loses_key()
             || (self.applies_drift && needs_history && !self.plan.strategy.syncs_tables)
