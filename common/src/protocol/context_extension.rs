@@ -9,6 +9,7 @@ use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
+use crate::schema::WriteCounters;
 use crate::spec::job::JobSpecExtension;
 
 /// Further job data. An older coordinator sends none, which yields the default.
@@ -37,6 +38,9 @@ pub struct JobContextExtension {
     /// The tables that the running sync skips. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub suspended_tables: BTreeSet<TableNo>,
+    /// In snapshot mode, the source's write counters before the first snapshot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub inspected_mark: Option<WriteCounters>,
 }
 
 /// What the task for one part of a resync or repair does.

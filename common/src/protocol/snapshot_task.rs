@@ -32,7 +32,8 @@ pub enum SnapshotTask {
         outdated: OutdatedPartitions,
         ranges: Vec<KeyRange>,
     },
-    /// Find out whether the source has changed since the snapshot, which is closed by now.
+    /// Find out whether the source has changed since the snapshot, which is closed by now. The result
+    /// `Noted` stands for [`SourceActivity::Unknown`] with warnings.
     Probe {
         mark: Option<WriteCounters>,
         /// Time for which to watch a changed source for further writes; `None` to skip watching.

@@ -105,6 +105,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
             table.source.full_name()
         )
     }));
+    notes.extend_from_slice(job.snapshot_warnings());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));
     notes.extend(job.noted.values().flatten().cloned());
     notes.extend(job.dropped_foreign_keys.iter().map(|key| {

@@ -149,7 +149,16 @@ async fn ddl_after_the_snapshot_neither_waits_nor_empties_a_table() {
         ];
         for (name, statements) in [("truncate", truncate), ("extend", extend)] {
             let archive = format!("file://{}", lab.dir.file(&format!("{kind:?}-{name}")));
-            change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+            let finished =
+                change_midway(&bank, bank.command(&lab, BACKUP, &archive), &statements).await;
+            let is_warned = finished.json()["notes"]
+                .to_string()
+                .contains("may be inconsistent");
+            assert_eq!(
+                is_warned,
+                kind == Kind::Mariadb && name == "extend",
+                "{finished}"
+            );
             assert_balanced(&restore(&lab, &archive).await).await;
         }
     }

@@ -59,6 +59,9 @@ pub(crate) struct SnapshotState {
     /// Whether partitions were rewritten in place, which the ledger does not show.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_rewritten: bool,
+    /// Why the last snapshot may have shown rows that a table did not have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) warnings: Vec<String>,
 }
 
 impl SnapshotState {

@@ -151,6 +151,11 @@ impl Connector for MysqlConnector {
         source_write_detection::read_write_marker(&mut session).await
     }
 
+    async fn snapshot_warning(&self, since: Option<&WriteCounters>) -> Result<Option<String>> {
+        let now = self.mark().await?;
+        Ok(source_write_detection::ddl_warning(since, now.as_ref()))
+    }
+
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         let database = table.schema.as_deref().unwrap_or(&self.host.database);

@@ -90,6 +90,10 @@ impl Job {
         &self.snapshot.unstable
     }
 
+    pub(crate) fn snapshot_warnings(&self) -> &[String] {
+        &self.snapshot.warnings
+    }
+
     /// Whether any difference between the source's catalog and the plan arose after the snapshot.
     pub(crate) fn snapshot_has_planned_schema(&self) -> bool {
         self.source_proof == CopyConsistency::Snapshot && self.snapshot.schema_as_planned()
@@ -101,6 +105,7 @@ impl Job {
 
     fn begin_taking(&mut self) -> SnapshotStep {
         self.snapshot.declined.clear();
+        self.snapshot.warnings.clear();
         let mut request = self.open_request(self.session_budget());
         request.mark = request.mark.or_else(|| self.mark.clone());
         self.add_snapshot_task(SnapshotTask::Take(request));
@@ -244,6 +249,10 @@ impl Job {
                     self.snapshot.step = SnapshotStep::Closed;
                 }
             },
+            (T::Probe { .. }, TaskResult::Noted(warnings)) => {
+                self.source_proof = CopyConsistency::Snapshot;
+                self.snapshot.warnings.clone_from(warnings);
+            }
             _ => return false,
         }
         true

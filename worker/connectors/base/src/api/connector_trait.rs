@@ -97,6 +97,13 @@ pub trait Connector: Send + Sync {
     /// Returns `None` if they are unavailable.
     async fn mark(&self) -> Result<Option<WriteCounters>>;
 
+    /// Returns a warning unless the reads of a snapshot are known to have seen its tables. `since` is
+    /// a [`Connector::mark`] that is not later than the snapshot.
+    async fn snapshot_warning(&self, since: Option<&WriteCounters>) -> Result<Option<String>> {
+        let _ = since;
+        Ok(None)
+    }
+
     /// Counts the rows of a target table, up to the limit `limit`.
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64>;
 

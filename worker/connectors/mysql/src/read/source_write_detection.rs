@@ -8,14 +8,17 @@
 //!
 //! Both values can be reused after a crash, so the marker includes the server's start time.
 //! Rollbacks, temporary tables and statistics also advance them, which only causes an unnecessary
-//! second read.
+//! second read. The marker ends with the server's number of `ALTER TABLE` and `RENAME TABLE`
+//! statements, unless that is zero.
 
 use std::time::Duration;
 
 use common::schema::WriteCounters;
 use connector_base::Result;
+use connector_base::shared::connection::query_batch::QueryBatch;
 use tokio::time::sleep;
 
+use super::table_identity::COUNTERS_QUERY;
 use crate::connection::session::MysqlSession;
 use crate::error::MysqlError;
 
@@ -33,11 +36,30 @@ pub async fn read_write_marker(session: &mut MysqlSession) -> Result<Option<Writ
         Some(next) => Some(format!("before {next}")),
         None => redo_log_lsn(session).await?,
     };
-    let started = server_start_time(session).await?;
+    let started = start_time_and_ddl_count(session).await?;
     let (Some(counter), Some(started)) = (counter, started) else {
         return Ok(None);
     };
     Ok(Some(WriteCounters(format!("{counter} since {started}"))))
+}
+
+/// Returns a warning unless two markers show that the server has altered and renamed no table.
+pub fn ddl_warning(
+    before: Option<&WriteCounters>,
+    after: Option<&WriteCounters>,
+) -> Option<String> {
+    let [before, after] = [before, after].map(|marker| Some(marker?.0.split_once(" since ")?.1));
+    let cause = match before.zip(after) {
+        Some((before, after)) if before == after => return None,
+        Some(_) => {
+            "the source server ran ALTER TABLE or RENAME TABLE in some database, or restarted"
+        }
+        None => "the source server may have run ALTER TABLE or RENAME TABLE",
+    };
+    Some(format!(
+        "during the copy, {cause}: a table that was swapped, or whose column or table partition was \
+         replaced, may be inconsistent; none was found, but if you know of one, copy it again"
+    ))
 }
 
 /// Extracts the next transaction ID from `SHOW ENGINE INNODB STATUS`, or returns `None` if a write
@@ -75,9 +97,9 @@ async fn redo_log_lsn(session: &mut MysqlSession) -> Result<Option<String>> {
     Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
 }
 
-/// Returns the server's start time, or `None` if it reads storage that another server writes, as an
+/// Returns the server's start time and DDL count, or `None` if it reads storage that another server writes, as an
 /// Aurora reader does. A single statement reads clock and uptime, so the result is stable.
-async fn server_start_time(session: &mut MysqlSession) -> Result<Option<String>> {
+async fn start_time_and_ddl_count(session: &mut MysqlSession) -> Result<Option<String>> {
     let status = if session.info.mariadb {
         "information_schema"
     } else {
@@ -87,8 +109,19 @@ async fn server_start_time(session: &mut MysqlSession) -> Result<Option<String>>
         "SELECT UNIX_TIMESTAMP() - CAST(VARIABLE_VALUE AS SIGNED) FROM {status}.global_status WHERE \
          VARIABLE_NAME = 'Uptime' AND NOT @@innodb_read_only"
     );
-    let row = none_if_rejected(session.query_row(&sql).await)?;
-    Ok(row.and_then(|row| row.into_iter().next().flatten()))
+    let mut queries = QueryBatch::new([sql, COUNTERS_QUERY.to_owned()]);
+    let rows = none_if_rejected(queries.next_rows(session).await.map(Some))?;
+    let Some(started) = rows.and_then(|rows| rows.concat().pop()?) else {
+        return Ok(None);
+    };
+    let counters = queries.next_rows(session).await?;
+    let counts = counters
+        .iter()
+        .filter_map(|row| row.get(1)?.as_ref()?.parse::<u64>().ok());
+    Ok(Some(match counts.sum::<u64>() {
+        0 => started,
+        count => format!("{started} ddl {count}"),
+    }))
 }
 
 /// Converts a server error into `None`, but propagates connection errors.

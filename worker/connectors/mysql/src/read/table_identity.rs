@@ -4,7 +4,8 @@
 //! a swapped one, a dropped or exchanged table partition, or on MariaDB a column that was replaced
 //! instantly. InnoDB's identifiers need the PROCESS privilege, so the evidence is `CREATE_TIME`,
 //! which has whole seconds and which `ALTER TABLE` resets. Where that cannot tell two tables apart,
-//! any statement on the server that could have swapped them invalidates the snapshot.
+//! any statement on the server that could have swapped them invalidates the snapshot. This evidence
+//! is not a proof, so the job also ends with a warning if the server has run any such statement.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +22,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 
 /// The number of rows in which an altered table is searched for a replaced column.
 const SAMPLE_ROWS: u32 = 10_000;
-const COUNTERS_QUERY: &str =
+pub(super) const COUNTERS_QUERY: &str =
     "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_table', 'Com_rename_table')";
 
 /// The server's statement counters.

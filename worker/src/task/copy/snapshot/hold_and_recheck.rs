@@ -49,6 +49,11 @@ pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
             schema_as_planned,
         } => {
             let activity = probe(ctx, mark.as_ref(), *watch_ms, *schema_as_planned).await;
+            if matches!(activity, Ok(SourceActivity::Unknown))
+                && let Some(warning) = Box::pin(snapshot_warning(ctx, mark.as_ref())).await?
+            {
+                return Ok(TaskResult::Noted(vec![warning]));
+            }
             activity.map(SnapshotResult::Probed)
         }
     };
@@ -167,6 +172,19 @@ async fn discard(
 
 fn missing_ranges() -> Error {
     Error::permanent(Code::Internal, "the directive has no key ranges")
+}
+
+/// A snapshot of a busy source has no `mark`, so the one of the inspection stands in.
+async fn snapshot_warning(
+    ctx: &TaskContext,
+    mark: Option<&WriteCounters>,
+) -> Result<Option<String>> {
+    // The coordinator of an older plan may not accept a warning.
+    if !ctx.plan()?.strategy.syncs_tables {
+        return Ok(None);
+    }
+    let since = mark.or(ctx.job.extension.inspected_mark.as_ref());
+    ctx.source()?.snapshot_warning(since).await
 }
 
 async fn probe(
