@@ -23,3 +23,12 @@ INSERT INTO product (id, mood, n, wide) VALUES (5000000000, 'glad', -1, 'longer 
 SELECT string_agg(concat(size, encode(data, 'escape')), ' ' ORDER BY id) = 'la''b s' FROM product
 SELECT count(*) = 4 FROM pg_constraint WHERE conrelid = 'product'::regclass AND contype = 'c' AND convalidated
 SELECT to_regclass('item_pkey') IS NULL AND to_regclass('item_id_seq') IS NULL
+
+-- A replaced column loses its values, although the target already has the new column order.
+--- source
+ALTER TABLE product DROP size;
+ALTER TABLE product ADD size enum('s', 'l') AFTER wide;
+--- alter
+added product.size
+--- assert
+SELECT count(size) = 0 FROM product

@@ -23,16 +23,17 @@ pub struct PendingColumns<'a> {
 }
 
 impl<'a> PendingColumns<'a> {
-    /// Compares an alteration with the names of the table's `existing` columns, in their order.
+    /// Compares an alteration with the names of the table's `existing` columns. If it only swaps
+    /// or reuses names, all of it is pending: the target's column order may differ from the plan's.
     pub fn new(table: &'a TableAlteration, existing: &[&str]) -> Result<Self> {
         let [before, after] = [&table.before, &table.after]
-            .map(|plan| Vec::from_iter(plan.target.columns.iter().map(|it| it.name.as_str())));
+            .map(|plan| BTreeSet::from_iter(plan.target.columns.iter().map(|it| it.name.as_str())));
         let planned = existing
             .iter()
+            .copied()
             .filter(|name| before.contains(*name) || after.contains(*name));
         let mut pending = Self::default();
-        // Only the order shows that names were swapped or reused.
-        if before != after && planned.eq(&after) {
+        if before != after && BTreeSet::from_iter(planned) == after {
             return Ok(pending);
         }
         for change in &table.difference.changes {
