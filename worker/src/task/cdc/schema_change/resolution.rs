@@ -216,7 +216,9 @@ impl Resolver<'_> {
         } else if !table.traced.dropped_partitions.is_empty() && !self.has_source_partitions(table)
         {
             "the change log does not list the rows of a dropped partition"
-        } else if table.reuses_names() && self.policy(table) == DefinitionPolicy::Keep {
+        } else if table.exchanges_names()
+            || (table.reuses_names() && self.policy(table) == DefinitionPolicy::Keep)
+        {
             "the target's column names do not show whether it has the change"
         } else if self.is_known_as_new(table) {
             "its changes under the new name may have been skipped"

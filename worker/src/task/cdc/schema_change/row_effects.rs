@@ -48,6 +48,14 @@ impl ChangedTable<'_> {
         })
     }
 
+    /// Returns whether columns are renamed although the table keeps the same set of names.
+    pub fn exchanges_names(&self) -> bool {
+        let (old, new) = (&self.before.source, &self.change.after.source);
+        self.has(|it| matches!(it, TableChange::RenameColumn { .. }))
+            && old.columns.len() == new.columns.len()
+            && old.columns.iter().all(|it| new.column(&it.name).is_some())
+    }
+
     /// Returns whether the old key may have stopped identifying rows, or the new key cannot identify
     /// the old rows. The target may then have merged different rows.
     pub fn loses_key(&self) -> bool {
