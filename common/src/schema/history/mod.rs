@@ -30,8 +30,6 @@ pub struct TableHistory {
     pub table_id: Option<u64>,
     /// The identifier of each column of the planned definition, by name.
     pub column_ids: BTreeMap<String, ColumnId>,
-    /// The names of the columns' user-defined types, by the server's identifier.
-    pub type_names: BTreeMap<u32, String>,
     /// The known earlier layouts that a reader may still meet, oldest first.
     pub layouts: Vec<Layout>,
     /// The values of the columns that an earlier layout lacks.

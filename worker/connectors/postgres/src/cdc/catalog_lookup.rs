@@ -20,7 +20,7 @@ use crate::connection::version::Feature;
 use crate::connection::version::float_text::FloatColumns;
 
 /// The lowest OID of a user-defined object.
-pub const FIRST_USER_OID: u32 = 16_384;
+const FIRST_USER_OID: u32 = 16_384;
 /// Interval between checks whether a logged commit has become visible.
 const VISIBILITY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 

@@ -17,7 +17,7 @@ use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::{Inspection, Result, Role, StreamRequest};
 
-use super::catalog_lookup::{FIRST_USER_OID, StreamCatalog, open_catalog_session};
+use super::catalog_lookup::{StreamCatalog, open_catalog_session};
 use super::decode::pgoutput::RelationColumn;
 use super::position::SlotIdentity;
 use super::schema_history::{Attribute, TableVersion, TableVersions};
@@ -302,11 +302,6 @@ fn encode_history(versions: TableVersions, traced_to: LogOrder) -> TableHistory 
         history
             .column_ids
             .insert(column.name.clone(), column.number);
-        if column.type_oid >= FIRST_USER_OID {
-            history
-                .type_names
-                .insert(column.type_oid, column.type_name.clone());
-        }
     }
     history.native = serde_json::to_string(&versions).unwrap_or_default();
     history.backfills = versions.backfills;

@@ -21,7 +21,7 @@ impl CellRewrite {
     /// mode, it rejects integers and `VARCHAR` values that do not fit instead.
     pub fn between(old: &Column, new: &Column, form: CellForm, is_strict: bool) -> Option<Self> {
         use CanonicalType as T;
-        if has_same_type(old, new) {
+        if has_same_encoding(old, new) {
             return Some(Self::Unchanged);
         }
         let (from, to) = (charset(old), charset(new));
@@ -84,7 +84,7 @@ impl CellRewrite {
 }
 
 /// Returns whether two columns have the same type and character set.
-pub fn has_same_type(left: &Column, right: &Column) -> bool {
+pub fn has_same_encoding(left: &Column, right: &Column) -> bool {
     normalize_type(&left.native_type) == normalize_type(&right.native_type)
         && charset(left) == charset(right)
 }

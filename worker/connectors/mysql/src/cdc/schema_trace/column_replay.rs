@@ -11,7 +11,7 @@ use crate::cdc::binlog::query_event::SessionContext;
 use crate::cdc::ddl_parser::alter_table::{AlterClause, ColumnChange};
 use crate::cdc::ddl_parser::column_definition::{ColumnDefinition, Placement, charset_of};
 use crate::cdc::decode::rows_event::source_columns;
-use crate::cdc::decode::type_change::{CellRewrite, has_charset, has_same_type};
+use crate::cdc::decode::type_change::{CellRewrite, has_charset, has_same_encoding};
 
 pub struct TracedColumn {
     pub id: ColumnId,
@@ -94,7 +94,7 @@ impl ColumnReplay {
         let is_same = |(traced, inspected): (&TracedColumn, &Column)| {
             let column = &traced.column;
             equals_ignoring_case(&column.name, &inspected.name)
-                && has_same_type(column, inspected)
+                && has_same_encoding(column, inspected)
                 && column.nullable == inspected.nullable
         };
         self.columns.len() == table.columns.len()

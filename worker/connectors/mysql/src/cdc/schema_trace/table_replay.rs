@@ -217,7 +217,8 @@ impl<'a> TableReplay<'a> {
     }
 
     fn match_by_name(&mut self, trace: &mut TableTrace, why: &str) {
-        let last = self.statements.last().filter(|_| why != REASON_MISMATCH);
+        let is_explained = !trace.definition.iter().any(|it| self.contradicts(it));
+        let last = self.statements.last().filter(|_| is_explained);
         let until = last.map_or(trace.history.traced_to, |it| it.position);
         self.layouts = vec![Layout::new(until, self.planned.place(), Vec::new())];
         trace.unlogged_rows = Some(why.to_owned());
