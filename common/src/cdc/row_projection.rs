@@ -1,6 +1,5 @@
 //! Converts rows from an earlier layout of their table to a later one.
 
-use super::{ChangeBatch, ChangeOp};
 use crate::row::batch::RowBatch;
 use crate::schema::difference::{Backfill, ColumnOrigin, ColumnOrigins, widens};
 use crate::schema::{Column, Engine, TableSchema};
@@ -57,46 +56,16 @@ impl RowProjection {
         ))
     }
 
-    /// Returns whether rows with this many columns stay as they are.
-    pub fn is_identity(&self, columns: usize) -> bool {
-        self.sources
-            .iter()
-            .cloned()
-            .eq((0..columns).map(CellSource::Input))
-    }
-
     pub fn project_rows(&self, rows: &RowBatch) -> RowBatch {
-        self.project(rows, std::iter::repeat_n(false, rows.rows()))
-    }
-
-    /// If old rows contain only their key, both layouts must have the same key columns.
-    pub fn project_changes(&self, batch: ChangeBatch) -> ChangeBatch {
-        if self.is_identity(batch.rows.columns()) {
-            return batch;
-        }
-        let old_is_key = batch.old_is_key;
-        let key_only = batch.ops.iter().flat_map(|&op| {
-            (0..op.rows()).map(move |row| old_is_key && row == 0 && op != ChangeOp::Insert)
-        });
-        ChangeBatch {
-            rows: self.project(&batch.rows, key_only),
-            unchanged: self.project_positions(&batch.unchanged),
-            unknown: self.project_positions(&batch.unknown),
-            ..batch
-        }
-    }
-
-    /// `key_only` tells for each row whether its cells outside the key are NULL placeholders.
-    fn project(&self, rows: &RowBatch, key_only: impl Iterator<Item = bool>) -> RowBatch {
         let mut projected = RowBatch::new(self.sources.len());
         let (mut cells, mut row) = (rows.cells(), Vec::new());
-        for is_key_only in key_only {
+        for _ in 0..rows.rows() {
             row.clear();
             row.extend(cells.by_ref().take(rows.columns()));
             for source in &self.sources {
                 let cell: Option<&[u8]> = match source {
                     CellSource::Input(column) => row[*column],
-                    CellSource::Constant(value) => value.as_deref().filter(|_| !is_key_only),
+                    CellSource::Constant(value) => value.as_deref(),
                 };
                 projected.push_cells(&[cell]);
             }
@@ -106,73 +75,31 @@ impl RowProjection {
         }
         projected
     }
-
-    /// Maps (row, column) pairs to the output columns, in ascending order.
-    fn project_positions(&self, positions: &[(u32, u32)]) -> Vec<(u32, u32)> {
-        let mut projected = Vec::new();
-        for &(row, input) in positions {
-            let input = CellSource::Input(input as usize);
-            let outputs = (0u32..)
-                .zip(&self.sources)
-                .filter(|(_, source)| **source == input);
-            projected.extend(outputs.map(|(column, _)| (row, column)));
-        }
-        projected.sort_unstable();
-        projected
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::id::TableNo;
 
-    /// Builds a batch of an update, a truncation, an insert and a delete. A dot is NULL.
-    fn batch(cells: &str, old_is_key: bool, unchanged: &[(u32, u32)]) -> ChangeBatch {
-        let mut rows = RowBatch::new(4);
+    /// Builds rows of three cells. A dot is NULL.
+    fn rows(cells: &str) -> RowBatch {
+        let mut rows = RowBatch::new(3);
         for cell in cells.bytes().filter(|cell| *cell != b' ') {
             rows.push_cells(&[(cell != b'.').then_some([cell])]);
         }
-        ChangeBatch {
-            table: TableNo(0),
-            ops: vec![
-                ChangeOp::Update,
-                ChangeOp::Truncate,
-                ChangeOp::Insert,
-                ChangeOp::Delete,
-            ],
-            rows,
-            old_is_key,
-            unchanged: unchanged.to_vec(),
-            unknown: unchanged.to_vec(),
-            unchecked: false,
-        }
+        rows
     }
 
     #[test]
-    fn cells_and_placeholders_move_to_their_new_columns() {
+    fn cells_move_to_their_new_columns() {
         use CellSource::{Constant, Input};
-        let projection = RowProjection::new(vec![
-            Input(3),
-            Input(0),
-            Constant(Some(b"x".to_vec())),
-            Input(1),
-        ]);
-        for (old_is_key, expected) in [
-            (true, ".1.. .1x. c2xa .2.."),
-            (false, ".1x. .1x. c2xa .2x."),
-        ] {
-            let input = batch("1... 1... 2abc 2...", old_is_key, &[(1, 1), (1, 2), (1, 3)]);
-            assert_eq!(
-                RowProjection::new(Vec::new())
-                    .project_rows(&input.rows)
-                    .rows(),
-                4
-            );
-            assert_eq!(
-                projection.project_changes(input),
-                batch(expected, old_is_key, &[(1, 0), (1, 3)])
-            );
-        }
+        let projection =
+            RowProjection::new(vec![Input(2), Constant(Some(b"x".to_vec())), Input(0)]);
+        let input = rows("1a. 2bc");
+        assert_eq!(projection.project_rows(&input), rows(".x1 cx2"));
+        assert_eq!(
+            RowProjection::new(Vec::new()).project_rows(&input).rows(),
+            2
+        );
     }
 }

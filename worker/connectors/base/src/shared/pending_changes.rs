@@ -220,3 +220,28 @@ pub fn matching_checks<'a>(
     };
     existing.iter().filter(matches).collect()
 }
+
+/// Returns the `existing` constraint that an earlier attempt created for the added `check`. Similar
+/// constraints that precede it in the plan, or that the table keeps, account for one match each.
+pub fn added_check<'a>(
+    engine: Engine,
+    table: &TableAlteration,
+    check: &CheckConstraint,
+    existing: &'a [CheckConstraint],
+) -> Option<&'a CheckConstraint> {
+    let after = &table.after.target;
+    let similar = matching_checks(engine, after, check, &after.checks);
+    let own = similar
+        .iter()
+        .position(|other| *other == check)
+        .unwrap_or(similar.len());
+    let is_kept = |other: &CheckConstraint| !table.has(&TableChange::AddCheck(other.clone()));
+    let kept = similar
+        .iter()
+        .skip(own + 1)
+        .filter(|other| is_kept(other))
+        .count();
+    matching_checks(engine, after, check, existing)
+        .get(own + kept)
+        .copied()
+}

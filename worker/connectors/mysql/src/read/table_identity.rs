@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::reader::ReadConnection;
 use crate::connection::quote::{quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
+use crate::error::LOCK_WAIT_TIMEOUT;
 
 /// The number of rows in which an altered table is searched for a replaced column.
 const SAMPLE_ROWS: u32 = 10_000;
@@ -197,7 +198,14 @@ impl TableIdentities {
         }
         let query = constant_columns_query(&table_name(&self.host.database, table), &known.columns);
         let before = link.cells(&query, known.columns.len()).await?;
-        let after = session.query_rows(&query).await?.concat();
+        // This query would wait behind DDL that waits for `link`, which the server does not detect.
+        session
+            .run("SET SESSION lock_wait_timeout = 1 /*M! , lock_wait_timeout = 0 */")
+            .await?;
+        let after = match session.query_rows(&query).await {
+            Err(failed) if failed.number == LOCK_WAIT_TIMEOUT => return Ok(false),
+            rows => rows?.concat(),
+        };
         let is_kept = before
             .iter()
             .zip(&after)

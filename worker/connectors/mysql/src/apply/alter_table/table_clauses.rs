@@ -7,7 +7,9 @@ use common::schema::{
 use common::sql::condition::references_column;
 use connector_base::Result;
 use connector_base::api::table_alteration::TableAlteration;
-use connector_base::shared::pending_changes::{PendingColumns, matching_checks, pending_indexes};
+use connector_base::shared::pending_changes::{
+    PendingColumns, added_check, matching_checks, pending_indexes,
+};
 
 use super::column_definition::{ColumnDefinition, default_literal, is_large_object};
 use super::table_options::{default_collation, option_clauses};
@@ -430,7 +432,7 @@ impl<'a> TableClauses<'a> {
         let added = after.checks.iter().filter(|check| {
             self.change.has(&TableChange::AddCheck((*check).clone()))
                 && !is_inline(after, check)
-                && matching_checks(Engine::Mysql, after, check, &existing).is_empty()
+                && added_check(Engine::Mysql, self.change, check, &existing).is_none()
         });
         renewed.extend(added.cloned());
         self.clauses.extend(

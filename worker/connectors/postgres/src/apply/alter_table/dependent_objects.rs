@@ -25,8 +25,9 @@ struct DependentRow {
     /// The kind and name of the object as catalog inspection reports it, if it does.
     kind: Option<String>,
     name: Option<String>,
-    /// For a foreign key, its name and the statement that drops it.
+    /// For a foreign key, its name, its table and the statement that drops it.
     key_name: Option<String>,
+    key_table: Option<String>,
     drop_key: Option<String>,
 }
 
@@ -47,7 +48,8 @@ fn dependents_query(columns: &[ChangedColumn]) -> String {
          (class, id) AND rulename = '_RETURN' JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = \
          ev_class WHERE objid <> id AND depth < 100 AND classid::regclass::text IN ('pg_rewrite', 'pg_trigger', 'pg_policy')) \
          SELECT u.no AS position, coalesce(o.kind || ' ' || o.name, pg_describe_object(class, id, sub)) AS description, \
-         o.kind, o.name, CASE k.contype WHEN 'f' THEN k.conname END AS key_name, 'ALTER TABLE ' || \
+         o.kind, o.name, CASE k.contype WHEN 'f' THEN k.conname END AS key_name, \
+         (SELECT relname FROM pg_class WHERE oid = k.conrelid) AS key_table, 'ALTER TABLE ' || \
          k.conrelid::regclass || ' DROP CONSTRAINT IF EXISTS ' || quote_ident(k.conname) AS drop_key \
          FROM (SELECT min(no) AS no, class, id, sub, max(depth) AS depth FROM used GROUP BY class, id, sub) u \
          LEFT JOIN pg_constraint k ON (k.tableoid, k.oid) = (class, id) \
@@ -84,11 +86,14 @@ fn is_recreated(alteration: &SchemaAlteration, object: &SchemaObject) -> bool {
     views.is_some_and(|views| !object.kind.ends_with("view") || views.contains(&object.name))
 }
 
-fn is_planned_key(plans: &[TablePlan], name: &str) -> bool {
-    let mut keys = plans
-        .iter()
-        .flat_map(|plan| sql_builder::foreign_key_statements(plan, false, ""));
-    keys.any(|(planned, _)| planned == name)
+fn is_planned_key(alteration: &SchemaAlteration, plans: &[TablePlan], row: &DependentRow) -> bool {
+    plans.iter().any(|plan| {
+        let table = &alteration.new_plan(plan).unwrap_or(plan).target.name;
+        row.key_table.as_ref() == Some(table)
+            && sql_builder::foreign_key_statements(plan, false, "")
+                .iter()
+                .any(|(name, _)| row.key_name.as_ref() == Some(name))
+    })
 }
 
 /// Drops the dependents of `columns`. A foreign key of the job's `plans` is not restored, because the
@@ -109,11 +114,7 @@ pub async fn drop_dependents(
     let existing = Box::pin(read_objects(&mut ddl.session)).await?;
     let (mut objects, mut drops) = (Vec::new(), Vec::new());
     for row in rows {
-        if row
-            .key_name
-            .as_deref()
-            .is_some_and(|name| is_planned_key(plans, name))
-        {
+        if is_planned_key(alteration, plans, &row) {
             drops.extend(row.drop_key);
             continue;
         }

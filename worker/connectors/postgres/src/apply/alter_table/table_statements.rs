@@ -4,7 +4,9 @@ use common::schema::difference::TableChange;
 use common::schema::{CheckConstraint, Column, Engine};
 use common::sql::condition::references_column;
 use connector_base::Result;
-use connector_base::shared::pending_changes::{matching_checks, pending_indexes, with_suffix};
+use connector_base::shared::pending_changes::{
+    added_check, matching_checks, pending_indexes, with_suffix,
+};
 
 use super::native_definition::{SYNTAX, inside_parentheses};
 use super::script::{AlteredTable, Phase, Script};
@@ -123,7 +125,7 @@ fn changed_checks(table: &AlteredTable<'_>) -> (Vec<CheckConstraint>, Vec<CheckC
 }
 
 fn alter_checks(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
-    let (before, after) = (&table.change.before.target, &table.change.after.target);
+    let before = &table.change.before.target;
     let (dropped, added) = changed_checks(table);
     let mut existing = table.existing.checks.clone();
     for check in &dropped {
@@ -141,9 +143,7 @@ fn alter_checks(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
         existing.retain(|other| other.name != name);
     }
     for mut check in added {
-        let found = matching_checks(Engine::Postgres, after, &check, &existing)
-            .pop()
-            .cloned();
+        let found = added_check(Engine::Postgres, table.change, &check, &existing).cloned();
         if let Some(found) = found {
             check = found;
         } else {
