@@ -239,3 +239,25 @@ async fn only_a_renumbered_enum_needs_a_copy() {
     assert_eq!(*copied, serde_json::json!({"job": "job"}), "{report}");
     chain.assert_continues().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn moment_of_a_short_lived_partition_is_refused() {
+    let setup = ["CREATE TABLE payment (id int PRIMARY KEY) PARTITION BY RANGE (id)"];
+    let chain = ChainFixture::new(Kind::Postgres, &setup).await;
+    chain.create(&["--keep-log"]).ok().await;
+    chain
+        .source
+        .exec(&[
+            "CREATE TABLE brief PARTITION OF payment DEFAULT",
+            "INSERT INTO payment VALUES (1)",
+        ])
+        .await;
+    let between = chain.moment().await;
+    chain.source.exec(&["DROP TABLE brief"]).await;
+    chain.assert_continues().await;
+    let (refused, _) = chain.restore(&["--to-time", &between]).await;
+    assert!(
+        refused.code == EXIT_NOT_FOUND && refused.stderr.contains("-x brief"),
+        "{refused}"
+    );
+}

@@ -306,5 +306,6 @@ pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String>
         native_ddl: None,
         ..table.clone()
     });
+    // Without native DDL, the engine only classifies type changes, all of which alter the layout.
     stored_layout_difference(Engine::ALL[0], &old, &new)
 }

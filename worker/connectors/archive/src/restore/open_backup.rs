@@ -161,6 +161,9 @@ impl OpenBackup {
             part: named.part,
         }
         .to_string();
+        links
+            .iter_mut()
+            .for_each(|link| sort_tables(&mut link.manifest));
         let full = links.remove(0);
         let mut timelines = Vec::new();
         for link in &links {
@@ -196,7 +199,8 @@ impl OpenBackup {
                 (&link.manifest.table_changes.copy, &link.manifest.parent)
             {
                 let folder = copies_folder(&link.folder, parent).within(&copy.backup);
-                let manifest = backup_catalog::require_table_copy(&folder).await?;
+                let mut manifest = backup_catalog::require_table_copy(&folder).await?;
+                sort_tables(&mut manifest);
                 copies.insert(
                     no,
                     OpenCopy {
@@ -330,8 +334,10 @@ impl OpenBackup {
     }
 
     fn files_of<'a>(&self, manifest: &'a Manifest, name: &str) -> Result<&'a [DataObject]> {
-        let table = manifest.tables.iter().find(|table| table.name == name);
-        Ok(&table.ok_or_else(|| self.missing_table(name))?.objects)
+        let found = manifest
+            .tables
+            .binary_search_by(|table| table.name.as_str().cmp(name));
+        Ok(&manifest.tables[found.map_err(|_| self.missing_table(name))?].objects)
     }
 
     fn missing_table(&self, name: &str) -> Error {
@@ -436,6 +442,13 @@ impl OpenBackup {
         }
         Ok(objects)
     }
+}
+
+/// Prepares a manifest for the binary search of [`OpenBackup::files_of`].
+fn sort_tables(manifest: &mut Manifest) {
+    manifest
+        .tables
+        .sort_by(|left, right| left.name.cmp(&right.name));
 }
 
 /// Returns the folder of the backup that `job` writes, or `None` if the job has not created one.

@@ -105,6 +105,8 @@ pub fn within(
     // Privileges name tables and columns.
     if evidence.reshaped.is_empty() || schema.accounts.is_none() {
         schema.accounts = parent.accounts.clone().or(schema.accounts);
+    } else if schema.accounts != parent.accounts {
+        gaps.redefined.push("accounts and privileges".to_owned());
     }
     (schema, gaps)
 }

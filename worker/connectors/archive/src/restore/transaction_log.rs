@@ -73,10 +73,11 @@ pub async fn read_table_effects(
     let Some(stored) = stored.filter(|stored| stored.rows > 0) else {
         return Ok(effects);
     };
-    let earlier = SchemaTimeline::read_lineage(&link.folder, &link.manifest)
-        .await?
-        .altered
-        .remove(&name);
+    let mut earlier = None;
+    if schema.changes.iter().any(|it| it.tables.contains(&name)) {
+        let mut timeline = SchemaTimeline::read_lineage(&link.folder, &link.manifest).await?;
+        earlier = timeline.altered.remove(&name);
+    }
     let parse = |row: &[&str]| {
         Some((
             row.first()?.parse::<usize>().ok()?,

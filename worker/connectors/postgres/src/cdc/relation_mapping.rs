@@ -346,8 +346,8 @@ impl PgChangeStream {
             }
         }
         // The relation was created and dropped since the last poll, or its table is already
-        // suspended, so its rows can be skipped.
-        if dropped {
+        // suspended, so its rows can be skipped. A backup must record that it lacks them.
+        if dropped && !self.keeps_history {
             return Ok(RelationMapping::Skipped);
         }
         Ok(RelationMapping::Drifted {

@@ -75,8 +75,7 @@ impl CdcTask<'_> {
             return Ok(false);
         }
         if event.tables.is_empty() && event.new.is_empty() {
-            // If the job selects this unplanned table, the next poll of the catalog records it.
-            return Ok(self.ignored_tables.insert(event.name.clone()));
+            return Box::pin(self.ignore_unplanned(buffer, event)).await;
         }
         self.last_progress = tokio::time::Instant::now();
         let tables = self.source.inspect(Role::Source, spec).await?.tables;
@@ -128,6 +127,37 @@ impl CdcTask<'_> {
         Box::pin(buffer.commit_ddl(&event.position)).await?;
         self.progress.record_applied(buffer.checkpoint());
         Ok(true)
+    }
+
+    /// Skips the logged rows of an unplanned table, and returns whether that is new. If the catalog does not
+    /// list the table either, this event is the only evidence that transactions are incomplete.
+    async fn ignore_unplanned(
+        &mut self,
+        buffer: &mut ApplyBuffer<'_>,
+        event: &SchemaChangeEvent,
+    ) -> Result<bool> {
+        let schema = naming::default_schema(&self.ctx.job.spec.source).unwrap_or_default();
+        let name = event
+            .name
+            .strip_prefix(&format!("{schema}."))
+            .unwrap_or(&event.name);
+        let is_listed = self
+            .backup
+            .source_tables
+            .iter()
+            .flatten()
+            .any(|table| table.full_name() == name);
+        if !is_listed {
+            let entry = reported(buffer, event);
+            record(
+                &mut buffer.checkpoints.pending,
+                &entry,
+                [name.to_owned()],
+                SchemaChangeEffect::Outdated,
+            );
+            self.commit_timeline(buffer).await?;
+        }
+        Ok(self.ignored_tables.insert(event.name.clone()))
     }
 
     /// Records new tables whose rows the backup lacks. Those that no longer exist are never copied.
