@@ -3,7 +3,7 @@
 //! All evidence comes from one schema poll, and so from one snapshot. The definitions are inspected
 //! afterwards, and are used only if they still match it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
 use common::cdc::LogOrder;
@@ -79,7 +79,12 @@ pub async fn trace_schema(
         if matched.len() < tables.len() && inspections < INSPECTIONS_MAX {
             continue;
         }
+        let settled = BTreeSet::from_iter(matched.iter().map(|(table, _)| table.no));
         let mut trace = Box::pin(tracer.build_trace(matched, history, spec)).await?;
+        for table in tables.iter().filter(|it| !settled.contains(&it.no)) {
+            let stored = history.get(&table.no).cloned();
+            trace.unchanged.insert(table.no, stored.unwrap_or_default());
+        }
         trace.objects.clone_from(&inspection.objects);
         return Ok((trace, inspection));
     }

@@ -24,7 +24,7 @@ const EXPLAINED: &[&str] = &[
      ADD COLUMN c integer UNSIGNED DEFAULT 3 NOT NULL CHECK (`c` >= 0); \
      ADD g datetime(6) DEFAULT '2021-02-03 04:05:06.120000' NOT NULL; \
      ADD h double precision DEFAULT 0.5e0 NOT NULL, ADD i numeric(10, 2) DEFAULT -0.5 NOT NULL; \
-     ADD k json DEFAULT ('{}') NOT NULL; MODIFY n integer NOT NULL; MODIFY s varchar(5) NULL",
+     ADD k json DEFAULT ('{}') NOT NULL; MODIFY n integer NOT NULL; MODIFY s varchar(15) NULL",
     // Rails, Laravel, Prisma and xorm
     "ADD a tinyint(1) DEFAULT FALSE NOT NULL; add b int unsigned not null default '4' after id; \
      add c timestamp(0) null default CURRENT_TIMESTAMP on update CURRENT_TIMESTAMP; \
@@ -54,6 +54,7 @@ const EXPLAINED_ON_MARIADB: &[&str] = &[
 const UNEXPLAINED: &[&str] = &[
     "MODIFY d DECIMAL(5,1); MODIFY d DECIMAL(5,2)",
     "MODIFY s CHAR(9); MODIFY s VARCHAR(9)",
+    "MODIFY s VARCHAR(5); MODIFY s VARCHAR(9)",
     "MODIFY w DATE; MODIFY w DATETIME",
     "MODIFY id INT AUTO_INCREMENT",
     "DROP PRIMARY KEY; ADD PRIMARY KEY (id)",

@@ -15,7 +15,7 @@ const REASON_COLUMNS_CHANGED: &str = "columns were dropped, renamed or modified"
 const REASON_ALTER_IGNORE: &str =
     "ALTER IGNORE may have deleted rows that violate the new definition";
 const REASON_TABLESPACE: &str = "the tablespace was discarded or imported, which replaces all rows";
-const REASON_UNKNOWN: &str = "the effect of this alteration on existing rows is unknown";
+const REASON_UNKNOWN_CLAUSE: &str = "the effect of this alteration on existing rows is unknown";
 const PRIMARY_KEY: AlterClause = AlterClause::UnloggedRows("the primary key changed");
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl AlterClause {
             Self::Repartition(_) => (DdlEffect::Beside, "the table partitions changed"),
             Self::DropPartitions(_) => (DdlEffect::Rows, REASON_PARTITION),
             Self::UnloggedRows(why) => (DdlEffect::Rows, why),
-            Self::Unknown => (DdlEffect::Rows, REASON_UNKNOWN),
+            Self::Unknown => (DdlEffect::Rows, REASON_UNKNOWN_CLAUSE),
         }
     }
 }
@@ -140,6 +140,12 @@ impl DdlParser<'_> {
                 .collect()
         };
         Some(vec![match (first.as_str(), second.as_str()) {
+            // The server discards the rows whose values no new LIST partition has.
+            ("REORGANIZE", _)
+                if (object..words.len()).any(|at| words.are_keywords(at, &["VALUES", "IN"])) =>
+            {
+                AlterClause::UnloggedRows(REASON_PARTITION)
+            }
             ("ADD" | "COALESCE" | "REORGANIZE", "PARTITION") => AlterClause::Repartition(names()),
             ("DROP", "PARTITION") => AlterClause::DropPartitions(names()),
             ("TRUNCATE" | "EXCHANGE" | "CONVERT", "PARTITION") | ("CONVERT", "TABLE") => {

@@ -18,7 +18,7 @@ pub enum CellRewrite {
 
 impl CellRewrite {
     /// Returns `None` if the server may change a value when it converts `old` to `new`. In strict
-    /// mode, it rejects integers and `VARCHAR` values that do not fit instead.
+    /// mode, it rejects numbers that do not fit instead.
     pub fn between(old: &Column, new: &Column, form: CellForm, is_strict: bool) -> Option<Self> {
         use CanonicalType as T;
         if has_same_encoding(old, new) {
@@ -56,7 +56,7 @@ impl CellRewrite {
                 }
                 true
             }
-            _ => keeps_strings(old, new, is_strict)?,
+            _ => keeps_strings(old, new)?,
         };
         keeps_values.then_some(Self::Unchanged)
     }
@@ -110,11 +110,10 @@ fn digits(number: &CanonicalType) -> Option<(u16, u16)> {
 }
 
 /// Compares string types with compatible character sets. Returns `None` for other types.
-fn keeps_strings(old: &Column, new: &Column, is_strict: bool) -> Option<bool> {
+fn keeps_strings(old: &Column, new: &Column) -> Option<bool> {
     const CHARACTER_BYTES_MAX: u64 = 4;
     let ((from, old_length), (to, new_length)) = (string_type(old)?, string_type(new)?);
     Some(match (from, to) {
-        ("varchar", "varchar") if is_strict => true,
         ("char", "char")
         | ("char" | "varchar", "varchar")
         | ("text", "text")
