@@ -17,12 +17,9 @@ use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use common::schema::difference::TableChange;
 use common::schema::table_index::TableIndex;
-use connector_base::api::change_stream_and_applier::{
-    SEALED_SYNC_LANE, StoredCheckpoints, WRITE_BASELINE_LANE,
-};
+use connector_base::api::change_stream_and_applier::{SEALED_SYNC_LANE, WRITE_BASELINE_LANE};
 use connector_base::{Connector, Error, Result};
 
-use super::apply::checkpoint::Checkpointer;
 use super::apply::checkpoint_rows::checkpoint_rows;
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
 use super::schema_change::state::SchemaState;
@@ -139,11 +136,8 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
         position: from.position.clone(),
         ..Checkpoint::default()
     });
-    let sealed = stored
-        .lanes
-        .get(&SEALED_SYNC_LANE)
-        .and_then(|text| text.parse().ok())
-        .map(TaskNo);
+    let sealed = stored.lanes.get(&SEALED_SYNC_LANE);
+    let sealed = sealed.and_then(|text| text.parse().ok()).map(TaskNo);
     if sync
         .new_target
         .iter()
@@ -189,14 +183,18 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
     sync.resume_tables(&mut checkpoint, visible);
     if alters_stale_tables(ctx) {
         let suspension = TableSuspension::stale(StaleCause::SchemaChange, ALTERED_REASON);
-        checkpoint.apart.aside.extend(
-            stale
-                .difference(&resumed)
-                .map(|no| (*no, suspension.clone())),
-        );
+        for no in stale.difference(&resumed) {
+            checkpoint.apart.aside.insert(*no, suspension.clone());
+        }
     }
     let mut lanes = checkpoint_rows(ctx, &stored, &mut checkpoint)?;
-    lanes.push(Box::pin(restart_histories(ctx, from, &checkpoint, &stored, &resumed)).await?);
+    // A history that follows logged statements ends where they are skipped. One with the server's
+    // identifiers stays valid, and keeps the change that caused this sync from being found again.
+    let mut schema = SchemaState::parse(&stored.lanes)?;
+    schema
+        .history
+        .retain(|no, it| it.table_id.is_some() || !resumed.contains(no));
+    lanes.push(schema.lane()?);
     session.commit(&lanes).await?;
     Ok(checkpoint)
 }
@@ -204,41 +202,6 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
 /// Returns whether the next CDC task alters the tables that a sync has left out, instead of a reload.
 fn alters_stale_tables(ctx: &TaskContext) -> bool {
     ctx.job.spec.drift == DriftMode::Apply && ctx.plan().is_ok_and(|it| it.strategy.syncs_tables)
-}
-
-/// Returns the row of the schema state with new histories for the `resumed` tables, whose skipped
-/// changes may have replaced a column by an equal one.
-async fn restart_histories(
-    ctx: &TaskContext,
-    from: &StartPosition,
-    checkpoint: &Checkpoint,
-    stored: &StoredCheckpoints,
-    resumed: &BTreeSet<TableNo>,
-) -> Result<(u32, String)> {
-    let mut checkpoints = Checkpointer::resume(
-        ctx,
-        checkpoint.clone(),
-        from,
-        &checkpoint.apart,
-        None,
-        stored,
-    )
-    .await?;
-    checkpoints
-        .schema_mut()
-        .history
-        .retain(|no, _| !resumed.contains(no));
-    let (request, source) = (
-        checkpoints.stream_request(ctx, &from.identity, &ctx.plan()?.tables),
-        ctx.source()?,
-    );
-    let mut found = source
-        .followable()?
-        .identify_tables(&request, &checkpoints.schema().history)
-        .await?;
-    found.retain(|no, _| resumed.contains(no));
-    checkpoints.record_unchanged(found);
-    checkpoints.schema().lane()
 }
 
 /// Takes the `stale` tables that the source has altered or dropped out of the sync.

@@ -7,7 +7,7 @@ pub(super) mod buffer;
 mod cascade_recopy;
 pub(super) mod cascade_tracker;
 mod cascade_writer;
-pub(super) mod checkpoint;
+mod checkpoint;
 pub(super) mod checkpoint_rows;
 mod deferrable_keys;
 mod foreign_rows;

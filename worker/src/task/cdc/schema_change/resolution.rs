@@ -476,7 +476,7 @@ impl Resolver<'_> {
             history: (traced.history != TableHistory::default()).then(|| traced.history.clone()),
             alteration,
             stale: reason
-                .map(|(cause, why)| TableSuspension::stale(*cause, &format!("{statement}; {why}"))),
+                .map(|(cause, why)| TableSuspension::stale(*cause, &describe(&statement, why))),
             ahead: is_ahead.then_some(Ahead {
                 until: self.log_end,
                 ..ahead
@@ -484,6 +484,15 @@ impl Resolver<'_> {
             may_rebuild: self.plan.may_rebuild(spec, no) && !self.hides_renamed_data(no, traced),
             statement,
         }
+    }
+}
+
+/// Without a logged statement, a source may describe the change by its reason.
+fn describe(statement: &str, why: &str) -> String {
+    if statement.contains(why) {
+        statement.to_owned()
+    } else {
+        format!("{statement}; {why}")
     }
 }
 
