@@ -19,9 +19,9 @@ pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()
     drop_and_rename(script, table);
     let (mut conversions, mut fallbacks) = (Vec::new(), Vec::new());
     for column in &table.change.after.target.columns {
-        let mut is_converted = false;
+        let (mut is_converted, mut has_default) = (false, false);
         if table.pending.added.contains(&column.name.as_str()) {
-            add_column(script, table, column)?;
+            has_default = add_column(script, table, column)?;
         } else if let Some(existing) = table.existing_column(column) {
             is_converted = needs_conversion(table, column, existing);
             if is_converted {
@@ -45,7 +45,7 @@ pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()
                 .unsupported(&format!("the target lacks column {}", column.name)));
         }
         set_nullability(script, table, column);
-        set_attributes(script, table, column, is_converted);
+        set_attributes(script, table, column, is_converted, has_default);
         alter_sequence(script, table, column);
     }
     // One statement rewrites the table at most once.
@@ -258,10 +258,12 @@ fn inherits_added_column(table: &AlteredTable<'_>, column: &Column) -> bool {
 }
 
 /// Adds a column with its backfill as the default, which needs no rewrite since PostgreSQL 11.
-fn add_column(script: &mut Script, table: &AlteredTable<'_>, column: &Column) -> Result<()> {
+/// Returns whether that is also its real default.
+fn add_column(script: &mut Script, table: &AlteredTable<'_>, column: &Column) -> Result<bool> {
     if inherits_added_column(table, column) {
-        return Ok(());
+        return Ok(false);
     }
+    let mut has_default = false;
     let name = ident(&column.name);
     let mut action = format!("ADD COLUMN {name} {}", type_clause(column));
     let identity = table
@@ -285,18 +287,22 @@ fn add_column(script: &mut Script, table: &AlteredTable<'_>, column: &Column) ->
         let backfill = backfill_expression(table, column)?.or(domain.map(|_| "NULL".to_owned()));
         if let Some(backfill) = backfill {
             action += &format!(" DEFAULT {backfill}");
-            script.alter(
-                Phase::Attributes,
-                table,
-                &format!("ALTER COLUMN {name} DROP DEFAULT"),
-            );
+            has_default = !table.existing.has_children
+                && table.after.default_expression(column) == Some(backfill);
+            if !has_default {
+                script.alter(
+                    Phase::Attributes,
+                    table,
+                    &format!("ALTER COLUMN {name} DROP DEFAULT"),
+                );
+            }
         }
     }
     if !column.nullable {
         action += &not_null_clause(table, column, "");
     }
     script.alter(Phase::AddColumns, table, &action);
-    Ok(())
+    Ok(has_default)
 }
 
 /// Returns a column constraint, or a table constraint if `subject` names the column.
@@ -375,11 +381,13 @@ fn set_attributes(
     table: &AlteredTable<'_>,
     column: &Column,
     is_converted: bool,
+    has_default: bool,
 ) {
     let (name, old) = (ident(&column.name), table.change.old_column(&column.name));
     let is_reset = is_converted || old.is_none();
     let has_other_default = table.change.changes(TableChange::Default, &column.name);
-    let lacks_default = is_reset && !table.change.changes(TableChange::WidenType, &column.name);
+    let lacks_default =
+        is_reset && !has_default && !table.change.changes(TableChange::WidenType, &column.name);
     let mut actions = Vec::new();
     match table.after.default_expression(column) {
         Some(default) if lacks_default || has_other_default => {
