@@ -387,8 +387,10 @@ impl Comparison<'_> {
     fn same_name(&self, old: &str, new: &str) -> bool {
         match self.origins.get(new) {
             Some(ColumnOrigin::Kept(name)) if name == old => true,
-            Some(_) => old == new && self.before.column(old).is_none(),
-            None => old == new,
+            _ => {
+                old == new
+                    && (self.before.column(old).is_none() || self.after.column(new).is_none())
+            }
         }
     }
 
