@@ -111,6 +111,12 @@ impl CdcTask<'_> {
         if let Some(error) = refused {
             what += &format!(", and the job cannot follow: {}", error.failure.what);
         }
+        if refused.is_some_and(|it| it.failure.code == Code::TargetDiffers) {
+            // The same object would block the user's statement.
+            return self
+                .await_ddl(format!("{what}; drop or change that object on {to}"))
+                .await;
+        }
         what += &match needed_ddl(buffer, tables, objects).await? {
             Some(ddl) => format!("; run on {to}: {ddl}"),
             None => format!("; make the same change on {to}"),
