@@ -79,6 +79,10 @@ impl CdcTask<'_> {
                 .checkpoints
                 .stream_request(ctx, &self.from.identity, buffer.plans());
         request.since.retain(|no, _| !stale.contains(no));
+        for (no, since) in &buffer.checkpoint().since {
+            // The plan includes the changes before an unfinished sync.
+            request.since.entry(*no).or_insert(*since);
+        }
         let is_spooled = spool::is_open(buffer.spool_head.as_ref())?;
         let needs_trace = !is_spooled || !stale.is_empty() || !matches!(trigger, Trigger::Poll);
         let mut found = None;
