@@ -2,11 +2,12 @@
 
 use common::plan::{Plan, TablePlan};
 use common::schema::difference::{Backfill, TableChange, TableDifference, widens};
-use common::schema::{Column, Engine, TableSchema};
+use common::schema::{CanonicalType, Column, Engine, TableSchema};
+use common::sql::condition::references_column;
 use connector_base::{ReadRequest, Result};
 
 use super::decision::TargetState;
-use super::planning::PlannedChange;
+use super::planning::{PlannedChange, old_name};
 use super::row_effects::ChangedTable;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::{TargetTables, unwritten_columns};
@@ -34,6 +35,9 @@ pub fn target_state(
         .find(&change.after)
         .filter(|new| old.is_none_or(|old| old.place() == new.place()));
     match (old, new) {
+        (_, Some(new)) if fit.has_own_types && rejects_new_labels(fit.engine, table, new) => {
+            TargetState::Different
+        }
         (_, Some(new)) if fit.holds(new) && (is_renamed || !fit.holds(before)) => {
             TargetState::Migrated
         }
@@ -41,6 +45,37 @@ pub fn target_state(
         (Some(old), _) if fit.is_as_before(old) => TargetState::AsBefore,
         _ => TargetState::Different,
     }
+}
+
+/// Returns whether a CHECK constraint that stands for a source enum lists only its old values.
+fn rejects_new_labels(engine: Engine, table: &ChangedTable<'_>, actual: &TableSchema) -> bool {
+    let after = &table.change.after;
+    after.source.columns.iter().any(|column| {
+        let old = old_name(&table.traced.origins, &column.name)
+            .and_then(|it| table.before.source.column(it));
+        let (
+            Some(CanonicalType::Enum { values: old }),
+            CanonicalType::Enum { values: new },
+            Some(target),
+        ) = (
+            old.map(|it| &it.canonical),
+            &column.canonical,
+            after.target_column(&column.name),
+        )
+        else {
+            return false;
+        };
+        actual.checks.iter().any(|check| {
+            let is_listed = |label: &String| {
+                check
+                    .expression
+                    .contains(&format!("'{}'", label.replace('\'', "''")))
+            };
+            references_column(&check.expression, engine, &target.name)
+                && old.iter().all(is_listed)
+                && !new.iter().all(is_listed)
+        })
+    })
 }
 
 struct Fit<'f> {
