@@ -261,3 +261,20 @@ async fn moment_of_a_short_lived_partition_is_refused() {
         "{refused}"
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_follow_a_renamed_table() {
+    let setup = [
+        "CREATE TABLE a (id serial PRIMARY KEY); CREATE VIEW v AS TABLE a",
+        "CREATE TRIGGER t BEFORE UPDATE ON a FOR EACH ROW EXECUTE PROCEDURE suppress_redundant_updates_trigger()",
+    ];
+    let chain = ChainFixture::new(Kind::Postgres, &setup).await;
+    chain.create(&["--keep-log"]).ok().await;
+    let rename = "ALTER TABLE a RENAME TO b; ALTER SEQUENCE a_id_seq RENAME TO b_id_seq";
+    chain.source.exec(&[rename]).await;
+    let (time, expected) = (chain.moment().await, dump(&chain.source));
+    chain.assert_continues().await;
+    let (restore, restored) = chain.restore(&["--to-time", &time]).await;
+    restore.expect_ok();
+    assert_eq!(dump(&restored), expected);
+}

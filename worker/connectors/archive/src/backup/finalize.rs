@@ -280,7 +280,7 @@ fn covered_until(kind: BackupKind, checkpoint: &Checkpoint) -> Option<ArchiveTim
 async fn write_schema(
     records: &BackupJobRecords,
     work: &ResolveRequest,
-    schema: &BackupSchema,
+    schema: &mut BackupSchema,
 ) -> Result<(StoredObject, Option<u32>)> {
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
@@ -293,6 +293,7 @@ async fn write_schema(
             let names =
                 Vec::from_iter(schema.tables.iter().map(|table| table.source().full_name()));
             change_staging_applier::count_earlier_files(records, &names, &mut timeline).await?;
+            timeline.add_dependencies(schema);
             (
                 timeline.to_schema_file(schema)?,
                 timeline.affects_rows().then_some(archive::IN_PLACE_FORMAT),
@@ -318,7 +319,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
-    let (stored, format) = Box::pin(write_schema(records, work, &schema)).await?;
+    let (stored, format) = Box::pin(write_schema(records, work, &mut schema)).await?;
     let tables = schema.tables.iter().zip(objects);
     let tables = tables.map(|(table, objects)| archive::ManifestTable {
         name: table.schema.full_name(),

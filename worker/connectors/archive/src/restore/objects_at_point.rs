@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{ObjectStage, SchemaObject};
 
+use crate::store::schema_timeline::mentions;
+
 /// What is known about the recovery point.
 pub(super) struct ObjectEvidence {
     /// The names of the tables and titles of the objects with a change before the point, and after it.
@@ -13,6 +15,8 @@ pub(super) struct ObjectEvidence {
     pub reshaped: BTreeSet<String>,
     /// Whether any table has its later definition, which may need later objects.
     pub has_later_tables: bool,
+    /// The native DDL of all tables at the earlier backup, and at the point.
+    pub table_ddl: [String; 2],
 }
 
 impl ObjectEvidence {
@@ -86,6 +90,11 @@ impl ObjectEvidence {
             (Some(before), Some(after)) if before.kind == "type" => {
                 let labels = literals(before);
                 !labels.is_empty() && labels.is_subset(&literals(after))
+            }
+            // A sequence is renamed or dropped together with its column.
+            (Some(before), None) if before.kind == "sequence" => {
+                let [earlier, current] = &self.table_ddl;
+                mentions(earlier, &before.name) && !mentions(current, &before.name)
             }
             (None, Some(after)) if after.stage == ObjectStage::BeforeTables => {
                 self.has_later_tables

@@ -93,12 +93,14 @@ pub fn within(
         pending: pending_names,
         reshaped: BTreeSet::new(),
         has_later_tables: false,
+        table_ddl: Default::default(),
     };
     let dropped = tables_with(passed, SchemaChangeEffect::Dropped);
     schema.tables.retain_mut(|table| {
         !dropped.contains(&table.source().full_name())
             && point.select_version(table, &mut gaps, &mut evidence)
     });
+    evidence.table_ddl = [&parent, &schema].map(table_ddl);
     let (objects, undated) = evidence.select(&parent.objects, &schema.objects);
     schema.objects = objects;
     gaps.redefined.extend(undated);
@@ -125,6 +127,11 @@ impl RecoveryPoint<'_> {
                     after: Some(copy.until),
                 },
                 None if self.manifest.table_changes.outdated.contains(&name) => times,
+                // The table was created and dropped again, so only the next backup ends the gap.
+                None if times.after.is_none() => RestorableTimes {
+                    after: self.restorable_times(&BTreeSet::new()).after,
+                    ..times
+                },
                 None => RestorableTimes::default(),
             };
             gaps.outdated.insert(name, times);
@@ -293,6 +300,11 @@ fn outdated_after(outdated: BTreeSet<String>, changes: &[SchemaChange]) -> BTree
         }
     }
     outdated
+}
+
+fn table_ddl(schema: &BackupSchema) -> String {
+    let tables = schema.tables.iter();
+    Vec::from_iter(tables.filter_map(|table| table.schema.native_ddl.as_deref())).join("\n")
 }
 
 fn tables_with(changes: &[SchemaChange], effect: SchemaChangeEffect) -> BTreeSet<String> {

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{IN_PLACE_FORMAT, Manifest, excerpt};
 use common::base::error_code::Code;
-use common::schema::TableSchema;
 use common::schema::difference::ColumnOrigins;
 use common::schema::history::TableHistory;
+use common::schema::{ObjectStage, TableSchema};
 use connector_base::{Error, Result};
 use serde::{Deserialize, Serialize};
 
@@ -92,6 +92,29 @@ impl SchemaTimeline {
         Ok((TIMELINE_LANE, serde_json::to_string(self).map_err(damaged)?))
     }
 
+    /// Records which views, triggers and similar objects name a created or renamed table. The plan omits
+    /// these dependencies, because it has only the parent's tables.
+    pub(crate) fn add_dependencies(&self, schema: &mut BackupSchema) {
+        for table in &schema.tables {
+            let name = table.schema.full_name();
+            let is_renamed = self
+                .altered
+                .get(&name)
+                .is_some_and(|it| it.table.full_name() != name);
+            if !is_renamed && !self.created.contains(&name) {
+                continue;
+            }
+            for object in &mut schema.objects {
+                let mut statements = object.statements.iter();
+                if object.stage == ObjectStage::AfterData
+                    && statements.any(|sql| mentions(sql, &table.schema.name))
+                {
+                    object.needs.push(name.clone());
+                }
+            }
+        }
+    }
+
     /// Returns the schema file for `schema` and this timeline.
     pub(crate) fn to_schema_file(&self, schema: &BackupSchema) -> Result<Vec<u8>> {
         #[derive(Serialize)]
@@ -106,6 +129,14 @@ impl SchemaTimeline {
         })
         .map_err(damaged)
     }
+}
+
+/// Returns whether `sql` contains `name` other than as a part of a longer name.
+pub(crate) fn mentions(sql: &str, name: &str) -> bool {
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    sql.match_indices(name).any(|(at, _)| {
+        !sql[..at].ends_with(is_in_name) && !sql[at + name.len()..].starts_with(is_in_name)
+    })
 }
 
 fn damaged(error: serde_json::Error) -> Error {
