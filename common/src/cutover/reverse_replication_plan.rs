@@ -12,6 +12,7 @@ use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
 use crate::plan::mapping::{find_source_cast, flavors_differ};
 use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use crate::plan::{self, Plan, TablePlan, naming};
+use crate::schema::difference::origins_by_name;
 use crate::schema::{
     Catalog, CdcAvailability, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable,
     KeySample, TableSchema,
@@ -253,6 +254,15 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     let names = BTreeSet::from_iter(names);
     // A rule for a table that is no longer included would fail validation.
     stream.rules.retain(|rule| names.contains(&rule.table));
+    if plan.strategy.syncs_tables && !stream.accept.is_empty() {
+        for table in tables {
+            table.carry_losses(
+                stream,
+                &table.source,
+                &origins_by_name(&table.source, &table.source),
+            );
+        }
+    }
     if stream.mirrors_schema() {
         confine_casts(stream, tables);
     }

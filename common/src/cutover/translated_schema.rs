@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use super::Side;
 use super::reverse_replication_plan::column_pairs;
-use crate::plan::data_loss::{ColumnVerdict, Fidelity};
+use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::objects::is_other_product;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::{EndpointFacts, TableSchema};
+use crate::schema::{Column, EndpointFacts, TableSchema};
 use crate::spec::job::{DriftMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
 
@@ -57,7 +57,7 @@ pub(crate) fn as_planned_forward(
             from: source.native_type.clone(),
             to: target.native_type.clone(),
             verdict: Fidelity::Guarded,
-            losses: Vec::new(),
+            losses: renamed_losses(table, active, known, (source, target)),
             why: String::new(),
             generated: match active {
                 Side::Source => table
@@ -73,6 +73,33 @@ pub(crate) fn as_planned_forward(
     });
     forward.columns = Vec::from_iter(verdicts);
     forward
+}
+
+/// Returns the accepted losses of a column that the `known` plan may have under another name.
+fn renamed_losses(
+    table: &TablePlan,
+    active: Side,
+    known: Option<&TablePlan>,
+    (source, target): (&Column, &Column),
+) -> Vec<PossibleLoss> {
+    let verdict = |column: &Column| table.columns.iter().find(|it| it.column == column.name);
+    let earlier = match active {
+        Side::Source => verdict(target),
+        // Reverse replication records only that the column has had such a loss.
+        Side::Target => known
+            .filter(|_| verdict(source).is_some_and(|it| it.unlike))
+            .and_then(|known| {
+                known.columns.iter().find(|it| {
+                    it.from == source.native_type
+                        && table.source.column(&it.column).is_none()
+                        && it.losses.iter().any(|loss| loss.accepted)
+                })
+            }),
+    };
+    let losses = earlier.into_iter().flat_map(|it| it.losses.clone());
+    losses
+        .filter(|it| it.accepted && it.loss != Loss::TypeCast)
+        .collect()
 }
 
 /// Exchanges the sides of a table of reverse replication. The column verdicts are left empty.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::data_loss::{Loss, LossAcceptance};
 use super::{Plan, TablePlan};
-use crate::base::glob_pattern::escape;
+use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
 use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
 use crate::schema::{InspectedTable, PartitionRole, TableSchema};
@@ -93,14 +93,20 @@ impl TablePlan {
             let has_same_type = now
                 .column(name)
                 .is_some_and(|it| it.native_type == verdict.from);
-            let accepted = verdict
-                .losses
-                .iter()
-                .filter(|it| it.accepted && (has_same_type || it.loss != Loss::TypeCast));
-            spec.accept.extend(accepted.map(|it| LossAcceptance {
-                loss: it.loss,
-                column: escape(&format!("{table}.{name}")),
-            }));
+            let column = format!("{table}.{name}");
+            for possible in verdict.losses.iter().filter(|it| it.accepted) {
+                let loss = possible.loss;
+                let is_stated = spec
+                    .accept
+                    .iter()
+                    .any(|it| it.loss == loss && Pattern::stored(&it.column).is_match(&column));
+                if !is_stated && (has_same_type || loss != Loss::TypeCast) {
+                    spec.accept.push(LossAcceptance {
+                        loss,
+                        column: escape(&column),
+                    });
+                }
+            }
             if let Some(reverse) = spec.reverse.as_mut().filter(|_| verdict.unlike) {
                 reverse.unlike.push((table.clone(), name.clone()));
             }

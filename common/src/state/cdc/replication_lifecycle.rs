@@ -14,6 +14,7 @@ use crate::protocol::lease::{Epoch, Lease, WorkUnit};
 use crate::protocol::task::{CdcStopPoint, TaskKind};
 use crate::schema::WriteCounters;
 use crate::spec::job::{DriftMode, FollowMode};
+use crate::state::table::transition::ReloadEvent;
 use crate::state::{Applied, EventKind, Intent, Job, Phase, Rejected, State, Task, TaskStage};
 
 impl State {
@@ -410,9 +411,15 @@ impl Job {
 
     /// Takes over the position and the table states of a checkpoint.
     pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
+        let departed = &self.apart.newcomers - &checkpoint.apart.newcomers;
         self.adopt_suspensions(&checkpoint.apart);
         self.followed = Some(checkpoint);
         self.revise_plan_tables();
+        if !departed.is_empty() && self.syncs_tables() && self.spec.drift == DriftMode::Apply {
+            for name in &departed - &self.planned_tables_matching(&[]) {
+                self.record_reload_event(ReloadEvent::Vanished(&name));
+            }
+        }
         // The task may have started before the tables were excluded.
         self.release_excluded_tables();
     }

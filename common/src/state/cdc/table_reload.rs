@@ -342,7 +342,11 @@ impl State {
         }
         job.reloads_failed += 1;
         let altered = failure.code == Code::SchemaDrift && job.spec.drift == DriftMode::Apply;
-        if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
+        if job.alterations.has_vanished_table {
+            // The remaining new tables are queued automatically.
+            let (_, planned) = job.split_added(&patterns);
+            job.record_reload_event(ReloadEvent::Queued(planned));
+        } else if altered && job.reloads_failed < RELOADS_IN_A_ROW_MAX {
             job.record_reload_event(ReloadEvent::Queued(patterns));
         } else {
             job.record_reload_event(ReloadEvent::Failed(tables, failure));

@@ -45,6 +45,8 @@ pub(crate) struct Alterations {
     pub is_late: bool,
     /// A hash of the definitions that the last failed reload had planned.
     pub failed_definitions: u64,
+    /// Whether a new table has vanished since the last reload began, which explains its failure.
+    pub has_vanished_table: bool,
 }
 
 impl Alterations {

@@ -9,7 +9,7 @@ use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
 use crate::protocol::table_sync::SyncMode;
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::Job;
 
 /// The stored reason that tells an excluded table from a dropped one.
@@ -43,6 +43,8 @@ pub(crate) enum ReloadEvent<'a> {
     Failed(Vec<String>, &'a Failure),
     /// This pattern needs no reload after all.
     Withdrawn(&'a str),
+    /// The source has dropped or renamed this new table before it was copied.
+    Vanished(&'a str),
     /// The job's include patterns become those of these options.
     Reselected(&'a JobSpec),
     /// The job's exclude patterns may have grown.
@@ -140,6 +142,7 @@ impl Job {
         match event {
             ReloadEvent::Queued(patterns) => self.to_reload.extend(patterns),
             ReloadEvent::Started(spec) => {
+                self.alterations.has_vanished_table = false;
                 for pattern in &spec.include {
                     self.to_reload.remove(pattern);
                 }
@@ -153,6 +156,14 @@ impl Job {
             ReloadEvent::Withdrawn(pattern) => {
                 self.to_reload.remove(pattern);
                 self.not_reloaded.remove(pattern);
+            }
+            ReloadEvent::Vanished(name) => {
+                self.to_reload.remove(&exact_pattern(name));
+                self.alterations.has_vanished_table = true;
+                // The tables that were reloaded together with it share its failure.
+                if let Some(failure) = self.not_reloaded.remove(name) {
+                    self.not_reloaded.retain(|_, it| *it != failure);
+                }
             }
             ReloadEvent::Reselected(spec) => self.apart.newcomers.retain(|name| spec.chooses(name)),
             ReloadEvent::Excluded => {

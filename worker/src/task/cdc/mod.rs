@@ -82,8 +82,8 @@ struct CdcTask<'a> {
     suspended: UnreplicatedTables,
     /// Tables that appear in the change log but are not part of the job.
     ignored_tables: BTreeSet<String>,
-    /// The time at which the source's catalog was last polled, or `None` before the first poll.
-    last_schema_poll: Option<Instant>,
+    /// The time at which the source's catalog is polled again, or `None` before the first poll.
+    next_schema_poll: Option<Instant>,
     /// Whether the checkpoint must never move past the stop position.
     stop_exactly: bool,
     /// Whether to write the checkpoint as soon as the stream is idle, because a cutover is waiting
@@ -183,7 +183,7 @@ impl<'a> CdcTask<'a> {
             last_progress: Instant::now(),
             suspended: unreplicated,
             ignored_tables: BTreeSet::new(),
-            last_schema_poll: None,
+            next_schema_poll: None,
             stop_exactly: false,
             checkpoint_when_idle: false,
             types: stale_tables::planned_types(ctx),
@@ -309,7 +309,7 @@ impl<'a> CdcTask<'a> {
             Box::pin(buffer.clean_up_orphans(self.source.followable()?)).await?;
         }
         self.progress.record_applied(buffer.checkpoint());
-        self.last_schema_poll = None;
+        self.next_schema_poll = None;
 
         if (self.polls_schema_on_open(buffer) && Box::pin(self.poll_schema(buffer)).await?)
             || (self.strict()

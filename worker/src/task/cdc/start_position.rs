@@ -6,11 +6,12 @@
 //! catalog is read again to find tables that were altered in between.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
-use common::cdc::StartPosition;
+use common::cdc::{StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
@@ -19,6 +20,7 @@ use common::schema::table_index::TableIndex;
 use common::spec::job::BackupChainRole;
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
 
+use super::apply::buffer::open_for_spooling;
 use super::{difference_from_plan, incremental_backup};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -56,6 +58,9 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         }
         start_position => start_position?,
     };
+    if ctx.job.spec.reverses_ddl() && !ctx.plan()?.source.engine.facts().is_file {
+        Box::pin(identify_tables(ctx, &start_position)).await;
+    }
     // Read the write counters last, because the CDC setup also changes them.
     let inspecting = futures::future::try_join(source.mark(), find_outdated_tables(ctx, &*source));
     let (marker, outdated) = ctx
@@ -75,6 +80,30 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         mark: marker,
         outdated,
     })
+}
+
+/// Starts the schema history of reverse replication before the commit point. Otherwise a rename just
+/// after the switch would look like a drop and a new table or column.
+async fn identify_tables(ctx: &TaskContext, start: &StartPosition) {
+    const ATTEMPTS_MAX: u32 = 50;
+    const RETRY_DELAY: Duration = Duration::from_millis(100);
+    for attempt in 1..=ATTEMPTS_MAX {
+        let opened = Box::pin(open_for_spooling(
+            ctx,
+            start,
+            &UnreplicatedTables::default(),
+        ))
+        .await
+        .map(drop);
+        match opened {
+            Ok(()) => return,
+            // The `Create` task runs concurrently, and may not have created the metadata tables yet.
+            Err(_) if attempt < ATTEMPTS_MAX => tokio::time::sleep(RETRY_DELAY).await,
+            Err(error) => {
+                tracing::warn!(lease = %ctx.lease, %error, "cannot start the schema history before the switch")
+            }
+        }
+    }
 }
 
 /// Has the source retain the changes of the plan's tables, except the `skipped` ones, from now on.

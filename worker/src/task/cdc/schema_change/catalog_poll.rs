@@ -2,6 +2,7 @@
 //! of defaults, indexes and constraints.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use common::cdc::{DriftMode, refresh_planned_objects};
 use common::cutover::schema_changes::manages_target_keys;
@@ -19,6 +20,11 @@ use crate::task::inspect::schema_drift;
 use crate::task::schema::replicate_drop_table::unlink_old_copies;
 use crate::task::schema::saved_access::replicate_restrictions;
 use crate::task::verify::schema_check;
+
+/// A new table prevents a failback until a poll has found it, so reverse replication polls this often,
+/// unless that would take more than one part in [`POLL_DURATION_FACTOR`] of its time.
+const REVERSE_POLL_MIN: Duration = Duration::from_secs(5);
+const POLL_DURATION_FACTOR: u32 = 50;
 
 impl CdcTask<'_> {
     /// Returns whether the source's schema must be polled before the change stream is opened.
@@ -38,10 +44,9 @@ impl CdcTask<'_> {
     /// catalog is slow, so the task polls once after catching up, and with `--drift apply` also
     /// periodically while idle.
     pub(crate) fn is_schema_poll_due(&self, idle: bool) -> bool {
-        let every = *crate::timers::SCHEMA_POLL;
         let spec = &self.ctx.job.spec;
-        let is_due = self.last_schema_poll.is_none_or(|polled_at| {
-            idle && spec.drift == DriftMode::Apply && polled_at.elapsed() >= every
+        let is_due = self.next_schema_poll.is_none_or(|due_at| {
+            idle && spec.drift == DriftMode::Apply && due_at <= Instant::now()
         });
         is_due && self.to == CdcStopPoint::Open && self.accepts_new_tables()
     }
@@ -55,6 +60,7 @@ impl CdcTask<'_> {
     /// Polls the catalog. Returns whether the buffer must be reopened, after which the task polls again.
     pub(crate) async fn poll_schema(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<bool> {
         let (ctx, cuts_over) = (self.ctx, self.to == CdcStopPoint::BeforeCutover);
+        let started = Instant::now();
         let (mut catalog, mut renamed) = (None, BTreeSet::new());
         if self.applies_drift() || (cuts_over && manages_target_keys(ctx.plan()?, &ctx.job.spec)) {
             let (progress, observed) = Box::pin(self.reconcile(buffer, Trigger::Poll)).await?;
@@ -67,7 +73,11 @@ impl CdcTask<'_> {
             Some(seen) => seen,
             None => self.inspect_source().await?,
         };
-        self.last_schema_poll = Some(Instant::now());
+        let mut interval = *crate::timers::SCHEMA_POLL;
+        if ctx.job.spec.reverse.is_some() {
+            interval = interval.min(REVERSE_POLL_MIN.max(started.elapsed() * POLL_DURATION_FACTOR));
+        }
+        self.next_schema_poll = Some(Instant::now() + interval);
         if self.to != CdcStopPoint::Open {
             self.revise_objects(buffer.job_plan(), &seen)?;
         }
