@@ -99,12 +99,12 @@ pub async fn swap_tables(
     let copied = sql_builder::oid_array(copied, &ddl.schema);
     // Other engines allow foreign key references that PostgreSQL rejects. Such keys are reported
     // when the job ends.
-    let plans = if ddl.same_engine { &[] } else { plans };
+    let loose = if ddl.same_engine { &[] } else { plans };
     // Read the dependent objects before any table moves, so that definitions that span several
     // tables use the final names.
     for swap in &pending {
-        rename_conflicting_relations(ddl, swap).await?;
-        detach_dependents(ddl, swap, (&copied, plans), &mut post_swap).await?;
+        rename_conflicting_relations(ddl, swap, plans).await?;
+        detach_dependents(ddl, swap, (&copied, loose), &mut post_swap).await?;
     }
     // Recreate routines unchanged, even if their bodies no longer match the tables.
     ddl.execute("SET LOCAL check_function_bodies = off").await?;
@@ -303,9 +303,14 @@ async fn relation_oid(session: &mut PgSession, name: &str) -> Result<Option<Stri
 }
 
 /// Renames indexes and sequences whose names the new table needs; such names are unique per schema.
-/// Only objects of the job's suspended tables, and sequences that the old table leaves behind (see
-/// [`owned_sequences_query`]), are renamed.
-async fn rename_conflicting_relations(ddl: &mut DdlSession, swap: &TableSwap) -> Result<()> {
+/// Only these are renamed: objects of the job's suspended tables, sequences that the old table leaves
+/// behind (see [`owned_sequences_query`]), and the primary keys and identity sequences of those
+/// `plans` for which the server chose the names.
+async fn rename_conflicting_relations(
+    ddl: &mut DdlSession,
+    swap: &TableSwap,
+    plans: &[TablePlan],
+) -> Result<()> {
     let (new, table) = (&swap.beside.target, &swap.table.target);
     let (staging, name) = (
         sql_builder::qualified_table_name(new, &ddl.schema),
@@ -313,10 +318,11 @@ async fn rename_conflicting_relations(ddl: &mut DdlSession, swap: &TableSwap) ->
     );
     let namespace = table.schema.as_deref().unwrap_or(&ddl.schema);
     let sql = format!(
-        "WITH part AS (SELECT indexrelid AS oid, indrelid AS holder, true AS goes FROM pg_index UNION ALL \
-         SELECT s.seqrelid, d.refobjid, d.deptype = 'i' FROM pg_sequence s JOIN pg_depend d ON d.objid = \
+        "WITH part AS (SELECT indexrelid AS oid, indrelid AS holder, true AS goes, indisprimary AS implicit \
+         FROM pg_index UNION ALL SELECT s.seqrelid, d.refobjid, d.deptype = 'i', d.deptype = 'i' \
+         FROM pg_sequence s JOIN pg_depend d ON d.objid = \
          s.seqrelid AND d.classid = 'pg_class'::regclass AND d.refclassid = 'pg_class'::regclass AND \
-         d.refobjsubid > 0 AND d.deptype IN ('a', 'i')) SELECT n.nspname::text, t.relname::text, \
+         d.refobjsubid > 0 AND d.deptype IN ('a', 'i')) SELECT n.nspname::text, t.relname::text, p.implicit::text, \
          format('ALTER %s %s RENAME TO %I', CASE c.relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'INDEX' END, \
          c.oid::regclass, format('old_%s_%s', c.oid, c.relname)) FROM part p JOIN pg_class c ON c.oid = \
          p.oid JOIN pg_class t ON t.oid = p.holder JOIN pg_namespace n ON n.oid = t.relnamespace WHERE \
@@ -330,10 +336,17 @@ async fn rename_conflicting_relations(ddl: &mut DdlSession, swap: &TableSwap) ->
     let mut renames = Vec::new();
     for row in ddl.session.rows(&sql).await? {
         let cells: Vec<String> = row.into_iter().flatten().collect();
-        let [schema, holder, rename] = cells.as_slice() else {
+        let [schema, holder, is_implicit, rename] = cells.as_slice() else {
             continue;
         };
-        let mut left = swap.left.iter().chain([table]);
+        let unnamed = plans
+            .iter()
+            .filter(|it| is_implicit == "true" && !sql_builder::uses_native_ddl(it));
+        let mut left = swap
+            .left
+            .iter()
+            .chain([table])
+            .chain(unnamed.map(|it| &it.target));
         let is_own = left.any(|old| {
             let namespace = old.schema.as_deref().unwrap_or(&ddl.schema);
             old.name == *holder && namespace == schema
