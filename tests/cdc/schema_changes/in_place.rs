@@ -236,3 +236,18 @@ async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {
         oid
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_untraced_rename_does_not_reveal_masked_values() {
+    const RULE: &str =
+        "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";
+    let schema = "PRAGMA journal_mode = WAL
+        CREATE TABLE person (id int PRIMARY KEY, mail text)
+        INSERT INTO person VALUES (1, 'secret')";
+    let deployment = Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
+    run(&deployment.source, "ALTER TABLE person RENAME TO member").await;
+    let stopped = deployment.job().args(&["--complete"]).run().await;
+    assert!(stopped.stderr.contains("-x member"), "{stopped}");
+    let is_absent = "SELECT count(*) = 0 FROM sqlite_master WHERE name = 'member'";
+    assert_eq!(deployment.target.query_bool(is_absent).await, Ok(true));
+}

@@ -12,7 +12,6 @@ use common::protocol::task::CdcStopPoint;
 use connector_base::{Inspection, Result};
 use tokio::time::Instant;
 
-use super::new_tables::find_new_tables;
 use super::reconcile::Progress;
 use super::trace::Trigger;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
@@ -91,11 +90,8 @@ impl CdcTask<'_> {
             self.backup.source_tables = Some(seen.tables.clone());
         }
         if self.strict() {
-            let new = find_new_tables(ctx, seen.tables, &buffer.existing_plans())?;
-            buffer
-                .table_editor()
-                .record_new_tables(&new - &renamed)
-                .await?;
+            let new = self.new_tables(buffer, seen.tables, &renamed)?;
+            buffer.table_editor().record_new_tables(new).await?;
         }
         Ok(false)
     }

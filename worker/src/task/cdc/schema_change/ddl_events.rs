@@ -13,7 +13,6 @@ use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, Sch
 use tokio::time::Instant;
 
 use super::halt::drift_error;
-use super::new_tables::find_new_tables;
 use super::reconcile::Progress;
 use super::trace::{Observed, Trigger};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
@@ -137,8 +136,7 @@ impl CdcTask<'_> {
             .iter()
             .filter(|it| it.member != Some(PartitionRole::Leaf));
         let listed = BTreeSet::from_iter(own.map(TableSchema::full_name));
-        let mut new = find_new_tables(self.ctx, tables, &buffer.existing_plans())?;
-        new.retain(|name| !observed.new_names.contains(name));
+        let new = self.new_tables(buffer, tables, &observed.new_names)?;
         // The log qualifies names. It has the rows of a new table once a reload has begun to copy it.
         let is_new = |name: &String| {
             drift.name == *name || drift.name.rsplit('.').next() == Some(name.as_str())
