@@ -395,9 +395,8 @@ impl<'a> CdcTask<'a> {
             StreamExit::Reopen => Ok(None),
             StreamExit::SchemaChange(drift) => {
                 Box::pin(self.handle_schema_change(buffer, &drift)).await?;
-                Ok(self
-                    .must_report_tables(buffer)
-                    .then(|| buffer.checkpoint().clone()))
+                let reports = self.must_report_tables(buffer) && !self.polls_schema_on_open(buffer);
+                Ok(reports.then(|| buffer.checkpoint().clone()))
             }
         }
     }

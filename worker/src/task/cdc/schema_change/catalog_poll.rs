@@ -32,9 +32,7 @@ impl CdcTask<'_> {
             _ if self.stop_exactly => false,
             // The keys created after the copy must be those that the source has at that time.
             CdcStopPoint::EndOfCopy => self.applies_drift(),
-            CdcStopPoint::Open => {
-                !self.has_altered && !self.alterable_stale_tables(buffer).is_empty()
-            }
+            CdcStopPoint::Open => !self.alterable_stale_tables(buffer).is_empty(),
             _ => self.accepts_new_tables(),
         }
     }
@@ -89,8 +87,8 @@ impl CdcTask<'_> {
         if ctx.job.spec.since().is_some() {
             self.backup.source_tables = Some(seen.tables.clone());
         }
+        let new = self.new_tables(buffer, seen.tables, &renamed)?;
         if self.strict() {
-            let new = self.new_tables(buffer, seen.tables, &renamed)?;
             buffer.table_editor().record_new_tables(new).await?;
         }
         Ok(false)
