@@ -278,3 +278,24 @@ async fn objects_follow_a_renamed_table() {
     restore.expect_ok();
     assert_eq!(dump(&restored), expected);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn column_is_restored_to_before_it_was_added_again() {
+    let chain = ChainFixture::new(Kind::Postgres, super::postgres_chains::TWO_TABLES).await;
+    chain.create(&["--keep-log"]).ok().await;
+    chain.source.exec(&["UPDATE a SET n = 1"]).await;
+    let (before, expected) = (chain.moment().await, dump(&chain.source));
+    chain
+        .source
+        .exec(&[
+            "ALTER TABLE a DROP n, ADD n int",
+            "INSERT INTO a VALUES (2, 2)",
+        ])
+        .await;
+    let after = chain.moment().await;
+    chain.assert_continues().await;
+    let (restore, restored) = chain.restore(&["--to-time", &before]).await;
+    assert_eq!(dump(&restored), expected, "{restore}");
+    let (refused, _) = chain.restore(&["--to-time", &after]).await;
+    assert_eq!(refused.code, EXIT_NOT_FOUND, "{refused}");
+}

@@ -296,6 +296,14 @@ impl PgChangeStream {
             // The planned names may belong to other columns.
             let versions = change.planned.as_ref().zip(change.current.as_ref());
             let is_uncertain = versions.is_some_and(|(before, after)| {
+                // A backup copies a table with a re-added column, and restores these rows only up to
+                // the time of that change.
+                let has_readded_column = after.columns().any(|it| {
+                    before.column(it.number).is_none() && before.column_named(&it.name).is_some()
+                });
+                if self.keeps_history && has_readded_column {
+                    return false;
+                }
                 let numbers = self.layouts.align(logged, (before, after));
                 numbers.is_none_or(|numbers| {
                     relation
