@@ -30,20 +30,27 @@ async fn alter_after_cutover(fixture: &CutoverFixture, source: &Database, target
     let add = ["SET system_versioning_alter_history = KEEP", add];
     target.exec(&add).await;
     fixture
-        .until("the stop", |status| status.to_string().contains("ST2015"))
+        .until("the wait", |status| status["awaited_ddl"].is_string())
         .await;
-    assert_eq!(fixture.run(&["reload", "-t", "c"]).await.code, 7);
+    // The table is synced in place, once it fits.
+    fixture.run(&["reload", "-t", "c"]).await.expect_ok();
     source.exec(&add).await;
-    fixture.run(&["resume"]).await.expect_ok();
     target.exec(&["ALTER TABLE a MODIFY n bigint"]).await;
     let engine = "SELECT engine FROM information_schema.tables JOIN information_schema.columns \
         USING (table_schema, table_name) WHERE table_schema = DATABASE() AND table_name = 'a' AND \
         data_type = 'bigint'";
-    let reloaded = until("the reload", secs(60), || async {
+    let altered = until("the new type", secs(60), || async {
         query_strings(source, engine).await.pop()
     });
-    assert_eq!(reloaded.await, "Aria");
+    assert_eq!(altered.await, "Aria");
     fixture.until_ready("reverse").await;
+    let history =
+        "SELECT CAST(n AS char) FROM c FOR SYSTEM_TIME ALL WHERE id = 1 ORDER BY row_start LIMIT 1";
+    assert_eq!(query_strings(source, history).await, ["1"]);
+    assert_eq!(
+        fixture.run(&["status", "-o", "json"]).await.json()["table_changes"]["reloaded"],
+        0
+    );
 }
 
 async fn check_round_trip(engine: Engine, definitions: &[&str]) {
