@@ -100,10 +100,32 @@ impl ChangedTable<'_> {
                 TableChange::ChangeType(name) if keeps_values && !key.contains(name) => {
                     ChangeAction::Alter
                 }
+                TableChange::ChangeType(name) if !is_native && self.stays_integer(name) => {
+                    ChangeAction::Alter
+                }
                 other => other.action(),
             })
         });
         actions.max().unwrap_or(ChangeAction::Ignore)
+    }
+
+    /// Returns whether a target column holds integers before and after, as when a new foreign key gives
+    /// it the type of its parent. The target then keeps each value, or rejects the conversion.
+    fn stays_integer(&self, name: &str) -> bool {
+        let is_integer = |it: &Column| {
+            matches!(
+                it.canonical,
+                CanonicalType::Int { .. } | CanonicalType::Decimal { scale: 0, .. }
+            )
+        };
+        let [old, new] = [self.before, &self.change.after]
+            .map(|it| it.target.column(name).is_some_and(is_integer));
+        let has_lost_values = self
+            .before
+            .columns
+            .iter()
+            .any(|it| it.column == name && it.losses.iter().any(|loss| loss.accepted));
+        old && new && !has_lost_values && !self.change.source.changes_layout()
     }
 
     /// Returns why the target's existing values cannot be derived from the change.

@@ -156,6 +156,13 @@ impl CdcTask<'_> {
             Code::ReplayMismatch if may_miss_cascades(ctx.plan()?, buffer, no) => {
                 StaleCause::Mismatch
             }
+            // The source may have replaced the placeholders of a new column during the sync.
+            _ if is_rewritten
+                && failure.names_a_value()
+                && sync.is_some_and(|it| it.cause(no) == Some(StaleCause::SchemaChange)) =>
+            {
+                StaleCause::SchemaChange
+            }
             // The row may be older than the table's definition.
             _ if buffer.checkpoints.schema().is_ahead(no, position.order) => {
                 StaleCause::SchemaChange
