@@ -314,7 +314,10 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow append row-filter target-rows",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
-    for verdict in run_all(stories.into(), run_one) {
-        verdict.unwrap();
-    }
+    let failures = run_all(stories.into(), |name, story| {
+        let violation = run_one(name, story).err()?;
+        Some(format!("{name}: {violation:?}"))
+    });
+    let failures = Vec::from_iter(failures.into_iter().flatten());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }

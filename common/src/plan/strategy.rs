@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
-use crate::schema::Catalog;
 use crate::schema::log_gap::LogGap;
+use crate::schema::{Catalog, TableSchema};
 use crate::spec::job::JobSpec;
 
 /// How a plan's work is divided into partitions and tasks.
@@ -67,6 +67,9 @@ pub struct PlanStrategy {
     /// opposite.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub created_tables: BTreeMap<TableNo, bool>,
+    /// The columns, indexes and constraints that only earlier plans of a target table had.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub retired_items: BTreeMap<TableNo, TableSchema>,
 }
 
 impl PlanStrategy {
@@ -92,6 +95,7 @@ impl PlanStrategy {
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),
             created_tables: BTreeMap::new(),
+            retired_items: BTreeMap::new(),
         }
     }
 

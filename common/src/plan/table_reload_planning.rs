@@ -9,8 +9,63 @@ use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::id::TableNo;
 use crate::schema::difference::{ColumnOrigin, ColumnOrigins};
 use crate::schema::{InspectedTable, PartitionRole, TableSchema};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{DriftMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, index_rules};
+
+impl Plan {
+    /// Records what the target of table `no` loses with the definition `new`.
+    pub(crate) fn record_retired_items(&mut self, no: TableNo, new: &TableSchema) {
+        let Some(old) = self
+            .tables
+            .get(no.0 as usize)
+            .filter(|_| self.strategy.syncs_tables)
+        else {
+            return;
+        };
+        let mut retired = self.strategy.retired_items.remove(&no).unwrap_or_default();
+        add_items(&mut retired, &old.target);
+        retired.columns.retain(|it| new.column(&it.name).is_none());
+        retired
+            .indexes
+            .retain(|it| new.indexes.iter().all(|kept| kept.name != it.name));
+        retired.checks.retain(|it| !new.checks.contains(it));
+        retired
+            .foreign_keys
+            .retain(|it| !new.foreign_keys.contains(it));
+        if retired != TableSchema::default() {
+            self.strategy.retired_items.insert(no, retired);
+        }
+    }
+
+    /// Adds to a `staging` plan the retired items that its live table may still have, so that they do
+    /// not count as target-only. `--drift stop` leaves indexes and constraints, and a target whose
+    /// checkpoint does not list the table as `altered` has lost the changes in a failover.
+    pub fn add_retired_items(
+        &self,
+        spec: &JobSpec,
+        altered: &BTreeMap<TableNo, TablePlan>,
+        staging: &mut TablePlan,
+    ) {
+        for (no, retired) in &self.strategy.retired_items {
+            let live = self.tables.get(no.0 as usize);
+            let is_lost = !altered.contains_key(no);
+            if live.is_some_and(|it| it.source.place() == staging.source.place())
+                && (is_lost || spec.drift == DriftMode::Stop)
+            {
+                let mut retired = retired.clone();
+                retired.columns.retain(|_| is_lost);
+                add_items(&mut staging.target, &retired);
+            }
+        }
+    }
+}
+
+fn add_items(table: &mut TableSchema, other: &TableSchema) {
+    table.columns.extend_from_slice(&other.columns);
+    table.indexes.extend_from_slice(&other.indexes);
+    table.checks.extend_from_slice(&other.checks);
+    table.foreign_keys.extend_from_slice(&other.foreign_keys);
+}
 
 impl Plan {
     /// Replaces and appends tables. What the strategy records by name follows a renamed table.

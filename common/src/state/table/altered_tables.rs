@@ -41,6 +41,9 @@ impl Job {
 
     pub(crate) fn replace_tables(&mut self, tables: BTreeMap<TableNo, TablePlan>) {
         if let Some(plan) = self.plan.as_mut().map(Arc::make_mut) {
+            for (no, table) in &tables {
+                plan.record_retired_items(*no, &table.target);
+            }
             plan.replace_tables(tables);
             self.totals
                 .resize(plan.tables.len(), TableTotals::default());

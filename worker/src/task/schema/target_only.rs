@@ -19,13 +19,14 @@ pub async fn keep(ctx: &TaskContext, kind: &TaskKind, tables: &[TablePlan]) -> R
         .get(reload.of, &reload.uid, 0, &PlanScope::Whole)
         .await?;
     let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
-    let Some(plan) = parent
-        .with_altered(&checkpoint.unwrap_or_default().altered)
-        .plan
-    else {
+    let altered = checkpoint.unwrap_or_default().altered;
+    let Some(plan) = parent.with_altered(&altered).plan else {
         return Ok(());
     };
-    let work = ctx.ddl_request(kind.clone(), tables.to_vec(), Vec::new())?;
+    let mut work = ctx.ddl_request(kind.clone(), tables.to_vec(), Vec::new())?;
+    for table in &mut work.tables {
+        plan.add_retired_items(&parent.spec, &altered, table);
+    }
     let keeping = target.writable()?.keep_target_only(work, &plan.tables);
     ctx.meter.timed(WaitOn::Target, keeping).await
 }

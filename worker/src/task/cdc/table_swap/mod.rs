@@ -105,7 +105,12 @@ async fn swap_tables<'a>(
         buffer.table_editor().finish_swap(ctx, Vec::new()).await?;
         return Ok(buffer);
     }
-    let swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
+    let mut swaps = build_swaps(ctx, job, &joining, &buffer.suspended_targets()).await?;
+    for swap in &mut swaps {
+        let altered = &buffer.checkpoint().altered;
+        ctx.plan()?
+            .add_retired_items(&ctx.job.spec, altered, &mut swap.beside);
+    }
     let tables = Vec::from_iter(joining.tables.values());
     Box::pin(port_objects::drop_dependents(ctx, buffer.plans(), &tables)).await?;
     Box::pin(saved_access::save_grants(ctx)).await?;
