@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
 use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -21,6 +22,7 @@ use crate::task::verify::schema_check;
 /// Runs the checks that need the replication job's plan.
 pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
+    checks.extend(check_created_tables(ctx, step)?);
     // Otherwise the coordinator's check remains, which has the planned sizes.
     if step.dry_run
         && let Ok(current) = Box::pin(check_final_sync(ctx, step)).await
@@ -28,6 +30,28 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
         checks.extend(current);
     }
     Ok(checks)
+}
+
+/// Names the tables that reverse replication has created in another dialect, without privileges.
+fn check_created_tables(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let created = (0..plan.tables.len() as u32).map(TableNo).filter(|no| {
+        spec.translates_schema() && plan.has_created(spec, *no) && !step.dropped.contains(no)
+    });
+    let names = Vec::from_iter(created.map(|no| plan.table(no).target.full_name()));
+    let found = format!(
+        "the job's account has created {} on the new side",
+        format_name_list(&names)
+    );
+    let check = Check::warning(
+        "new-table-privileges",
+        CheckScope::Both,
+        Code::Privileges,
+        found,
+    )
+    .means("owners and privileges are not translated, so the application may lack access")
+    .fix("-- grant the application's account access to these tables and their sequences");
+    Ok((!names.is_empty()).then_some(check))
 }
 
 /// Checks for schema changes that the new side lacks, and whether it accepts the objects, owners and
