@@ -376,7 +376,20 @@ impl Job {
             .clone()
             .filter_map(|name| Some((name, self.not_reloaded.get(name)?)));
         if let Some((name, why)) = failed.min_by_key(|(name, why)| !why.what.contains(*name)) {
-            let mut remedies = self.failed_reload_remedies(name, why);
+            // One table fails all that were reloaded with it.
+            let failed_alike = |other: &&str| {
+                self.not_reloaded
+                    .get(*other)
+                    .is_some_and(|it| it.what == why.what)
+            };
+            let mut retried = self.with_suspended_parents(name);
+            for other in names.clone().filter(failed_alike).take(NAMES_MAX) {
+                if !retried.iter().any(|it| it == other) {
+                    retried.push(other.to_owned());
+                }
+            }
+            let again = self.spec.reload_action(&retried.join(","));
+            let mut remedies = self.remedies_with_retry(name, why, again.into());
             // After a cutover, only a new table that cannot be translated can be excluded.
             let may_exclude = self.spec.reverse.is_none()
                 || (self.spec.translates_schema() && self.apart.newcomers.contains(name));
@@ -392,7 +405,10 @@ impl Job {
 
     /// Returns the remedies for a table whose reload failed.
     pub(super) fn failed_reload_remedies(&self, table: &str, why: &Failure) -> Vec<Remedy> {
-        let again = Remedy::from(self.retry_reload_action(table));
+        self.remedies_with_retry(table, why, self.retry_reload_action(table).into())
+    }
+
+    fn remedies_with_retry(&self, table: &str, why: &Failure, again: Remedy) -> Vec<Remedy> {
         let mut fixes = match why.code {
             // The table was altered repeatedly, and the original remedies refer to the internal
             // reload job.
