@@ -178,7 +178,7 @@ async fn view_mirrored_by_one_reload_does_not_block_the_next() {
         ][..],
         &[
             "DROP VIEW counts, names",
-            "ALTER TABLE word ALTER n TYPE bigint",
+            "ALTER TABLE word ALTER n TYPE bigint, DROP CONSTRAINT word_pkey, ADD PRIMARY KEY (word, n)",
         ],
     ] {
         target.exec(deployment).await;

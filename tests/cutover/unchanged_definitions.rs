@@ -96,7 +96,8 @@ async fn recreated_postgres_objects_keep_their_owners_and_grants() {
     let before = postgres_access(source).await;
     fixture.switch("cutover").await;
     let deployment = "DROP VIEW pair; CREATE VIEW pair AS SELECT 3 AS a; DROP FUNCTION rate; \
-        CREATE FUNCTION rate() RETURNS bigint RETURN 4; ALTER TABLE word ADD luck float DEFAULT random()";
+        CREATE FUNCTION rate() RETURNS bigint RETURN 4; ALTER TABLE word ADD luck float DEFAULT random(), \
+        DROP CONSTRAINT word_pkey, ADD PRIMARY KEY (word, n)";
     target.exec(&[deployment]).await;
     let reloaded = "SELECT attname::text FROM pg_attribute WHERE attrelid = 'word'::regclass AND attname = 'luck'";
     until("the table to be reloaded", short_wait(), || async {
