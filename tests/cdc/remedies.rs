@@ -287,8 +287,8 @@ async fn reordered_column_is_not_assumed_applied() {
     job.assert_completes_equal(&["--reload", "t"]).await;
 }
 
-/// The old table accepts the new table's rows, so nothing shows whether the target table was
-/// swapped too.
+/// The old table accepts the new table's rows, which does not show that the target table was
+/// swapped too. The advised DDL would show the change, and a sync would follow it.
 #[tokio::test(flavor = "multi_thread")]
 async fn undetectable_change_is_not_assumed_applied() {
     let job = StoppedJob::new(Kind::Mariadb, &[]).await;
@@ -309,7 +309,7 @@ async fn undetectable_change_is_not_assumed_applied() {
         .assert_stops(&[], &["ST2015", "--reload 't,former'"])
         .await;
     assert!(
-        !stopped.stderr.contains("the same change on the target"),
+        stopped.stderr.contains("the same change on the target"),
         "{stopped}"
     );
     job.assert_completes_equal(&["--reload", "t,former"]).await;

@@ -53,7 +53,9 @@ impl CdcTask<'_> {
                     let now = traced.definition.as_ref().map(|it| it.full_name());
                     // Under its new name, a table would be copied without its rule.
                     let loses_rule = now.is_some() && buffer.job_plan().table(*no).hides_data();
-                    if now.as_ref() != Some(&name) && !loses_rule {
+                    let is_moved =
+                        now.as_ref() != Some(&name) || event.is_some_and(|it| !it.new.is_empty());
+                    if is_moved && !loses_rule {
                         // The table may have been renamed to one of the new tables.
                         let created =
                             created.get_or_insert(buffer.pending().apart.newcomers.clone());
@@ -82,7 +84,9 @@ impl CdcTask<'_> {
         } else {
             RELOAD_HINT
         };
-        stopped.extend(created.unwrap_or_default());
+        let mut created = created.unwrap_or_default();
+        created.retain(|name| !stopped.contains(name));
+        stopped.extend(created);
         let mut error = stop_error(self.ctx, &what, &stopped.join(","), effect);
         if !alterations.is_empty() {
             let advice = match needed_ddl(buffer, alterations, objects.to_vec()).await? {
