@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::schema::TableSchema;
@@ -85,20 +86,28 @@ impl CdcTask<'_> {
         }
         let is_spooled = spool::is_open(buffer.spool_head.as_ref())?;
         let needs_trace = !is_spooled || !stale.is_empty() || !matches!(trigger, Trigger::Poll);
-        let mut found = None;
+        let (mut found, mut lost_log) = (None, None);
         if needs_trace && !ctx.job.spec.target.is_archive() {
             let history = &buffer.checkpoints.schema().history;
-            let tracing = self
-                .source
-                .followable()?
-                .trace_schema(&request, history, &ctx.job.spec);
-            found = ctx.meter.timed(WaitOn::Source, tracing).await?;
+            let log = self.source.followable()?;
+            let tracing = log.trace_schema(&request, history, &ctx.job.spec);
+            found = match ctx.meter.timed(WaitOn::Source, tracing).await {
+                // The source need not retain the log that the spool holds.
+                Err(error) if is_spooled && error.failure.code == Code::LogLost => {
+                    lost_log = Some(error);
+                    None
+                }
+                found => found?,
+            };
         }
         let is_traced = found.is_some();
         let (mut trace, catalog) = match found {
             Some(found) => found,
             None => (SchemaTrace::default(), self.inspect_source().await?),
         };
+        if let Some(error) = lost_log.filter(|_| may_reveal_data(buffer, &stale, &catalog)) {
+            return Err(error);
+        }
         trace.objects.clone_from(&catalog.objects);
         let current = trace.changed.iter().filter_map(|(no, traced)| {
             let name = traced.definition.as_ref()?.full_name();
@@ -202,6 +211,26 @@ impl Observed {
         self.trace.changed = changed;
         Ok(())
     }
+}
+
+/// Returns whether one of `tables` hides data and may have been renamed, or had a column renamed. Its
+/// rules cannot follow that by name.
+fn may_reveal_data(
+    buffer: &ApplyBuffer<'_>,
+    tables: &BTreeSet<TableNo>,
+    catalog: &Inspection,
+) -> bool {
+    let present = TableIndex::new(&catalog.tables[..]);
+    let plans = tables.iter().filter_map(|no| buffer.plan(*no));
+    plans.filter(|it| it.hides_data()).any(|plan| {
+        let old = &plan.source;
+        present.get(&old.schema, &old.name).is_none_or(|now| {
+            let names = now.columns.iter().map(|it| &it.name);
+            names
+                .take(old.columns.len())
+                .ne(old.columns.iter().map(|it| &it.name))
+        })
+    })
 }
 
 /// Returns a trace without a history.
