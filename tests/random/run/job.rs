@@ -301,16 +301,6 @@ impl<'a> Job<'a> {
         Ok(())
     }
 
-    /// Counts the remedies since the job was last in sync, except the first reload of each list of
-    /// tables. With `--drift stop`, every altered table may need its own.
-    fn counted_remedies(&self) -> usize {
-        let count = self.tried_remedies.len();
-        let recent = self.stops.iter().rev().take(count);
-        let reloads =
-            std::collections::BTreeSet::from_iter(recent.filter(|it| it.contains("reload")));
-        count - reloads.len().min(REMEDIES_MAX)
-    }
-
     /// Follows one of the remedies that a failed command printed.
     pub async fn recover(&mut self, failed: &CommandOutput, databases: Databases<'_>) -> Checked {
         let code = error_code(&failed.stderr).unwrap_or("unexpected exit");
@@ -351,7 +341,7 @@ impl<'a> Job<'a> {
         } else if remedies.len() > 1 {
             remedies.retain(|(line, _)| self.tried_remedies.last() != Some(line));
         }
-        if remedies.is_empty() || self.counted_remedies() >= REMEDIES_MAX {
+        if remedies.is_empty() || self.tried_remedies.len() >= REMEDIES_MAX {
             return Oracle::Remedies.reject(format!("{code} dead end"), output);
         }
         // The seed selects the remedy, so that every remedy gets tested.
