@@ -68,7 +68,7 @@ async fn an_append_is_verified_on_a_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_foreign_key_that_a_reload_drops_is_reported() {
+async fn a_reload_keeps_a_foreign_key_of_the_target() {
     for kind in [Kind::Postgres, Kind::Mariadb] {
         let lab = TestEnv::new(&[kind]).await.expect("available");
         let source = lab.database(kind, "keys_added").await;
@@ -90,13 +90,10 @@ async fn a_foreign_key_that_a_reload_drops_is_reported() {
         );
         let report = reload.ok().await.json();
         let notes = report["report"]["notes"].as_array().expect("notes");
-        let keys: Vec<_> = notes
-            .iter()
-            .filter(|note| mentions(note, "REFERENCES parent"))
-            .collect();
-        assert!(
-            keys.len() == 1 && mentions(keys[0], "child (added)"),
-            "{kind:?}: {notes:?}"
-        );
+        let is_reported = |note| mentions(note, "REFERENCES parent");
+        assert!(!notes.iter().any(is_reported), "{kind:?}: {notes:?}");
+        let dump = test_support::oracle::schema_dumps::dump(&target).await;
+        let dump = format!("{dump:?}").replace('`', "");
+        assert!(dump.contains("own FOREIGN KEY (added)"), "{dump}");
     }
 }
