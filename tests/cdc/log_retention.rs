@@ -203,6 +203,8 @@ async fn spools_schema_changes(from: Engine, to: Engine) {
         "INSERT INTO price VALUES (3, 3)",
     ];
     fixture.source.exec(&second).await;
+    // The foreign key already exists when its task runs again.
+    let fault = keys.at("worker-after-task");
     fixture
         .cluster
         .start_worker("w2", &[("STERNA_FAULT", &fault)]);
