@@ -79,11 +79,9 @@ impl CdcTask<'_> {
             "{} was altered on the source: {statement}; {why}",
             stopped.join(", ")
         );
-        let effect = if created.is_some() {
-            RELOAD_DROPPED_HINT
-        } else {
-            RELOAD_HINT
-        };
+        let effect = created
+            .as_ref()
+            .map_or(RELOAD_HINT, |_| RELOAD_DROPPED_HINT);
         let mut created = created.unwrap_or_default();
         created.retain(|name| !stopped.contains(name));
         stopped.extend(created);
