@@ -86,6 +86,8 @@ pub enum Setup {
     DecimalCascade,
     /// An index that each `Repair` drops on the inactive side and restores with `--schema`.
     LostIndex,
+    /// `AddColumn` adds, fills, renames and constrains its column, with writes between the steps.
+    MultiStepMigration,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

@@ -56,6 +56,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::DecimalCascade, 35, "follow|apply from-mariadb !to-sqlite !append !restore-point"),
     (Setup::CastRule, 30, "follow|apply same-engine !from-sqlite !append !truncate !random-tables"),
     (Setup::LostIndex, 50, "repair !append"),
+    (Setup::MultiStepMigration, 60, "add-column apply|restore !from-sqlite !to-sqlite !truncate"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

@@ -11,9 +11,9 @@ use test_support::workload::connection::DbSession;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::JoinSet;
 
-use super::application_model::{Shop, deployment_sql};
+use super::application_model::{Shop, deployment_steps};
 use super::{Checked, Oracle, query};
-use crate::story::Deployment;
+use crate::story::{Deployment, Story};
 
 /// The time for which a write may wait or fail. It allows for a busy test machine.
 pub const BLOCKED_MAX: Duration = Duration::from_secs(8);
@@ -112,9 +112,14 @@ impl Writer {
     }
 
     /// Changes the schema, and commits a transaction that marks the change in the journal.
-    pub async fn deploy(&mut self, deployment: Deployment) -> Checked {
-        self.retry(&[deployment_sql(deployment, self.database.kind)])
-            .await?;
+    pub async fn deploy(&mut self, story: &Story, deployment: Deployment) -> Checked {
+        let steps = deployment_steps(story, deployment, self.database.kind);
+        for (index, step) in steps.into_iter().enumerate() {
+            if index > 0 {
+                self.write(2).await?;
+            }
+            self.retry(&[step]).await?;
+        }
         let last = self.acknowledged();
         let before = self.history[last].clone();
         self.history[last].deployed.insert(deployment);

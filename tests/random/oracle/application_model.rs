@@ -325,7 +325,27 @@ impl Shop {
     }
 }
 
-pub fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
+/// Returns the statements of a deployment, each of which commits separately.
+pub fn deployment_steps(story: &Story, deployment: Deployment, kind: Kind) -> Vec<String> {
+    if deployment != Deployment::AddColumn || !story.has(Setup::MultiStepMigration) {
+        return vec![deployment_sql(deployment, kind)];
+    }
+    let steps = [
+        "ALTER TABLE customer ADD draft VARCHAR(5)",
+        "ALTER TABLE customer ALTER draft SET DEFAULT 'new'",
+        "UPDATE customer SET draft = 'old' WHERE draft IS NULL",
+        "ALTER TABLE customer RENAME COLUMN draft TO tier",
+        if kind == Kind::Postgres {
+            "ALTER TABLE customer ALTER tier TYPE VARCHAR(9), ALTER tier SET NOT NULL"
+        } else {
+            "ALTER TABLE customer MODIFY tier VARCHAR(9) NOT NULL DEFAULT 'new'"
+        },
+        "ALTER TABLE customer ALTER tier SET DEFAULT 'basic'",
+    ];
+    steps.map(String::from).into()
+}
+
+fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
     match deployment {
         Deployment::AddColumn => "ALTER TABLE customer ADD tier VARCHAR(9) DEFAULT 'basic'".into(),
         Deployment::DropColumn => "ALTER TABLE customer DROP COLUMN fax".into(),
@@ -346,7 +366,7 @@ pub fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
 pub fn changed_names(deployment: Deployment) -> &'static [&'static str] {
     match deployment {
         Deployment::AddColumn | Deployment::DropColumn | Deployment::WidenColumn => {
-            &["city", "fax", "tier"]
+            &["city", "fax", "draft", "tier"]
         }
         Deployment::AddIndex => &["orders_amount"],
         Deployment::AddTable => &["review"],

@@ -29,7 +29,7 @@ impl Run<'_> {
             Event::Kill => self.job.kill().await,
             // After a cutover without reverse replication, nothing is left to operate.
             _ if !self.job.has_reverse => return Ok(false),
-            Event::Deploy(_) if !self.replicates_ddl() => return Ok(false),
+            Event::Deploy(_) if !self.replicates_deployments() => return Ok(false),
             Event::Deploy(deployment) => self.deploy(deployment).await?,
             Event::CatchUp => self.catch_up().await?,
             Event::Pause => {
@@ -194,7 +194,7 @@ impl Run<'_> {
     async fn deploy(&mut self, deployment: Deployment) -> Checked {
         self.has_ddl_after_switch |= self.has_switched();
         let mut writer = self.application.suspend().await;
-        Box::pin(writer.deploy(deployment)).await
+        Box::pin(writer.deploy(self.story, deployment)).await
     }
 
     /// Damages target rows that the application never changes, and has `verify` plan their repair.

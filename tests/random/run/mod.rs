@@ -262,9 +262,14 @@ impl Run<'_> {
         self.passed.events.contains(&Event::Cutover)
     }
 
-    /// Returns whether the manual allows schema changes on the active side. After a cutover, that
-    /// needs one engine and no rule but renames. The random statements are also specific to their
-    /// engine.
+    /// Returns whether the manual allows the application's deployments on the active side.
+    fn replicates_deployments(&self) -> bool {
+        let translates_ddl = "apply !same-engine !from-sqlite !to-sqlite !rules !truncate";
+        self.replicates_ddl() || crate::story::satisfies(&self.story.labels(), translates_ddl)
+    }
+
+    /// Returns whether any DDL of the source's engine may run on the active side. After a cutover,
+    /// that needs one engine and no rule but renames.
     fn replicates_ddl(&self) -> bool {
         let story = self.story;
         !self.has_switched()
