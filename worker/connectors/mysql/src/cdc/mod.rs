@@ -3,7 +3,7 @@
 //! nothing on the source for this purpose.
 
 pub mod binlog;
-mod ddl_parser;
+pub(crate) mod ddl_parser;
 pub mod decode;
 pub mod external_write_scan;
 pub(crate) mod failover;

@@ -11,6 +11,7 @@ use connector_base::shared::preflight::cdc_problem_collector::CdcBlockers;
 use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::server_status;
+use super::start_position_and_lag::probe_binlog_access;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::{
     cache_global_variables, current_account, global_variable,
@@ -70,6 +71,17 @@ pub(super) async fn check_server(
         None => check_cdc_privileges(session, host, tables).await,
         failure => Ok(failure),
     }
+}
+
+/// Returns whether the account can read all DDL from the binlog, which logs it in any format.
+pub(super) async fn can_read_ddl(session: &mut MysqlSession, host: &MysqlHost) -> Result<bool> {
+    let status = match server_status::binlog_status(session).await {
+        Err(failed) if is_privilege_error(&failed) => None,
+        status => status?,
+    };
+    Ok(status.is_some_and(|status| !status.filtered)
+        && check_replicated_changes_logged(session).await?.is_none()
+        && probe_binlog_access(host).await.is_ok())
 }
 
 async fn check_binlog_settings(session: &mut MysqlSession) -> Result<Option<Failure>> {
@@ -182,7 +194,7 @@ pub async fn check_cdc_privileges(
             )));
         }
         // Opening a stream is the only test that works the same way on MySQL and MariaDB.
-        Ok(Some(_)) => match super::start_position_and_lag::probe_binlog_access(host).await {
+        Ok(Some(_)) => match probe_binlog_access(host).await {
             Ok(()) => {}
             // The server reports a missing replication privilege as an authentication failure.
             Err(error) if [Code::Privileges, Code::AccessDenied].contains(&error.failure.code) => {

@@ -7,22 +7,26 @@ use common::base::error_code::Code;
 use common::base::id::Millis;
 use common::base::limits;
 use common::cdc::LogOrder;
+use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Result, Role};
 use mysql_common::binlog::events::Event;
 
 use crate::cdc::binlog::decompression::decompress_event;
 use crate::cdc::binlog::gtid_event::{TransactionStart, is_gtid_event, parse_gtid_event};
+use crate::cdc::binlog::gtid_lookup::generation;
 use crate::cdc::binlog::gtid_set::Gtid;
 use crate::cdc::binlog::position::{BinlogCoordinates, BinlogPosition};
 use crate::cdc::binlog::query_event::{BinlogStatement, SessionContext};
 use crate::cdc::binlog::range_scan::BinlogRangeScan;
+use crate::cdc::binlog::server_status::require_binlog_status;
 use crate::cdc::binlog::sql_lexer::StatementTokens;
 use crate::cdc::ddl_parser::{Ddl, TableName, TableOperation, parse_ddl, statement_start};
 use crate::cdc::decode::transaction_decoder::table_map_names;
+use crate::cdc::prerequisites;
 use crate::cdc::stream::estimate_commit_ms;
 use crate::cdc::stream::event_handlers::{MARIADB_QUERY_COMPRESSED, is_alter_attempt};
 use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
-use crate::connection::session::{MysqlHost, SessionUse};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 const QUERY: u8 = 2;
 const TABLE_MAP: u8 = 19;
@@ -39,6 +43,19 @@ pub struct SourceSettings {
 }
 
 impl SourceSettings {
+    pub async fn read(host: &MysqlHost, session: &mut MysqlSession) -> Result<SourceSettings> {
+        let sql = "SELECT @@lower_case_table_names, @@system_time_zone";
+        let row = session.query_row(sql).await?.unwrap_or_default();
+        Ok(SourceSettings {
+            database: host.database.clone(),
+            generation: generation(host),
+            mariadb: session.info.mariadb,
+            ignores_case: text_column(&row, 0) != "0",
+            logs_cascades: prerequisites::logs_cascades(session).await?,
+            system_time_zone: text_column(&row, 1),
+        })
+    }
+
     /// Compares two table or database names as the server does.
     pub fn is_same_name(&self, left: &str, right: &str) -> bool {
         left == right || (self.ignores_case && equals_ignoring_case(left, right))
@@ -91,6 +108,19 @@ pub struct DdlScan {
 }
 
 impl DdlScan {
+    /// Starts an empty range at the end of the binlog. Returns `None` unless the binlog has the DDL
+    /// of all databases and replication sources, and the account may read it.
+    pub async fn at_end(host: &MysqlHost, session: &mut MysqlSession) -> Result<Option<DdlScan>> {
+        if !Box::pin(prerequisites::can_read_ddl(session, host)).await? {
+            return Ok(None);
+        }
+        Ok(Some(DdlScan {
+            source: SourceSettings::read(host, session).await?,
+            end: require_binlog_status(session).await?.end,
+            ..DdlScan::default()
+        }))
+    }
+
     /// Moves the start of the range to `after`, and keeps what was scanned beyond it.
     pub fn start_at(&mut self, source: SourceSettings, after: &BinlogPosition) {
         if self.source != source || !(self.start..self.end()).contains(&after.order()) {

@@ -6,7 +6,7 @@
 
 mod backfill;
 mod column_replay;
-mod ddl_scan;
+pub(crate) mod ddl_scan;
 mod table_replay;
 
 use std::collections::HashMap;
@@ -20,7 +20,6 @@ use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory, TableTra
 use common::schema::{CellForm, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
-use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Inspection, Result, Role, StreamRequest};
 
 use self::ddl_scan::{DdlScan, LoggedDdl, SourceSettings};
@@ -29,7 +28,7 @@ use super::binlog::gtid_lookup::generation;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::server_status::require_binlog_status;
 use super::statement_classifier::TableResolver;
-use super::{confirm_table_dropped, find_position, prerequisites};
+use super::{confirm_table_dropped, find_position};
 use crate::catalog::inspection::inspect;
 use crate::connection::session::{MysqlHost, SessionUse};
 
@@ -94,20 +93,11 @@ async fn locate_reader(
         after.executed = None;
     }
     let after = find_position(host, &mut session, after, &request.identity).await?;
-    let sql = "SELECT @@lower_case_table_names, @@system_time_zone";
-    let row = session.query_row(sql).await?.unwrap_or_default();
-    let source = SourceSettings {
-        database: host.database.clone(),
-        generation: after.generation,
-        mariadb: session.info.mariadb,
-        ignores_case: text_column(&row, 0) != "0",
-        logs_cascades: prerequisites::logs_cascades(&mut session).await?,
-        system_time_zone: text_column(&row, 1),
-    };
+    let source = SourceSettings::read(host, &mut session).await?;
     Ok((source, after))
 }
 
-async fn binlog_end(host: &MysqlHost) -> Result<BinlogCoordinates> {
+pub(crate) async fn binlog_end(host: &MysqlHost) -> Result<BinlogCoordinates> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
     Ok(require_binlog_status(&mut session).await?.end)
 }
