@@ -5,6 +5,7 @@
 
 mod backup_names_and_layout;
 mod backup_scope;
+pub mod ddl_log;
 mod manifest;
 pub mod retention;
 mod schema_changes;

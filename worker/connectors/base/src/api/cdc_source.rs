@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use async_trait::async_trait;
+use common::archive::ddl_log::DdlLog;
 use common::base::error_code::Code;
 use common::base::id::{JobUid, TableNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
@@ -11,7 +12,7 @@ use common::cdc::{CdcAvailability, LogOrder, LogState, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::schema::TableSchema;
-use common::schema::history::{DdlCommits, SchemaHistory, SchemaTrace};
+use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
 use common::schema::server_identity::ServerInstance;
 use common::spec::job::JobSpec;
 
@@ -167,17 +168,25 @@ pub trait CdcSource: Send + Sync {
         Ok(SchemaHistory::new())
     }
 
-    /// Dates the schema changes between `from` and `end` from the catalog, for a change log without DDL.
-    /// `names` holds current table names and titles of other objects; the result omits those with a change
-    /// of unknown time. Returns `None` if streams date all changes. The job's stream must be closed.
-    async fn date_schema_changes(
+    /// Lists the database's DDL between `from` and `end`. `tables` has the identities at `from`, by full
+    /// name. The job's stream must be closed.
+    async fn read_ddl_log(
         &self,
         from: &StartPosition,
-        end: LogOrder,
-        names: &BTreeSet<String>,
-    ) -> Result<Option<BTreeMap<String, DdlCommits>>> {
-        let _ = (from, end, names);
-        Ok(None)
+        end: &Position,
+        tables: &BTreeMap<String, TableHistory>,
+    ) -> Result<DdlLog> {
+        let _ = (from, end, tables);
+        let mut log = DdlLog::default();
+        log.incomplete = Some("the source does not log DDL".to_owned());
+        Ok(log)
+    }
+
+    /// Returns the server's identifiers of the tables that were created after `from`, and whose rows are
+    /// all in the change log although it shows no DDL.
+    async fn find_logged_new_tables(&self, from: &StartPosition) -> Result<BTreeSet<u64>> {
+        let _ = from;
+        Ok(BTreeSet::new())
     }
 
     /// Returns whether the transaction's changes are visible in `snapshot`. See
