@@ -11,6 +11,7 @@ use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::scope::identifying_filter;
+use crate::schema::difference::{TableChange, TableDifference};
 use crate::schema::{CanonicalType, Column, ForeignKey, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
@@ -91,9 +92,17 @@ pub fn cascading_clause(key: &ForeignKey) -> Option<String> {
 
 /// Returns whether the cascading foreign keys differ between two definitions of a table.
 pub fn cascades_differ(before: &TableSchema, now: &TableSchema) -> bool {
-    let [before, now] = [before, now].map(|table| table.foreign_keys.iter());
-    let is_acting = |key: &&ForeignKey| cascading_clause(key).is_some();
-    before.filter(is_acting).ne(now.filter(is_acting))
+    TableDifference::for_any_engine(before, now).has(changes_cascade)
+}
+
+/// Returns whether the change adds or drops a cascading foreign key.
+pub fn changes_cascade(change: &TableChange) -> bool {
+    match change {
+        TableChange::AddForeignKey(key) | TableChange::DropForeignKey(key) => {
+            cascading_clause(key).is_some()
+        }
+        _ => false,
+    }
 }
 
 /// Returns the reason why the job cannot emulate this foreign key's cascade on the target, or

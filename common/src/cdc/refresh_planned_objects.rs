@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::FollowMode;
 use crate::plan::Plan;
 use crate::plan::mapping::flavors_differ;
+use crate::schema::difference::{are_same_objects, is_same_object};
 use crate::schema::{ObjectStage, SchemaObject};
 use crate::spec::job::JobSpec;
 use crate::verify::SchemaDifference;
@@ -38,7 +39,9 @@ pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<Schema
     for mut object in now {
         let first = first.get(&(object.kind.as_str(), object.name.as_str()));
         let first = first.map(|first| (*first).clone());
-        let is_unchanged = first.as_ref().is_some_and(|first| is_same(first, &object));
+        let is_unchanged = first
+            .as_ref()
+            .is_some_and(|first| is_same_object(first, &object));
         object.optional |= !is_unchanged || first.as_ref().is_some_and(|first| first.optional);
         // The tables already exist, so a new object is created after the data.
         object.stage = { first.as_ref() }.map_or(ObjectStage::AfterData, |first| first.stage);
@@ -56,10 +59,7 @@ pub fn revised_objects(plan: &Plan, now: Vec<SchemaObject>) -> Option<Vec<Schema
         });
         revised.extend([object].into_iter().chain(change));
     }
-    let mut pairs = revised.iter().zip(&plan.objects);
-    let all_same =
-        revised.len() == plan.objects.len() && pairs.all(|(left, right)| is_same(left, right));
-    (!all_same).then_some(revised)
+    (!are_same_objects(&revised, &plan.objects)).then_some(revised)
 }
 
 /// Returns the pseudo kind of the statements that alter an object of `kind`.
@@ -78,13 +78,6 @@ pub fn altered_kind(object: &SchemaObject) -> &str {
     kind.unwrap_or(&object.kind)
 }
 
-/// Returns whether two objects have the same definition. Sequence values are ignored, because they
-/// are read again when they are set.
-fn is_same(left: &SchemaObject, right: &SchemaObject) -> bool {
-    (&left.kind, &left.name) == (&right.kind, &right.name)
-        && (left.is_value() || left.statements == right.statements)
-}
-
 /// Replaces the plan's objects with a revised list and records the former ones.
 pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
     if plan.strategy.ports_objects {
@@ -97,7 +90,7 @@ pub fn apply_revision(plan: &mut Plan, objects: Vec<SchemaObject>) {
     };
     // An aborted cutover may already have created these objects.
     for object in before.into_iter().filter(|one| !one.undo.is_empty()) {
-        if !former.iter().any(|known| is_same(known, &object)) {
+        if !former.iter().any(|known| is_same_object(known, &object)) {
             former.push(object);
         }
     }

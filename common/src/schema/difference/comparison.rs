@@ -124,6 +124,15 @@ impl TableDifference {
     pub fn by_name(engine: Engine, before: &TableSchema, after: &TableSchema) -> Self {
         Self::between(engine, before, after, &origins_by_name(before, after))
     }
+
+    /// Like [`Self::by_name`], but without the properties that only the tables' native texts show.
+    pub fn for_any_engine(before: &TableSchema, after: &TableSchema) -> Self {
+        let [before, after] = [before, after].map(|table| TableSchema {
+            native_ddl: None,
+            ..table.clone()
+        });
+        Self::by_name(Engine::ALL[0], &before, &after)
+    }
 }
 
 /// Returns the properties of the native texts that both definitions have, unless these are equal.
@@ -416,7 +425,7 @@ impl Comparison<'_> {
     }
 }
 
-fn pairwise<T>(old: &[T], new: &[T], same: impl Fn(&T, &T) -> bool) -> bool {
+pub(super) fn pairwise<T>(old: &[T], new: &[T], same: impl Fn(&T, &T) -> bool) -> bool {
     old.len() == new.len() && old.iter().zip(new).all(|(old, new)| same(old, new))
 }
 

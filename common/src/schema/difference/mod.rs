@@ -1,6 +1,8 @@
 //! The typed difference between two definitions of one table.
 
 mod comparison;
+mod effects;
+mod objects;
 #[cfg(test)]
 mod tests;
 
@@ -9,6 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use self::comparison::{origins_by_name, widens, with_renamed_references};
+pub use self::objects::{are_same_objects, is_same_object};
 
 /// The value that an added column has in the rows that existed before it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -175,6 +178,10 @@ impl TableDifference {
         self.changes.is_empty()
     }
 
+    pub fn has(&self, test: impl Fn(&TableChange) -> bool) -> bool {
+        self.changes.iter().any(test)
+    }
+
     /// Returns the most expensive action that a change needs.
     pub fn action(&self) -> ChangeAction {
         let actions = self.changes.iter().map(TableChange::action);
@@ -183,7 +190,7 @@ impl TableDifference {
 
     /// See [`TableChange::changes_layout`].
     pub fn changes_layout(&self) -> bool {
-        self.changes.iter().any(TableChange::changes_layout)
+        self.has(TableChange::changes_layout)
     }
 }
 

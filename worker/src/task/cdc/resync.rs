@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{TableNo, TaskNo};
-use common::cdc::foreign_key_cascade::cascades_differ;
+use common::cdc::foreign_key_cascade::changes_cascade;
 use common::cdc::{
     Checkpoint, DriftMode, Resynced, StaleCause, StartPosition, TableSuspension, UnreplicatedTables,
 };
@@ -223,18 +223,17 @@ async fn suspend_changed_tables(
         let Some(now) = present.get(&planned.schema, &planned.name) else {
             continue;
         };
-        let changes = difference_from_plan(ctx, plan.table(*no), now)?.changes;
-        let is_altered = changes.iter().any(|change| match change {
-            // CDC stops at these changes even if the job does not manage the target's definitions.
-            TableChange::AddColumn { .. }
-            | TableChange::DropColumn(_)
-            | TableChange::ColumnOrder
-            | TableChange::PrimaryKey
-            | TableChange::Structure => true,
-            TableChange::WidenType(_) | TableChange::Partitioning => alters,
-            other => alters && start_position::outdates_plan(other, planned, now),
-        });
-        if is_altered || (!logs_cascades && cascades_differ(planned, now)) {
+        let needs_plan = |change: &TableChange| {
+            let is_outdated = change.outdates_plan(planned, now)
+                || matches!(
+                    change,
+                    TableChange::WidenType(_) | TableChange::Partitioning
+                );
+            change.stops_replication()
+                || (alters && is_outdated)
+                || (!logs_cascades && changes_cascade(change))
+        };
+        if difference_from_plan(ctx, plan.table(*no), now)?.has(needs_plan) {
             altered.insert(*no);
         }
     }

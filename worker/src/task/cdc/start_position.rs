@@ -15,7 +15,6 @@ use common::cdc::{StartPosition, UnreplicatedTables};
 use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
-use common::schema::difference::TableChange;
 use common::schema::table_index::TableIndex;
 use common::spec::job::BackupChainRole;
 use connector_base::{CaptureSetupRequest, Connector, Error, Result, Role};
@@ -196,37 +195,10 @@ pub fn outdated_among(ctx: &TaskContext, seen: Vec<TableSchema>) -> Result<BTree
         let Some(now) = present.remove(&planned.source.full_name()) else {
             continue;
         };
-        let changes = difference_from_plan(ctx, planned, &now)?.changes;
-        if changes
-            .iter()
-            .any(|change| outdates_plan(change, &planned.source, &now))
-        {
+        let difference = difference_from_plan(ctx, planned, &now)?;
+        if difference.has(|change| change.outdates_plan(&planned.source, &now)) {
             outdated.insert(no);
         }
     }
     Ok(outdated)
-}
-
-/// Returns whether a table needs a new plan before its rows are read. CDC finds the other changes in
-/// the catalog.
-pub(super) fn outdates_plan(
-    change: &TableChange,
-    planned: &TableSchema,
-    now: &TableSchema,
-) -> bool {
-    match change {
-        // An enum type may gain values without any change to its tables.
-        TableChange::WidenType(name) => {
-            let [old, new] = [planned, now].map(|it| it.column(name).map(|it| &it.native_type));
-            old != new
-        }
-        TableChange::DropForeignKey(key) => now.foreign_keys.iter().all(|it| it.name != key.name),
-        TableChange::DropNotNull(_)
-        | TableChange::AutoIncrement(_)
-        | TableChange::DropCheck(_)
-        | TableChange::DropIndex(_)
-        | TableChange::RenameIndex { .. }
-        | TableChange::Structure => true,
-        other => other.changes_layout() || other.may_reject_rows(),
-    }
 }

@@ -8,8 +8,8 @@ use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::{FollowMode, UnreplicatedTables};
 use common::plan::{Plan, TablePlan, mapping};
-use common::schema::difference::{TableChange, TableDifference};
-use common::schema::{CanonicalType, Column, TableSchema};
+use common::schema::difference::{TableChange, TableDifference, are_same_objects};
+use common::schema::{Column, Engine, TableSchema};
 use common::spec::job::DriftMode;
 use connector_base::{Error, Inspection, Result, Role};
 
@@ -44,9 +44,10 @@ pub async fn explain_table_error(
         // A server gets the unique keys of a new table only after the copy.
         && ctx.plan().is_ok_and(|it| it.target.engine.facts().is_file && !TableDifference::by_name(it.target.engine, &plan.source, &plan.target).changes_layout())
         && plan.shaped.is_none();
-    let what = match tables.find(|table| table.full_name() == name) {
-        Some(now) if now.primary_key != plan.source.primary_key => "had its primary key changed",
-        Some(now) if is_redefined(ctx, plan, now) => "was altered",
+    let now = tables.find(|table| table.full_name() == name);
+    let what = match now.map(|now| difference_from_plan(ctx, plan, now).unwrap_or_default()) {
+        Some(it) if it.changes.contains(&TableChange::PrimaryKey) => "had its primary key changed",
+        Some(it) if it.has(TableChange::admits_other_rows) => "was altered",
         Some(_) if is_duplicate && syncs_after_duplicate(ctx, plan) => {
             let mut failure = Failure::new(Code::ReplayMismatch, error.failure.what);
             failure.table = Some(name);
@@ -131,7 +132,11 @@ fn other_altered_tables(
     let present = by_name(tables);
     let changed = plan.tables.iter().filter(|table| {
         let now = present.get(&table.source.full_name());
-        stops && now.is_none_or(|now| is_redefined(ctx, table, now))
+        stops
+            && now.is_none_or(|now| {
+                difference_from_plan(ctx, table, now)
+                    .is_ok_and(|it| it.has(TableChange::admits_other_rows))
+            })
     });
     let names = changed.map(|table| table.source.full_name());
     names
@@ -177,20 +182,8 @@ pub fn difference_from_plan(
     Ok(TableDifference::by_name(from, &planned.source, &now))
 }
 
-/// Returns whether the table's current rows may not be readable, or not fit the target, as planned.
-pub fn is_redefined(ctx: &TaskContext, planned: &TablePlan, now: &TableSchema) -> bool {
-    let affects_rows = |change: &TableChange| {
-        change.changes_layout()
-            || matches!(
-                change,
-                TableChange::DropNotNull(_) | TableChange::DropCheck(_)
-            )
-    };
-    difference_from_plan(ctx, planned, now).is_ok_and(|it| it.changes.iter().any(affects_rows))
-}
-
-/// Returns true if the job's tables and objects on the source are identical to the planned ones,
-/// apart from sizes and sequence values. That saves the memory of a second plan. False is
+/// Returns true if the job's tables and objects on the source have no differences from the
+/// planned ones. That saves the memory of a second plan. False is
 /// inconclusive, because planning may have omitted or rewritten a definition.
 pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
     let plan = ctx.plan()?;
@@ -205,41 +198,21 @@ pub fn is_as_planned(ctx: &TaskContext, seen: &Inspection) -> Result<bool> {
             .into_iter()
             .zip(&plan.tables)
             .all(|(now, TablePlan { source, .. })| {
-                *source
-                    == TableSchema {
-                        auto_increment: source.auto_increment,
-                        rows_estimate: source.rows_estimate,
-                        bytes_estimate: source.bytes_estimate,
-                        ..now.clone()
-                    }
+                TableDifference::by_name(plan.source.engine, source, now).is_empty()
             });
     let migrates_objects = plan.source.engine == plan.target.engine
         && !mapping::flavors_differ(&plan.source, &plan.target);
-    let same_objects = seen.objects.len() == plan.objects.len()
-        && seen
-            .objects
-            .iter()
-            .zip(&plan.objects)
-            .all(|(now, planned)| {
-                (&now.kind, &now.name) == (&planned.kind, &planned.name)
-                    && (now.is_value() || now.statements == planned.statements)
-            });
+    let same_objects = are_same_objects(&plan.objects, &seen.objects);
     Ok(same_tables && plan.former.is_none() && (same_objects || !migrates_objects))
 }
 
 /// Fails if a planned table was dropped, or has gained or lost a column.
 pub fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
     let (plan, present) = (ctx.plan()?, by_name(tables));
-    let changes_columns = |change: &TableChange| {
-        matches!(
-            change,
-            TableChange::AddColumn { .. } | TableChange::DropColumn(_)
-        )
-    };
     for planned in plan.tables.iter().map(|table| &table.source) {
         let is_altered = present.get(&planned.full_name()).is_none_or(|now| {
             let difference = TableDifference::by_name(plan.source.engine, planned, now);
-            difference.changes.iter().any(changes_columns)
+            difference.has(TableChange::adds_or_drops_column)
         });
         if is_altered {
             let what = format!(
@@ -255,7 +228,8 @@ pub fn ensure_same_columns(ctx: &TaskContext, tables: &[TableSchema]) -> Result<
 
 /// Fails if the type or character set of a source column differs incompatibly from the plan.
 pub fn ensure_same_types(ctx: &TaskContext, tables: &[TableSchema]) -> Result<()> {
-    let Some((_, what)) = find_type_change(&ctx.plan()?.tables, tables) else {
+    let plan = ctx.plan()?;
+    let Some((_, what)) = find_type_change(plan.source.engine, &plan.tables, tables) else {
         return Ok(());
     };
     let mut error = Error::permanent(Code::SourceChanged, what);
@@ -276,7 +250,9 @@ pub fn ensure_replicated_types(
     }
     let planned = (0u32..).map(TableNo).zip(&ctx.plan()?.tables);
     let followed = planned.filter(|(no, _)| !unreplicated.aside.contains_key(no));
-    let Some((name, what)) = find_type_change(followed.map(|(_, plan)| plan), tables) else {
+    let engine = ctx.plan()?.source.engine;
+    let Some((name, what)) = find_type_change(engine, followed.map(|(_, plan)| plan), tables)
+    else {
         return Ok(());
     };
     let mut error = Error::permanent(Code::SchemaDrift, what);
@@ -290,6 +266,7 @@ pub fn ensure_replicated_types(
 /// Verification cannot detect such a change, because it also reads the column as the planned type.
 /// For example, the bytes of a float are read as an integer, and both sides look equal.
 fn find_type_change<'a>(
+    engine: Engine,
     plans: impl IntoIterator<Item = &'a TablePlan>,
     tables: &[TableSchema],
 ) -> Option<(String, String)> {
@@ -297,26 +274,14 @@ fn find_type_change<'a>(
     plans.into_iter().find_map(|plan| {
         let name = plan.source.full_name();
         let now = present.get(&name)?;
-        let is_other = |before: &&Column| {
-            let now = now.column(&before.name);
-            now.is_some_and(|now| !is_read_compatible(before, now, plan.binary))
-        };
-        let column = &plan.source.copied_columns().find(is_other)?.name;
+        let changes = TableDifference::by_name(engine, &plan.source, now).changes;
+        let column = changes
+            .iter()
+            .find_map(|it| it.misread_column(&plan.source, now, plan.binary))?;
         let what = format!(
             "the type or character set of column {name}.{column} changed after the job was \
              planned: its copied values may be wrong"
         );
         Some((name, what))
     })
-}
-
-/// Returns whether a column can still be read as its planned type. A change of text length, or of
-/// integer size in text format, is safe, because the target rejects values that do not fit.
-fn is_read_compatible(before: &Column, now: &Column, binary: bool) -> bool {
-    let is_compatible = match (&before.canonical, &now.canonical) {
-        (CanonicalType::Text { .. }, CanonicalType::Text { .. }) => true,
-        (CanonicalType::Int { .. }, CanonicalType::Int { .. }) if !binary => true,
-        _ => before.native_type == now.native_type,
-    };
-    is_compatible && before.charset == now.charset
 }

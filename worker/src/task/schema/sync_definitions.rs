@@ -15,7 +15,6 @@ use common::protocol::table_sync::{SyncContext, SyncMode};
 use common::protocol::task::TaskKind;
 use common::schema::access_control::{AccessKind, AccessRule};
 use common::schema::access_limits::AccessLimits;
-use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{
     CanonicalType, CellForm, ExistingObjects, Index, ObjectStage, PartitionRole, SchemaObject,
     TableSchema,
@@ -121,13 +120,8 @@ pub async fn explain_part_error(ctx: &TaskContext, no: TableNo, error: Error) ->
         return error;
     };
     seen.retain(|it| it.full_name() == name);
-    let engine = spec.source.engine();
-    let is_redefined = seen.first().zip(engine).is_none_or(|(now, engine)| {
-        let changes = TableDifference::by_name(engine, &table.source, now).changes;
-        // Between engines, the plan has ordinary columns for generated ones.
-        changes
-            .iter()
-            .any(|it| it.changes_layout() && !matches!(it, TableChange::Generation(_)))
+    let is_redefined = seen.first().is_none_or(|now| {
+        difference_from_plan(ctx, table, now).is_ok_and(|it| it.changes_layout())
     }) || start_position::outdated_among(ctx, seen)
         .is_ok_and(|it| it.contains(&no));
     if !is_redefined {
@@ -244,10 +238,12 @@ async fn sync_enum_values(ctx: &TaskContext, tables: &[TableNo]) -> Result<BTree
         let now = present.get(&table.source.full_name());
         table.form != CellForm::Native
             && now.is_some_and(|now| {
-let is_enum = |name: &String| now.column(name).is_some_and(|it| matches!(it.canonical, CanonicalType::Enum { .. }));
-let changes = difference_from_plan(ctx, table, now).unwrap_or_default().changes;
-changes.iter().any(|it| matches!(it, TableChange::WidenType(name) | TableChange::ChangeType(name) if is_enum(name)))
-})
+                let difference = difference_from_plan(ctx, table, now).unwrap_or_default();
+                difference.has(|change| {
+                    let column = change.retyped_column().and_then(|name| now.column(name));
+                    column.is_some_and(|it| matches!(it.canonical, CanonicalType::Enum { .. }))
+                })
+            })
     };
     let outdated = tables.iter().copied().filter(is_outdated).collect();
     // The final schema verification reports planning errors.

@@ -15,6 +15,7 @@ use common::plan::TablePlan;
 use common::plan::scope::RowPredicate;
 use common::protocol::lease::Epoch;
 use common::row::batch::RowBatch;
+use common::schema::difference::{TableChange, TableDifference};
 use common::schema::{Column, Index, TableSchema};
 use common::spec::job::JobSpec;
 
@@ -515,7 +516,15 @@ pub trait TargetApplier: Send {
 
 /// Returns the indexes of `before` that were dropped or redefined in `table`.
 pub fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
-    let is_lost = |index: &&Index| !table.target.indexes.contains(index);
+    let difference = TableDifference::for_any_engine(&before.target, &table.target);
+    let is_lost = |index: &&Index| {
+        difference.has(|change| match change {
+            TableChange::DropIndex(name) | TableChange::RenameIndex { from: name, .. } => {
+                *name == index.name
+            }
+            _ => false,
+        })
+    };
     before.target.indexes.iter().filter(is_lost).collect()
 }
 
@@ -524,12 +533,13 @@ pub fn changed_defaults<'a>(
     before: &'a TablePlan,
     table: &'a TablePlan,
 ) -> Vec<(&'a Column, &'a Column)> {
-    let other = |now: &'a Column| {
-        let was = before.target.column(&now.name)?;
-        (was.default != now.default || was.updates_itself != now.updates_itself)
-            .then_some((was, now))
+    let (old, new) = (&before.target, &table.target);
+    let columns = |change: TableChange| match change {
+        TableChange::Default(name) => old.column(&name).zip(new.column(&name)),
+        _ => None,
     };
-    table.target.columns.iter().filter_map(other).collect()
+    let changes = TableDifference::for_any_engine(old, new).changes;
+    changes.into_iter().filter_map(columns).collect()
 }
 
 /// A reloaded staging table and the live table that it replaces.

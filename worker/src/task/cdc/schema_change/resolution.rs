@@ -8,7 +8,7 @@ use common::cdc::{LogOrder, StaleCause, TableSuspension, UnreplicatedTables};
 use common::cutover::schema_changes::joins_other_tenants;
 use common::plan::definition_policy::DefinitionPolicy;
 use common::plan::{Plan, TablePlan};
-use common::schema::difference::{Backfill, ChangeAction, TableChange};
+use common::schema::difference::{Backfill, ChangeAction, TableChange, TableDifference};
 use common::schema::history::{TableHistory, TableTrace};
 use common::schema::{CellForm, PartitionRole, SchemaObject};
 use connector_base::api::change_stream_and_applier::DdlEvidence;
@@ -333,11 +333,14 @@ impl Resolver<'_> {
                 || *it == TableChange::Partitioning
                 || (it.redefines_existing() && table.changes_rows())
         });
+        // Only a reload replaces a redefined type on the target.
+        let after = &table.change.after.source;
+        let types = || TableDifference::of_types(after, self.types, &self.planner.objects);
         table.loses_key()
             || (self.applies_drift && needs_history && !self.plan.strategy.syncs_tables)
             // The reload of the supposedly new table may have begun.
             || (self.applies_drift && self.is_known_as_new(table))
-            || (table.unknown_values().is_some() && table.has_redefined_type(self.types, &self.planner.objects))
+            || (table.unknown_values().is_some() && !types().is_empty())
     }
 
     /// Leaves all other differences to the final schema verification.

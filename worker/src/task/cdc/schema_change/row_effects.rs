@@ -2,11 +2,11 @@
 
 use common::base::id::TableNo;
 use common::cdc::StaleCause;
-use common::cdc::foreign_key_cascade::cascading_clause;
+use common::cdc::foreign_key_cascade::{cascading_clause, changes_cascade};
 use common::plan::{Plan, TablePlan};
 use common::schema::difference::{ChangeAction, TableChange};
 use common::schema::history::TableTrace;
-use common::schema::{CanonicalType, CellForm, Column, ForeignKey, SchemaObject};
+use common::schema::{CanonicalType, CellForm, Column, ForeignKey};
 use common::spec::job::JobSpec;
 use common::spec::transform_rules::ColumnRule;
 
@@ -29,12 +29,7 @@ impl ChangedTable<'_> {
     pub fn changes_rows(&self) -> bool {
         self.has(|change| match change {
             TableChange::RenameTable | TableChange::Structure => true,
-            // An enum type may gain values without any change to its tables.
-            TableChange::WidenType(name) => {
-                let tables = [&self.before.source, &self.change.after.source];
-                let [old, new] = tables.map(|it| it.column(name).map(|it| &it.native_type));
-                old != new
-            }
+            _ if change.only_extends_type(&self.before.source, &self.change.after.source) => false,
             other => other.changes_layout(),
         })
     }
@@ -188,33 +183,7 @@ impl ChangedTable<'_> {
         if keys.any(is_external) && !plan.untraced_tables().contains(&self.no) {
             return Some(StaleCause::UntracedCascade);
         }
-        let is_changed = self.has(|change| match change {
-            TableChange::AddForeignKey(key) | TableChange::DropForeignKey(key) => {
-                cascading_clause(key).is_some()
-            }
-            _ => false,
-        });
-        is_changed.then_some(StaleCause::ChangedCascade)
-    }
-
-    /// Returns whether the source has redefined a type whose definition the columns do not show.
-    /// Only a reload replaces such a type on the target.
-    pub fn has_redefined_type(&self, planned: &[SchemaObject], current: &[SchemaObject]) -> bool {
-        let uses = |column: &Column, name: &str| {
-            let declared = column.native_type.trim_end_matches("[]").replace('"', "");
-            !matches!(column.canonical, CanonicalType::Enum { .. })
-                && declared.rsplit('.').next() == name.rsplit('.').next()
-        };
-        let columns = &self.change.after.source.columns;
-        let mut types = planned
-            .iter()
-            .filter(|it| it.kind == "type" || it.kind == "domain");
-        types.any(|old| {
-            columns.iter().any(|column| uses(column, &old.name))
-                && current.iter().any(|new| {
-                    (&new.kind, &new.name) == (&old.kind, &old.name)
-                        && new.statements != old.statements
-                })
-        })
+        self.has(changes_cascade)
+            .then_some(StaleCause::ChangedCascade)
     }
 }

@@ -156,12 +156,12 @@ impl Fit<'_> {
     /// Returns whether the columns that the change redefines have their planned definitions.
     fn is_as_before(&self, actual: &TableSchema) -> bool {
         let own = TableDifference::by_name(self.engine, self.before, actual).changes;
-        let is_own = |name: &str| own.iter().any(|it| redefined_column(it) == Some(name));
+        let is_own = |name: &str| own.iter().any(|it| it.column() == Some(name));
         self.change
             .target
             .changes
             .iter()
-            .all(|change| match redefined_column(change) {
+            .all(|change| match change.column() {
                 Some(name) => {
                     !is_own(name) && self.old_column(name).is_none_or(|old| !is_own(&old.name))
                 }
@@ -180,22 +180,6 @@ impl Fit<'_> {
                 _ => None,
             });
         self.before.column(renamed.unwrap_or(name))
-    }
-}
-
-fn redefined_column(change: &TableChange) -> Option<&str> {
-    match change {
-        TableChange::AddColumn { name, .. }
-        | TableChange::RenameColumn { to: name, .. }
-        | TableChange::DropColumn(name)
-        | TableChange::WidenType(name)
-        | TableChange::ChangeType(name)
-        | TableChange::SetNotNull(name)
-        | TableChange::DropNotNull(name)
-        | TableChange::Default(name)
-        | TableChange::AutoIncrement(name)
-        | TableChange::Generation(name) => Some(name),
-        _ => None,
     }
 }
 
