@@ -240,9 +240,10 @@ impl State {
         let has_stopped = self
             .stream_of(id)
             .is_some_and(|(_, stream)| stream.failure.is_some());
-        let has_altered = self
-            .stream_of(id)
-            .is_some_and(|(_, stream)| stream.alterations.counts.altered > 0);
+        let has_altered = self.stream_of(id).is_some_and(|(_, stream)| {
+            let counts = &stream.alterations.counts;
+            counts.altered + counts.added > 0
+        });
         let job = self.job_mut(id)?;
         if job.is_cutting_over() {
             return Err(wrong_state("a cutover of the job is in progress"));
@@ -266,7 +267,7 @@ impl State {
             }
         }
         if lift && has_altered {
-            // Lifting the write block advances the counters, whose tables may have other names.
+            // Lifting the write block advances the counters, whose tables may be new or renamed.
             self.adopt_mirrored_tables(id);
         }
         self.existing_job(id).add_cutover_cleanup(lift);

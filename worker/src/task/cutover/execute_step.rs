@@ -113,6 +113,9 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
         CutoverOperation::Lift { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
             let guard = end.connector.guardable()?;
+            if let Err(error) = Box::pin(catch_up_sequences(ctx, &step, &end)).await {
+                tracing::warn!(lease = %ctx.lease, %error, "cannot copy the active side's sequence values; sequences only advance past the existing rows");
+            }
             guard.raise(&end.work, &[]).await?;
             guard.disarm(&end.work).await?;
             end.call_write_block_hook(ctx, &step, HookKind::Open)
@@ -171,7 +174,7 @@ async fn sync_sequences(
     new: &CutoverEndpoint,
 ) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
-    let numbers = map_sequence_values(&plan_without_dropped(ctx, step)?, step.to, numbers);
+    let numbers = map_sequence_values(&plan_without_dropped(ctx, step)?, new.side, numbers);
     let (plan, guard) = (ctx.plan()?, new.connector.guardable()?);
     let raising = if plan.source.engine != plan.target.engine {
         guard.raise(&new.work, &numbers)
@@ -181,6 +184,24 @@ async fn sync_sequences(
         guard.continue_counters(&new.work, &numbers)
     };
     ctx.meter.timed(WaitOn::Target, raising).await
+}
+
+/// Advances the sequences of the `inactive` side to those of the active one, whose last rows may still
+/// be on their way. Other tenants keep their own key ranges.
+async fn catch_up_sequences(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    inactive: &CutoverEndpoint,
+) -> Result<()> {
+    if inactive.scope.is_shared() {
+        return Ok(());
+    }
+    let active = CutoverEndpoint::open(ctx, step, inactive.side.other())?;
+    let step = CutoverTask {
+        mirrored: false,
+        ..step.clone()
+    };
+    sync_sequences(ctx, &step, &active, inactive).await
 }
 
 /// With writes blocked on both sides, synchronizes sequences and checks for late schema changes.
