@@ -10,7 +10,7 @@ use super::auto_increment::advance_by_insert;
 use super::leased_session::{MysqlDdlSession, with_table_context};
 use super::sql_builder;
 use super::table_lookup::{self, FOREIGN_KEY_NAMES, INDEX_NAMES, look_up};
-use crate::connection::quote::table_name;
+use crate::connection::quote::{quote_ident, table_name};
 use crate::error::{INVALID_FK_REFERENCE, MALFORMED_FOREIGN_KEY};
 
 /// Builds each table's missing indexes in one pass, then sets its `AUTO_INCREMENT` value.
@@ -25,6 +25,10 @@ pub async fn create_indexes(
     for ((table, existing), next) in tables.iter().zip(existing).zip(counters) {
         let missing =
             { table.indexes.iter() }.filter(|index| !contains_name(&existing, &index.name));
+        let leading = missing
+            .clone()
+            .filter_map(|index| Some(&index.columns.first()?.name));
+        let mut kept = keep_index_clauses(table, &existing, &Vec::from_iter(leading));
         let items = missing.map(sql_builder::index_sql).collect();
         let mut counted = TableSchema::clone(table);
         // Inserted rows may already have advanced the counter far enough.
@@ -32,6 +36,7 @@ pub async fn create_indexes(
             counted.auto_increment = None;
         }
         for clause in sql_builder::add_index_clauses(&counted, items) {
+            let clause = std::mem::take(&mut kept) + &clause;
             statements.push(alter_table_sql(database, table, &clause));
         }
     }
@@ -63,19 +68,36 @@ pub async fn create_shared_indexes(
 }
 
 /// Adds the tables' missing foreign keys. `foreign_key_checks` is off, because the rows come from
-/// the source and a parent table may be excluded from the job.
+/// the source and a parent table may be excluded from the job. `is_original` means that an
+/// application may have created the tables.
 pub async fn create_foreign_keys(
     ddl: &mut MysqlDdlSession,
     database: &str,
     tables: &[&TableSchema],
+    is_original: bool,
 ) -> Result<()> {
     let existing = look_up(&mut ddl.session, database, tables, FOREIGN_KEY_NAMES).await?;
     let mut statements = Vec::new();
     for (table, existing) in tables.iter().zip(existing) {
         let clauses = missing_foreign_key_clauses(database, table, &existing);
-        if !clauses.is_empty() {
-            statements.push(alter_table_sql(database, table, &clauses.join(", ")));
+        if clauses.is_empty() {
+            continue;
         }
+        let mut body = String::new();
+        if is_original {
+            let indexes = look_up(&mut ddl.session, database, &[*table], INDEX_NAMES)
+                .await?
+                .concat();
+            let leading = Vec::from_iter(
+                table
+                    .foreign_keys
+                    .iter()
+                    .filter_map(|key| key.columns.first()),
+            );
+            body = keep_index_clauses(table, &indexes, &leading);
+        }
+        body += &clauses.join(", ");
+        statements.push(alter_table_sql(database, table, &body));
     }
     alter_tables(ddl, tables, &statements, Fault::ForeignKeysMidway).await
 }
@@ -145,6 +167,23 @@ fn missing_foreign_key_clauses(
     keys.filter(|(name, _)| !contains_name(existing, name))
         .map(|(name, key)| format!("ADD {}", sql_builder::foreign_key_sql(database, &name, key)))
         .collect()
+}
+
+/// Returns clauses, each with a comma, that keep the planned indexes on the `leading` columns. The
+/// server drops an index that it created for a foreign key when a new index or key covers its columns,
+/// unless the index was renamed.
+fn keep_index_clauses(table: &TableSchema, existing: &[String], leading: &[&String]) -> String {
+    let mut clauses = String::new();
+    for index in &table.indexes {
+        let is_covered = index
+            .columns
+            .first()
+            .is_some_and(|it| leading.contains(&&it.name));
+        if is_covered && !index.unique && contains_name(existing, &index.name) {
+            clauses += &format!("RENAME INDEX {0} TO {0}, ", quote_ident(&index.name));
+        }
+    }
+    clauses
 }
 
 fn contains_name(names: &[String], name: &str) -> bool {

@@ -68,7 +68,8 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         }
         TaskKind::ForeignKeys { .. } => {
             register_session(&mut ddl, host, &work).await?;
-            indexes_and_keys::create_foreign_keys(&mut ddl, database, &tables).await?;
+            let is_original = work.spec.reverse.is_some();
+            indexes_and_keys::create_foreign_keys(&mut ddl, database, &tables, is_original).await?;
         }
         TaskKind::Analyze { .. } => {
             register_session(&mut ddl, host, &work).await?;

@@ -297,5 +297,5 @@ pub async fn create_table(
     }
     schema_tasks::create_table(ddl, database, plan, TargetMode::Append).await?;
     indexes_and_keys::create_indexes(ddl, database, &[table]).await?;
-    indexes_and_keys::create_foreign_keys(ddl, database, &[table]).await
+    indexes_and_keys::create_foreign_keys(ddl, database, &[table], false).await
 }
