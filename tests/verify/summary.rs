@@ -90,7 +90,7 @@ async fn a_reload_keeps_a_foreign_key_of_the_target() {
         );
         let report = reload.ok().await.json();
         let notes = report["report"]["notes"].as_array().expect("notes");
-        let is_reported = |note| mentions(note, "REFERENCES parent");
+        let is_reported = |note| mentions(note, "REFERENCES parent") || mentions(note, "dropped");
         assert!(!notes.iter().any(is_reported), "{kind:?}: {notes:?}");
         let dump = test_support::oracle::schema_dumps::dump(&target).await;
         let dump = format!("{dump:?}").replace('`', "");

@@ -158,7 +158,7 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
     )
     .means(
         "these schema changes were made after the job was planned and are not migrated; \
-             apply them to the target manually",
+             unless the difference is intended, apply them to the target manually",
     )
 }
 

@@ -164,6 +164,12 @@ pub fn altered_table_differences(
     found
 }
 
+/// Returns whether the user may have added the object to the target, rather than dropped it on the
+/// source.
+fn may_be_target_only(diff: &SchemaDifference) -> bool {
+    diff.expected.is_none() && ["index", "foreign_key", "check"].contains(&diff.kind.as_str())
+}
+
 /// Describes a schema difference in one line.
 fn describe_difference(diff: &SchemaDifference) -> String {
     let SchemaDifference {
@@ -176,6 +182,7 @@ fn describe_difference(diff: &SchemaDifference) -> String {
     };
     match (&diff.expected, &diff.found) {
         (Some(_), None) => format!("{what} now exists on the source but is missing on the target"),
+        _ if may_be_target_only(diff) => format!("{what} exists only on the target"),
         (None, _) => format!("{what} was dropped on the source but still exists on the target"),
         (Some(source), Some(target)) => {
             let [source, target] = [source, target].map(|lines| lines.replace('\n', "; "));
@@ -186,6 +193,12 @@ fn describe_difference(diff: &SchemaDifference) -> String {
 
 /// Builds the report note for a schema change that was not migrated.
 pub fn drift_note(diff: &SchemaDifference) -> String {
+    if may_be_target_only(diff) {
+        return format!(
+            "{}: drop it there, unless you added it",
+            describe_difference(diff)
+        );
+    }
     let detail = match &diff.expected {
         Some(definition) if diff.found.is_none() => format!(" ({})", definition.replace('\n', " ")),
         _ => String::new(),
