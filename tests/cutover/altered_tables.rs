@@ -141,3 +141,56 @@ async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tables_with_renames_and_casts_are_altered_in_both_directions() {
+    const RULES: &str = "[[table]]\nname = 'tag'\nrename = 'label'\n\
+        column = [{ name = 'title', rename = 'caption' }]\n[[casts]]\nfrom = 'smallint*'\nto = 'bigint'";
+    for engine in [Engine::PostgresPrepared, Engine::Mariadb] {
+        let dir = TestDir::new();
+        let pair = DatabasePair::new([engine; 2], &dir)
+            .await
+            .expect("available");
+        let (source, target) = (&pair.source, &pair.target);
+        source
+            .exec(&[
+                "CREATE TABLE tag (id int PRIMARY KEY, title varchar(9), unused int)",
+                "CREATE TABLE stock (id int PRIMARY KEY, n smallint)",
+                "INSERT INTO tag VALUES (1, 'a', 1)",
+                "INSERT INTO stock VALUES (1, 1)",
+            ])
+            .await;
+        let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULES, &[]).await;
+        fixture.switch("cutover").await;
+        let on_target = [
+            "ALTER TABLE label ADD shown int DEFAULT 7, DROP unused",
+            "ALTER TABLE label RENAME COLUMN caption TO heading",
+            "CREATE INDEX by_heading ON label (heading)",
+            "ALTER TABLE stock RENAME COLUMN n TO amount",
+            "INSERT INTO label VALUES (2, 'b', 8)",
+            "INSERT INTO stock VALUES (2, 2)",
+        ];
+        deploy_and_switch(&fixture, target, &on_target, "reverse").await;
+        assert!(has_index(source, "by_heading").await);
+        let on_source = [
+            "ALTER TABLE stock ADD shelf int DEFAULT 3",
+            "UPDATE tag SET title = 'c' WHERE id = 1",
+        ];
+        deploy_and_switch(&fixture, source, &on_source, "cutover").await;
+        for (side, table, column, amount) in [
+            (source, "tag", "title", "smallint"),
+            (target, "label", "heading", "bigint"),
+        ] {
+            let rows = format!(
+                "SELECT concat({column}, shown, amount, shelf) FROM {table} JOIN stock USING (id) ORDER BY id"
+            );
+            assert_eq!(query_strings(side, &rows).await, ["c713", "b823"]);
+            let dump = format!("{:?}", schema_dumps::dump(side).await).replace('`', "");
+            assert!(
+                dump.contains(&format!("amount {amount}")) && !dump.contains("unused"),
+                "{dump}"
+            );
+        }
+        fixture.complete().await;
+    }
+}

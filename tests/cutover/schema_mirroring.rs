@@ -246,10 +246,7 @@ async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
             .json();
         for table in plan["tables"].as_array().expect("a list") {
             assert_eq!(table["capabilities"]["spool"], true);
-            assert_eq!(
-                table["capabilities"]["reverse_ddl"],
-                table["name"] != "stock"
-            );
+            assert_eq!(table["capabilities"]["reverse_ddl"], true);
         }
         let fixture = CutoverFixture::start(dir, &source.url, &target.url, RULE, &[]).await;
         fixture.switch("cutover").await;

@@ -1,4 +1,4 @@
-//! Replicates the changes of tables after a cutover between two dialects.
+//! Replicates the changes of tables after a cutover between two dialects, or through a rule.
 
 use std::collections::BTreeSet;
 

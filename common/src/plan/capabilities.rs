@@ -77,8 +77,8 @@ impl TablePlan {
         rule.filter.is_none() && rule.computed.is_empty() && rule.columns.iter().all(keeps_values)
     }
 
-    /// Returns whether reverse replication mirrors the schema, but neither alters nor reloads this
-    /// table. A definition that is rebuilt through a rule would lack parts of the original one.
+    /// Returns whether reverse replication mirrors the schema, but never reloads this table.
+    /// A definition that is rebuilt through a rule would lack parts of the original one.
     pub fn is_exempt_from_mirroring(&self, spec: &JobSpec) -> bool {
         spec.mirrors_schema() && self.resists_mirroring(spec)
     }
@@ -123,6 +123,7 @@ impl Plan {
             reload: self.may_rebuild(spec, no),
             // Reverse replication has a rule for each table in canonical form.
             reverse_ddl: translates
+                || (mirrors && self.alters_through_rule(table))
                 || (mirrors && table.form == CellForm::Native && !table.resists_mirroring(spec)),
         };
         (0u32..)

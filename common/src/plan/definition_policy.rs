@@ -6,6 +6,7 @@ use super::objects::is_other_product;
 use super::{Plan, TablePlan};
 use crate::base::id::TableNo;
 use crate::schema::ExistingObjects;
+use crate::schema::log_gap::LogGap;
 use crate::schema::table_index::TableIndex;
 use crate::spec::job::{FollowMode, JobSpec};
 
@@ -37,8 +38,14 @@ impl Plan {
         // Older plans do not record who created a table.
         let is_own =
             spec.mirrors_schema() || !self.strategy.syncs_tables || self.has_created(spec, no);
-        if spec.shares_tables() || spec.has_fixed_tables() || table.is_exempt_from_mirroring(spec) {
+        if spec.shares_tables() || spec.has_fixed_tables() {
             DefinitionPolicy::Keep
+        } else if table.is_exempt_from_mirroring(spec) {
+            if self.alters_through_rule(table) {
+                DefinitionPolicy::Alter
+            } else {
+                DefinitionPolicy::Keep
+            }
         } else if is_own && !table.has_partitioned_target() {
             DefinitionPolicy::Rebuild
         } else if spec.translates_schema() {
@@ -48,6 +55,13 @@ impl Plan {
         } else {
             DefinitionPolicy::AlterMatching
         }
+    }
+
+    /// Returns whether reverse replication translates the changes of a table that it cannot mirror.
+    pub(super) fn alters_through_rule(&self, table: &TablePlan) -> bool {
+        !self.target.engine.facts().is_file
+            && !self.target.folds_names
+            && table.log_gap(self.source.engine) != Some(LogGap::SystemVersioned)
     }
 
     /// Returns whether a reloaded copy may replace the target of a planned table.

@@ -123,6 +123,12 @@ impl Plan {
             let mut rule = stated[*at].clone();
             rule.columns
                 .retain(|it| table.source.column(&it.column).is_some());
+            // After a cutover, the application may have renamed the target's table and columns.
+            let current = table.rule.as_ref();
+            rule.rename = current.and_then(|it| it.rename.clone());
+            for column in &mut rule.columns {
+                column.rename = current.and_then(|it| it.of(&column.column)?.rename.clone());
+            }
             for planned in table.rule.iter().flat_map(|it| &it.columns) {
                 if rule.of(&planned.column).is_none() {
                     rule.columns.push(planned.clone());

@@ -153,23 +153,23 @@ impl State {
         let (mut tables, mut suspensions, mut next) =
             (BTreeMap::new(), Vec::new(), plan.tables.len() as u32);
         for (mirrored_no, table) in (0u32..).map(TableNo).zip(&mirrored.tables) {
-            // A table with a rule is exempt from mirroring, and may have another name here.
-            if table.rule.is_some() && mirror.spec.mirrors_schema() {
-                continue;
-            }
-            // A new table that has taken a former name follows the renamed one.
-            let former = mirror.alterations.former_names.get(&mirrored_no);
-            let no = numbers
-                .remove(former.unwrap_or(&table.source.full_name()))
-                .unwrap_or(TableNo(next));
-            let known = plan.tables.get(no.0 as usize);
-            next += u32::from(known.is_none());
-            suspensions.push((no, mirror.apart.aside.get(&mirrored_no).cloned()));
             let is_altered = mirror
                 .followed
                 .iter()
                 .any(|it| it.altered.contains_key(&mirrored_no));
-            let mut table = if mirror.spec.mirrors_schema() {
+            let is_mirrored = mirror.spec.mirrors_schema() && table.rule.is_none();
+            // A new table that has taken a former name follows the renamed one.
+            let former = mirror.alterations.former_names.get(&mirrored_no);
+            let no = numbers.remove(former.unwrap_or(&table.source.full_name()));
+            // Mirroring neither adds nor drops a table with a rule.
+            if mirror.spec.mirrors_schema() && !is_mirrored && (no.is_none() || !is_altered) {
+                continue;
+            }
+            let no = no.unwrap_or(TableNo(next));
+            let known = plan.tables.get(no.0 as usize);
+            next += u32::from(known.is_none());
+            suspensions.push((no, mirror.apart.aside.get(&mirrored_no).cloned()));
+            let mut table = if is_mirrored {
                 as_planned_forward(table, job.authority, known)
             } else if is_altered || known.is_none() {
                 translated_schema::as_planned_forward(table, job.authority, known)
@@ -237,11 +237,9 @@ fn as_planned_forward(table: &TablePlan, active: Side, known: Option<&TablePlan>
 impl Job {
     /// Returns the source name that this replication job has for a table of the original job.
     fn name_of(&self, table: &TablePlan) -> String {
-        let reverse = self
-            .spec
-            .reverse
-            .as_ref()
-            .filter(|_| self.spec.translates_schema());
+        let reverse = self.spec.reverse.as_ref().filter(|_| {
+            self.spec.translates_schema() || (self.spec.mirrors_schema() && table.rule.is_some())
+        });
         table_on_side(table, reverse.map_or(Side::Source, |it| it.feeds.other())).full_name()
     }
 
