@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use test_support::oracle::schema_dumps;
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::Database;
 
 use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked, has_index};
@@ -193,4 +193,25 @@ async fn tables_with_renames_and_casts_are_altered_in_both_directions() {
         }
         fixture.complete().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_cannot_reverse_ddl_says_so_beforehand() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Sqlite, Engine::PostgresPrepared], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (pair.source.url.as_str(), pair.target.url.as_str());
+    let checked = Sterna::new(
+        dir.path(),
+        &["check", source, target, "--follow", "--drift=apply"],
+    )
+    .run()
+    .await;
+    let fixture =
+        CutoverFixture::start_with(dir, (source, target), "", &[], &["--drift=apply"]).await;
+    for output in [checked, fixture.run(&["cutover", "--dry-run"]).await] {
+        assert!(output.stdout.contains("way-back-ddl"), "{output}");
+    }
+    fixture.complete_with(&[]).await;
 }

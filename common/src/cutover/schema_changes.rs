@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use super::reverse_replication_plan::{abbreviate_list, check_reversibility};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::{DriftMode, refresh_planned_objects};
@@ -160,6 +161,23 @@ pub fn check_unapplied_changes(changed: &[SchemaDifference]) -> Check {
         "these schema changes were made after the job was planned and are not migrated; \
              unless the difference is intended, apply them to the target manually",
     )
+}
+
+/// Warns about the tables whose rows reverse replication covers, but not their schema changes.
+pub fn check_reverse_ddl(plan: &Plan, spec: &JobSpec) -> Option<Check> {
+    if !spec.cutover.reverse || check_reversibility(spec, plan).is_some() {
+        return None;
+    }
+    let tables = plan.tables.iter().zip(plan.capabilities(spec));
+    let fixed = tables.filter(|(_, it)| !it.reverse_ddl);
+    let names = Vec::from_iter(fixed.map(|(table, _)| table.source.full_name()));
+    let found = format!(
+        "after a cutover, schema changes are not replicated for {}",
+        abbreviate_list(&names)?
+    );
+    let check = Check::warning("way-back-ddl", CheckScope::Both, Code::CheckFound, found)
+        .means("changing their columns interrupts reverse replication and prevents a failback");
+    Some(check.fix("-- postpone such changes until the job is complete"))
 }
 
 /// Rewords the check of a replication job, whose source may be the user's target.

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::Cascades;
+use common::cutover::schema_changes::check_reverse_ddl;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan, build_plan};
 use common::schema::{CanonicalType, Catalog, TableSchema};
-use common::spec::job::{JobSpec, TargetMode};
+use common::spec::job::{DriftMode, JobSpec, TargetMode};
 use common::transform::Expression;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
@@ -16,7 +17,8 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use crate::stored_tables::{TargetTables, unwritten_columns};
 
 pub fn is_required(spec: &JobSpec) -> bool {
-    let is_exposed = spec.follow == FollowMode::Live && (spec.has_filters() || keeps_tables(spec));
+    let is_exposed = spec.follow == FollowMode::Live
+        && (spec.has_filters() || keeps_tables(spec) || spec.drift == DriftMode::Apply);
     spec.purpose.is_migration()
         && spec.staging().is_none()
         && spec.reverse.is_none()
@@ -46,6 +48,9 @@ pub async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
+        if spec.drift == DriftMode::Apply {
+            checks.extend(check_reverse_ddl(&plan, spec));
+        }
         if keeps_tables(spec)
             && let Ok(existing) = TargetTables::read(target, spec).await
         {

@@ -7,7 +7,7 @@ use common::base::id::TableNo;
 use common::cutover::target_only_columns::{self, TargetOnlyColumn};
 use common::cutover::{
     CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
-    reverse_replication_plan,
+    reverse_replication_plan, schema_changes,
 };
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::plan::{self, Plan, naming};
@@ -61,7 +61,12 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
-    if !step.is_first {
+    if step.is_first {
+        found.extend(schema_changes::check_reverse_ddl(
+            ctx.plan()?,
+            &ctx.job.spec,
+        ));
+    } else {
         let moved = Box::pin(check_later_moves(&old)).await;
         found.extend(
             moved.unwrap_or_else(|error| Some(check_not_run("moved-again", old.work.end, error))),
