@@ -2,7 +2,7 @@
 //! after a cutover. The tests print the figures for docs/performance.md.
 
 use std::process::Stdio;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use test_support::oracle::{row_diff, schema_dumps};
 use test_support::processes::sterna_command::TestDir;
@@ -23,16 +23,48 @@ const PACKAGES: [&str; 5] = [
     "pymysql",
 ];
 
-const DUMP_DIFFERENCES: [schema_dumps::AllowedDifference; 2] = [
-    (
-        "VALUE of ",
-        "sequences advance at a switch; the application's inserts check them",
-    ),
-    (
-        "INDEX public unique_in_progress_workflow",
-        "PostgreSQL reformats an IN list of its own dump",
-    ),
-];
+/// The only manual step, between engines: Django drops unique keys as constraints.
+fn unique_constraints_sql() -> &'static str {
+    let guide = include_str!("../../docs/guides/schema-changes.md");
+    let mut blocks = guide.split("```").filter_map(|it| it.strip_prefix("sql"));
+    blocks
+        .find(|it| it.contains("USING INDEX"))
+        .expect("documented")
+}
+
+/// Dumps a schema in a form that does not depend on how its objects were created.
+async fn normalized_dump(database: &Database) -> schema_dumps::SchemaDump {
+    if database.kind == Kind::Postgres {
+        database
+            .exec(&[
+                // The same next value can be stored with or without `is_called`.
+                "SELECT nextval(seqrelid) FROM pg_sequence",
+                // PostgreSQL reformats an IN list when it reads its own dump.
+                "DO $$ BEGIN EXECUTE 'DROP INDEX unique_in_progress_workflow; ' || \
+             pg_get_indexdef('unique_in_progress_workflow'::regclass); END $$",
+            ])
+            .await;
+    }
+    let mut dump = schema_dumps::dump(database).await;
+    // MariaDB lists indexes in the order of their creation, which only rebuilding them would change.
+    for definition in dump.values_mut() {
+        let mut lines = Vec::from_iter(definition.lines().map(|it| it.trim_end_matches(',')));
+        lines.sort_by_key(|it| it.contains(" KEY `").then_some(*it));
+        *definition = lines.join("\n");
+    }
+    dump
+}
+
+async fn assert_same_dumps(source: &Database, target: &Database) {
+    row_diff::assert_same(source, target, &[]).await;
+    if source.kind == target.kind {
+        let mut left = normalized_dump(source).await;
+        let mut right = normalized_dump(target).await;
+        assert!(!left.is_empty());
+        left.retain(|name, it| right.get(name) != Some(&*it) || right.remove(name).is_none());
+        assert!(left == right, "{left:#?}\n{right:#?}");
+    }
+}
 
 /// The program `tests/apps/django/histories.py`.
 struct Application {
@@ -81,7 +113,10 @@ struct Deployment {
     fixture: CutoverFixture,
     /// The number of times that an existing table has been synced or reloaded.
     recopied_tables: u64,
+    added_tables: u64,
     markers: u64,
+    /// The longest time from an in-place change to the end of a successful dry run of the failback.
+    failback_delay_max: Duration,
 }
 
 impl Deployment {
@@ -101,7 +136,9 @@ impl Deployment {
             application,
             fixture,
             recopied_tables: 0,
+            added_tables: 0,
             markers: 0,
+            failback_delay_max: Duration::ZERO,
         }
     }
 
@@ -124,10 +161,17 @@ impl Deployment {
             (dry_run.code == 0).then_some(())
         })
         .await;
+        let delay = started.elapsed();
         let status = fixture.until("a status", |_| true).await;
         let count = |key: &str| status["table_changes"][key].as_u64().unwrap_or(0);
         let total = count("synced") + count("reloaded");
-        total - std::mem::replace(&mut self.recopied_tables, total)
+        let recopied = total - std::mem::replace(&mut self.recopied_tables, total);
+        let added = count("added") - std::mem::replace(&mut self.added_tables, count("added"));
+        println!("{added} added, {recopied} recopied, {verb} after {delay:.1?}");
+        if verb == "reverse" && recopied + added == 0 {
+            self.failback_delay_max = self.failback_delay_max.max(delay);
+        }
+        recopied
     }
 }
 
@@ -145,7 +189,7 @@ async fn deploy_histories(from: Kind, to: Kind, is_burst: bool) {
         .await;
     let (_, total) = application.run(&format!("use {}", source.url)).await;
     let mut job = Deployment::start(application, &source, &target).await;
-    let (mut with_ddl, mut recopies) = (0, 0);
+    let (mut with_ddl, mut recopies, mut manual_steps) = (0, 0, 0);
     for (verb, active, inactive, count) in [
         ("cutover", &source, &target, total / 2),
         ("reverse", &target, &source, total - total / 2),
@@ -157,13 +201,8 @@ async fn deploy_histories(from: Kind, to: Kind, is_burst: bool) {
             let (name, statements) = job.application.run("deploy").await;
             with_ddl += u64::from(statements > 0);
             if !is_burst && statements > 0 {
-                let started = Instant::now();
-                let tables = job.settle(active, inactive, verb).await;
-                recopies += tables.min(1);
-                println!(
-                    "{name}: {tables} recopied, {verb} after {:.1?}",
-                    started.elapsed()
-                );
+                print!("{name}: ");
+                recopies += job.settle(active, inactive, verb).await.min(1);
             }
         }
         if is_burst {
@@ -172,21 +211,25 @@ async fn deploy_histories(from: Kind, to: Kind, is_burst: bool) {
         recopies += job.settle(active, inactive, verb).await;
         assert!(job.application.run("stop").await.1 > 0, "there was no load");
         job.fixture.switch(verb).await;
+        if inactive.kind != from {
+            inactive.exec(&[unique_constraints_sql()]).await;
+            manual_steps += 1;
+        }
         job.application.run(&format!("use {}", inactive.url)).await;
     }
     job.application.run("stop").await;
     recopies += job.settle(&source, &target, "cutover").await;
     let changes = job.fixture.until("a status", |_| true).await["table_changes"].clone();
+    let delay = job.failback_delay_max;
     println!(
-        "{from:?} to {to:?}: {total} migrations, {with_ddl} with DDL, {recopies} recopies, {changes}"
+        "{from:?} to {to:?}: {total} migrations, {with_ddl} with DDL, {recopies} recopies, \
+         {manual_steps} manual steps, failback within {delay:.1?}, {changes}"
     );
     job.fixture.complete().await;
-    row_diff::assert_same(&source, &target, &[]).await;
-    if from == to {
-        schema_dumps::assert_same(&source, &target, &DUMP_DIFFERENCES).await;
-    }
+    assert_same_dumps(&source, &target).await;
     assert!(changes["altered"].as_u64() > Some(0), "{changes}");
     assert!(total >= 60 && recopies * 10 <= total);
+    assert!(is_burst || delay <= secs(10), "{delay:?}");
 }
 
 macro_rules! histories {

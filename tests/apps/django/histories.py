@@ -82,17 +82,6 @@ def insert_row(model):
             raise
 
 
-def add_unique_constraints():
-    """The manual step between engines: a unique key becomes an index, but Django drops it as a constraint."""
-    with connection.cursor() as cursor:
-        cursor.execute(
-            "SELECT tablename, indexname FROM pg_indexes WHERE schemaname = 'public' AND indexdef ~ '^CREATE UNIQUE'"
-            " AND indexname NOT IN (SELECT conname FROM pg_constraint)"
-        )
-        for table, index in cursor.fetchall():
-            cursor.execute(f'ALTER TABLE "{table}" ADD UNIQUE USING INDEX "{index}"')
-
-
 class Application:
     def __init__(self):
         self.stopping, self.writer, self.updated, self.state = threading.Event(), None, 0, None
@@ -108,9 +97,6 @@ class Application:
             # Both histories advance at the same relative pace.
             steps = [(at / len(plan), step[0]) for plan in plans for at, step in enumerate(plan)]
             self.pending = [migration for _, migration in sorted(steps, key=lambda step: step[0])]
-            self.first_vendor = connection.vendor
-        if connection.vendor != self.first_vendor:
-            add_unique_constraints()
         self.insert_rows()
         self.stopping.clear()
         self.writer = threading.Thread(target=self.update_rows, args=[url], daemon=True)
