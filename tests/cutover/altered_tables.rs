@@ -215,3 +215,49 @@ async fn a_job_that_cannot_reverse_ddl_says_so_beforehand() {
     }
     fixture.complete_with(&[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_sequences_are_altered_in_both_directions() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&[
+            "CREATE SEQUENCE ticket MAXVALUE 9 NOCACHE",
+            "CREATE SEQUENCE seat START 500 NOCACHE",
+            "CREATE TABLE tag (id bigint PRIMARY KEY DEFAULT nextval(ticket), n bigint)",
+        ])
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift", "apply"]).await;
+    source
+        .exec(&[
+            "CREATE SEQUENCE late NOCACHE",
+            "ALTER TABLE tag ALTER n SET DEFAULT nextval(late)",
+        ])
+        .await;
+    pair.run_writes(source, INITIAL_LAST_ID).await;
+    pair.until_equal().await;
+    let forward = [
+        "ALTER SEQUENCE ticket MAXVALUE 999 INCREMENT 10",
+        "ALTER SEQUENCE seat START 50 MAXVALUE 99 RESTART 7",
+        "ALTER SEQUENCE late INCREMENT 2",
+        "INSERT INTO tag VALUES (), ()",
+    ];
+    deploy_and_switch(&fixture, source, &forward, "cutover").await;
+    let next = "SELECT concat_ws(' ', nextval(ticket), nextval(seat), nextval(late))";
+    assert_eq!(query_strings(target, next).await, ["21 7 5"]);
+    assert_eq!(query_strings(target, next).await, ["31 8 7"]);
+    let reverse = [
+        "ALTER SEQUENCE ticket NOMAXVALUE RESTART 3000000000",
+        "ALTER SEQUENCE seat INCREMENT -1",
+    ];
+    deploy_and_switch(&fixture, target, &reverse, "reverse").await;
+    assert_eq!(query_strings(source, next).await, ["3000000000 9 9"]);
+    assert_eq!(query_strings(source, next).await, ["3000000010 8 11"]);
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

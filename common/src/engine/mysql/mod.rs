@@ -1,5 +1,6 @@
 //! The dialect of MySQL and MariaDB. The two flavors differ in some types and collations.
 
+mod alter_sequence;
 mod flavor;
 mod innodb_key_restrictions;
 mod normalize_definitions;
@@ -313,6 +314,10 @@ impl Dialect for MysqlDialect {
 
     fn settled(&self, text: String) -> String {
         normalize_definitions::normalize_ddl(&text)
+    }
+
+    fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+        alter_sequence::alter_statements(before, now)
     }
 
     fn without_definer(&self, definition: String) -> String {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
-use common::cdc::refresh_planned_objects::altered_kind;
+use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::TargetMode;
 use common::sql::lexer::Syntax;
@@ -72,6 +72,7 @@ pub async fn create_objects(
                     let state = object.statements.get(definition_statement_count(object)..);
                     run_definition(ddl, database, state.unwrap_or_default()).await
                 }
+                TargetObjectState::Outdated(sql) => run_definition(ddl, database, &sql).await,
                 TargetObjectState::Replaceable => replace_object(ddl, database, object).await,
             };
             restore_session_settings(&mut ddl.session).await?;
@@ -146,6 +147,8 @@ enum TargetObjectState {
     /// The definition exists; only state such as a sequence value remains to be set.
     Defined,
     Done,
+    /// These statements give the object its planned definition.
+    Outdated(Vec<String>),
     /// An object with this name exists and is to be replaced.
     Replaceable,
 }
@@ -158,18 +161,33 @@ fn object_state(
 ) -> Result<TargetObjectState> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
     // A sequence value always exists and is always set again.
-    match find_existing(object, existing).filter(|_| !object.is_value()) {
-        None => Ok(TargetObjectState::Absent),
+    let Some(found) = find_existing(object, existing).filter(|_| !object.is_value()) else {
+        // Other tenants keep their series of keys.
+        let is_kept = existing.iter().any(|it| {
+            is_alteration(object)
+                && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
+                && work.spec.leaves_alone(it)
+        });
+        return Ok(if is_kept {
+            TargetObjectState::Done
+        } else {
+            TargetObjectState::Absent
+        });
+    };
+    Ok(match Engine::Mysql.dialect().change(found, object) {
         // A reload keeps the object from the initial copy, even if the source has changed it.
-        Some(_) if work.spec.reload.is_some() => Ok(TargetObjectState::Done),
-        Some(_) if work.spec.leaves_alone(object) => Ok(TargetObjectState::Done),
-        Some(_) if recreate => Ok(TargetObjectState::Replaceable),
-        Some(found) if is_same_definition(found, object) => Ok(TargetObjectState::Defined),
+        _ if work.spec.reload.is_some() || work.spec.leaves_alone(object) => {
+            TargetObjectState::Done
+        }
+        _ if recreate => TargetObjectState::Replaceable,
+        _ if is_same_definition(found, object) => TargetObjectState::Defined,
+        // CDC has created the sequence for a new column or table, and the source altered it later.
+        Some(statements) if object.optional => TargetObjectState::Outdated(statements),
         // An earlier attempt created the object, and this server formats its definition
         // differently.
-        Some(_) if is_retry => Ok(TargetObjectState::Done),
-        Some(_) => Err(object_conflicts::object_conflict_error(&[object])),
-    }
+        _ if is_retry => TargetObjectState::Done,
+        _ => return Err(object_conflicts::object_conflict_error(&[object])),
+    })
 }
 
 async fn existing_objects(
