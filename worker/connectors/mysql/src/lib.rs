@@ -15,7 +15,10 @@ pub mod load;
 mod preflight;
 mod read;
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
+use common::archive::ddl_log::DdlLog;
 use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
@@ -28,7 +31,7 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
-use common::schema::history::{SchemaHistory, SchemaTrace};
+use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -55,7 +58,7 @@ use self::apply::change_applier;
 use self::catalog::roles_and_grants::AccountScope;
 use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
-use self::cdc::schema_trace::SchemaTracer;
+use self::cdc::schema_trace::{SchemaTracer, ddl_log};
 use self::connection::session::{MysqlHost, SessionUse};
 use self::connection::{capacity, load_probe, lock_holders, lock_probe, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
@@ -535,6 +538,15 @@ impl CdcSource for MysqlConnector {
             .trace(&self.host, request, history, spec)
             .await
             .map(Some)
+    }
+
+    async fn read_ddl_log(
+        &self,
+        from: &StartPosition,
+        end: &Position,
+        _tables: &BTreeMap<String, TableHistory>,
+    ) -> Result<DdlLog> {
+        Box::pin(ddl_log::read_ddl_log(&self.host, from, end)).await
     }
 
     fn is_in(&self, origin: &SourceTransaction, snapshot: &str) -> Result<bool> {

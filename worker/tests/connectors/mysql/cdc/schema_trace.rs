@@ -1,6 +1,7 @@
 //! Tests schema traces and projected streams on real servers. A row that was inserted before a
 //! migration must be delivered exactly as the server logs it when it is deleted afterwards.
 
+use common::archive::ddl_log::DefinitionPart::KeyColumn;
 use common::base::id::TableNo;
 use common::cdc::Position;
 use common::schema::CellForm;
@@ -255,4 +256,50 @@ async fn layouts_of_another_server_are_not_used() {
     assert_eq!(fixture.read_projected(&start, &history).await.0, ["drift"]);
     let trace = fixture.adopt_trace(&start, &mut history).await;
     assert!(trace.changed[&TableNo(0)].unlogged_rows.is_some());
+}
+
+/// Statements, each with the parts that it changes.
+const LOGGED_DDL: &str = "CREATE TABLE b SELECT * FROM a | Table(b) Created
+    ALTER TABLE a ADD v INT UNIQUE, ADD w INT, LOCK = SHARED | Table(a) Column(v), Column(w), AddedKey
+    ALTER TABLE a CHANGE v u INT, ADD CONSTRAINT c CHECK (w > 0) | Table(a) Column(u), Column(v), Key(c)
+    ALTER TABLE a RENAME KEY v TO u, COMMENT 'x' | Table(a) Key(u), Key(v), Other
+    ALTER TABLE b ADD CONSTRAINT f FOREIGN KEY (id) REFERENCES a (id) | Table(b) Key(f), AddedKey
+    ALTER TABLE b DROP FOREIGN KEY f, AUTO_INCREMENT = 5 | Table(b) Key(f)
+    CREATE INDEX IF NOT EXISTS i ON a (w) | Table(a) Key(i)
+    ALTER TABLE a MODIFY w INT FIRST | Table(a) Unknown
+    RENAME TABLE a TO x, b TO a, x TO c | Table(a) Created, Dropped; Table(b) Dropped; Table(c) Created; Table(x) Dropped
+    CREATE VIEW v AS SELECT 1 | Object(view v) Created
+    CREATE TRIGGER t BEFORE INSERT ON c FOR EACH ROW SET @x = 1 | Object(trigger t) Created
+    DROP TABLE c | Table(c) Dropped";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ddl_log_lists_the_changed_parts() {
+    let tables = [("a", "CREATE TABLE a (id INT PRIMARY KEY)")];
+    let (fixture, start) = BinlogFixture::begin(shared_port(), "ddl_log", &tables).await;
+    let cases = LOGGED_DDL.lines().filter_map(|it| it.split_once(" | "));
+    let (statements, expected): (Vec<&str>, Vec<&str>) = cases.unzip();
+    fixture.run(&statements).await;
+    let end = fixture.source.log_end().await.expect("known");
+    let mut log = fixture
+        .source
+        .read_ddl_log(&start, &end, &Default::default())
+        .await
+        .expect("read");
+    assert!(log.commits[1].parts.contains(&KeyColumn("v".to_owned())));
+    for commit in &mut log.commits {
+        commit.parts.retain(|it| !matches!(it, KeyColumn(_)));
+    }
+    let statements = log
+        .commits
+        .chunk_by(|left, right| left.position == right.position);
+    let found = statements.map(|commits| {
+        let texts = commits
+            .iter()
+            .map(|it| format!("{:?} {:?}", it.subject, it.parts));
+        Vec::from_iter(texts)
+            .join("; ")
+            .replace(['"', '{', '}'], "")
+    });
+    assert_eq!(Vec::from_iter(found), expected);
+    assert_eq!(log.incomplete, None);
 }

@@ -16,7 +16,8 @@ const REASON_ALTER_IGNORE: &str =
     "ALTER IGNORE may have deleted rows that violate the new definition";
 const REASON_TABLESPACE: &str = "the tablespace was discarded or imported, which replaces all rows";
 const REASON_UNKNOWN_CLAUSE: &str = "the effect of this alteration on existing rows is unknown";
-const PRIMARY_KEY: AlterClause = AlterClause::UnloggedRows("the primary key changed");
+pub const REASON_PRIMARY_KEY: &str = "the primary key changed";
+const PRIMARY_KEY: AlterClause = AlterClause::UnloggedRows(REASON_PRIMARY_KEY);
 
 #[derive(Debug)]
 pub enum AlterClause {
@@ -83,20 +84,10 @@ impl DdlParser<'_> {
     ) -> Option<Vec<TableOperation>> {
         let words = self.tokens;
         let table = self.table_at(name)?;
-        let mut start = words.table_name(name)?.2;
-        start += match words.keyword(start).as_str() {
-            "WAIT" => 2,
-            "NOWAIT" => 1,
-            _ => 0,
-        };
-        // These clauses come last, without a comma.
-        let partitioning = self.top_level(start..words.len()).find(|at| {
-            words.are_keywords(*at, &["PARTITION", "BY"])
-                || words.are_keywords(*at, &["REMOVE", "PARTITIONING"])
-        });
+        let (items, repartitions) = self.split_clauses(name)?;
         let (mut clauses, mut operations) = (Vec::new(), Vec::new());
         clauses.extend(ignores_errors.then_some(AlterClause::UnloggedRows(REASON_ALTER_IGNORE)));
-        for clause in self.split_list(start..partitioning.unwrap_or(words.len())) {
+        for clause in items {
             let (first, second) = (words.keyword(clause.start), words.keyword(clause.start + 1));
             let other = || self.table_at(words.find(clause.clone(), "TABLE")? + 1);
             match (first.as_str(), second.as_str()) {
@@ -123,11 +114,29 @@ impl DdlParser<'_> {
             );
             clauses.extend(cascades.then_some(AlterClause::AddCascade));
         }
-        clauses.extend(partitioning.map(|_| AlterClause::Repartition(Vec::new())));
+        clauses.extend(repartitions.then(|| AlterClause::Repartition(Vec::new())));
         if !clauses.is_empty() {
             operations.insert(0, TableOperation::Alter(table, clauses));
         }
         Some(operations)
+    }
+
+    /// Returns the clauses after the table name, and whether a new partitioning scheme follows them.
+    pub(super) fn split_clauses(&self, name: usize) -> Option<(Vec<Range<usize>>, bool)> {
+        let words = self.tokens;
+        let mut start = words.table_name(name)?.2;
+        start += match words.keyword(start).as_str() {
+            "WAIT" => 2,
+            "NOWAIT" => 1,
+            _ => 0,
+        };
+        // These clauses come last, without a comma.
+        let partitioning = self.top_level(start..words.len()).find(|at| {
+            words.are_keywords(*at, &["PARTITION", "BY"])
+                || words.are_keywords(*at, &["REMOVE", "PARTITIONING"])
+        });
+        let clauses = self.split_list(start..partitioning.unwrap_or(words.len()));
+        Some((clauses, partitioning.is_some()))
     }
 
     fn parse_clause(&self, clause: Range<usize>) -> Option<Vec<AlterClause>> {

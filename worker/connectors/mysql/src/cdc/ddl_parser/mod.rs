@@ -4,6 +4,7 @@
 //! accepted every statement, so the parser validates nothing.
 
 pub mod alter_table;
+pub mod changed_parts;
 pub mod column_definition;
 
 use std::ops::Range;
@@ -62,26 +63,36 @@ pub fn statement_start(tokens: &StatementTokens) -> usize {
     tokens.find(0..tokens.len(), "FOR").map_or(0, |at| at + 1)
 }
 
-/// Returns `None` unless the statement is a known form of `CREATE`, `ALTER`, `DROP` or `RENAME`.
-pub fn parse_ddl(statement: &BinlogStatement, tokens: &StatementTokens) -> Option<Ddl> {
-    DdlParser { statement, tokens }.parse(statement_start(tokens))
-}
-
-struct DdlParser<'a> {
+pub struct DdlParser<'a> {
     statement: &'a BinlogStatement,
     tokens: &'a StatementTokens,
 }
 
-impl DdlParser<'_> {
-    fn parse(&self, start: usize) -> Option<Ddl> {
-        let words = self.tokens;
-        let verb = words.keyword(start);
-        if !["CREATE", "ALTER", "DROP", "RENAME"].contains(&verb.as_str()) {
+impl<'a> DdlParser<'a> {
+    pub fn new(statement: &'a BinlogStatement, tokens: &'a StatementTokens) -> Self {
+        Self { statement, tokens }
+    }
+
+    /// Returns the token indexes of the verb, the object type and the name.
+    fn parse_header(&self) -> Option<(usize, usize, usize)> {
+        let (words, start) = (self.tokens, statement_start(self.tokens));
+        if !["CREATE", "ALTER", "DROP", "RENAME"].contains(&words.keyword(start).as_str()) {
             return None;
         }
         let kind = self.find_object_type(start + 1)?;
+        let is_body = words.are_keywords(kind, &["PACKAGE", "BODY"]);
+        Some((
+            start,
+            kind,
+            self.skip_if_exists(kind + 1 + usize::from(is_body)),
+        ))
+    }
+
+    /// Returns `None` unless the statement is a known form of `CREATE`, `ALTER`, `DROP` or `RENAME`.
+    pub fn parse(&self) -> Option<Ddl> {
+        let (words, (start, kind, name)) = (self.tokens, self.parse_header()?);
+        let verb = words.keyword(start);
         let has_modifier = |word| words.find(start..kind, word).is_some();
-        let name = self.skip_if_exists(kind + 1);
         let items = || self.split_list(name..words.len()).into_iter();
         let operations = match (verb.as_str(), words.keyword(kind).as_str()) {
             (_, "TABLE" | "TABLES") if has_modifier("TEMPORARY") => Vec::new(),

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use common::base::error_code::Code;
 use common::base::id::Millis;
 use common::base::limits;
-use common::cdc::LogOrder;
+use common::cdc::{LogOrder, Position};
 use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Result, Role};
 use mysql_common::binlog::events::Event;
@@ -20,7 +20,8 @@ use crate::cdc::binlog::query_event::{BinlogStatement, SessionContext};
 use crate::cdc::binlog::range_scan::BinlogRangeScan;
 use crate::cdc::binlog::server_status::require_binlog_status;
 use crate::cdc::binlog::sql_lexer::StatementTokens;
-use crate::cdc::ddl_parser::{Ddl, TableName, TableOperation, parse_ddl, statement_start};
+use crate::cdc::ddl_parser::changed_parts::ChangedPart;
+use crate::cdc::ddl_parser::{Ddl, DdlParser, TableName, TableOperation, statement_start};
 use crate::cdc::decode::transaction_decoder::table_map_names;
 use crate::cdc::prerequisites;
 use crate::cdc::stream::estimate_commit_ms;
@@ -29,6 +30,7 @@ use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 const QUERY: u8 = 2;
+const XID: u8 = 16;
 const TABLE_MAP: u8 = 19;
 
 /// The properties of the source that determine the meaning of its DDL.
@@ -38,6 +40,7 @@ pub struct SourceSettings {
     pub generation: u32,
     pub mariadb: bool,
     pub ignores_case: bool,
+    pub stores_lower_case: bool,
     pub logs_cascades: bool,
     pub system_time_zone: String,
 }
@@ -51,6 +54,7 @@ impl SourceSettings {
             generation: generation(host),
             mariadb: session.info.mariadb,
             ignores_case: text_column(&row, 0) != "0",
+            stores_lower_case: text_column(&row, 0) == "1",
             logs_cascades: prerequisites::logs_cascades(session).await?,
             system_time_zone: text_column(&row, 1),
         })
@@ -88,13 +92,25 @@ pub fn equals_ignoring_case(left: &str, right: &str) -> bool {
 pub struct LoggedDdl {
     /// The position just after the statement.
     pub position: LogOrder,
+    /// The end of the transaction, which for `CREATE TABLE … SELECT` includes the rows.
+    pub commit: Position,
     pub at: Millis,
     pub gtid: Option<Gtid>,
     pub text: String,
     pub session: SessionContext,
     pub operations: Vec<TableOperation>,
+    /// The changes in the source database.
+    pub parts: Vec<ChangedPart>,
     /// The position of the last scanned row change of the statement's first table.
     pub last_row: LogOrder,
+}
+
+impl LoggedDdl {
+    /// After a failover, a reader's position may precede transactions that it has passed.
+    pub fn is_passed(&self, reader: &BinlogPosition) -> bool {
+        let gtids = reader.executed.as_ref().zip(self.gtid.as_ref());
+        gtids.is_some_and(|(executed, gtid)| executed.contains(gtid))
+    }
 }
 
 /// The DDL in one range of the binlog.
@@ -104,6 +120,7 @@ pub struct DdlScan {
     pub statements: Vec<LoggedDdl>,
     start: LogOrder,
     end: BinlogCoordinates,
+    transaction_start: LogOrder,
     last_rows: HashMap<String, LogOrder>,
 }
 
@@ -138,6 +155,13 @@ impl DdlScan {
         self.end.order_in(self.source.generation)
     }
 
+    fn end_position(&self) -> Position {
+        Position {
+            order: self.end(),
+            text: self.end.to_string(),
+        }
+    }
+
     /// Extends the range to `end`. Returns false if it stops earlier, between two transactions,
     /// because it has read `bytes_max`. The scan is unusable after an error.
     pub async fn extend(
@@ -166,6 +190,7 @@ impl DdlScan {
                 if bytes > bytes_max {
                     return Ok(false);
                 }
+                self.transaction_start = self.end();
                 transaction = Some(parse_gtid_event(&event)?).filter(|_| !is_alter_attempt(&event));
             }
             bytes += event.data().len();
@@ -187,6 +212,8 @@ impl DdlScan {
                     self.last_rows.insert(table.to_lowercase(), self.end());
                 }
             }
+            XID => self.record_commit(),
+            QUERY if data.ends_with(b"\0COMMIT") => self.record_commit(),
             QUERY if data.ends_with(b"\0BEGIN") => {}
             QUERY => {
                 self.statements
@@ -202,6 +229,15 @@ impl DdlScan {
         Ok(())
     }
 
+    fn record_commit(&mut self) {
+        let earlier = self
+            .statements
+            .partition_point(|it| it.position <= self.transaction_start);
+        for at in earlier..self.statements.len() {
+            self.statements[at].commit = self.end_position();
+        }
+    }
+
     /// Returns `None` for other statements, which the change stream handles by itself.
     fn parse_query(
         &self,
@@ -212,13 +248,19 @@ impl DdlScan {
         let (statement, mut session) =
             BinlogStatement::read_with_session(data, 0, self.source.mariadb)?;
         let tokens = StatementTokens::tokenize(&statement.text, statement.dialect);
-        let Ddl::Tables(operations) = parse_ddl(&statement, &tokens)? else {
-            return None;
+        let parser = DdlParser::new(&statement, &tokens);
+        let operations = match parser.parse()? {
+            Ddl::Tables(operations) => operations,
+            Ddl::Programs => Vec::new(),
         };
-        let first = operations.iter().find(|it| self.source.affects(it, None))?;
-        let last_row = first
-            .tables()
-            .find_map(|it| self.last_rows.get(&it.name.to_lowercase()));
+        let mut parts = parser.changed_parts(&operations).unwrap_or_default();
+        parts.retain(|(_, object, _)| self.source.is_database(&object.database));
+        if parts.is_empty() && !operations.iter().any(|it| self.source.affects(it, None)) {
+            return None;
+        }
+        let last_row = parts
+            .first()
+            .and_then(|(_, table, _)| self.last_rows.get(&table.name.to_lowercase()));
         session.seconds = seconds;
         if session.time_zone == "SYSTEM" {
             session.time_zone.clone_from(&self.source.system_time_zone);
@@ -232,6 +274,7 @@ impl DdlScan {
         session.has_unusual_mode |= statement.text.split(r"\\").any(has_rare_escape);
         Some(LoggedDdl {
             position: self.end(),
+            commit: self.end_position(),
             at: Millis(
                 transaction
                     .at_ms
@@ -242,6 +285,7 @@ impl DdlScan {
             session,
             last_row: last_row.copied().unwrap_or_default(),
             operations,
+            parts,
         })
     }
 }

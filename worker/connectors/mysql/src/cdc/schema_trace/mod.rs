@@ -6,6 +6,7 @@
 
 mod backfill;
 mod column_replay;
+pub(crate) mod ddl_log;
 pub(crate) mod ddl_scan;
 mod table_replay;
 
@@ -14,7 +15,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::base::id::TableNo;
-use common::cdc::LogOrder;
+use common::cdc::{LogOrder, Position};
 use common::schema::difference::{Backfill, ColumnOrigin};
 use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory, TableTrace};
 use common::schema::{CellForm, TableRef, TableSchema};
@@ -22,7 +23,7 @@ use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::{Inspection, Result, Role, StreamRequest};
 
-use self::ddl_scan::{DdlScan, LoggedDdl, SourceSettings};
+use self::ddl_scan::{DdlScan, SourceSettings};
 use self::table_replay::TableReplay;
 use super::binlog::gtid_lookup::generation;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
@@ -53,7 +54,8 @@ impl SchemaTracer {
         history: &SchemaHistory,
         spec: &JobSpec,
     ) -> Result<(SchemaTrace, Inspection)> {
-        let (source, after) = Box::pin(locate_reader(host, request)).await?;
+        let (source, after) =
+            Box::pin(locate_reader(host, &request.after, &request.identity)).await?;
         let names = TableResolver::new(
             &request.tables,
             &host.database,
@@ -81,18 +83,19 @@ impl SchemaTracer {
     }
 }
 
-/// Returns the settings of the connected server, and the request's position in its binlog.
+/// Returns the settings of the connected server, and a reader's position in its binlog.
 async fn locate_reader(
     host: &MysqlHost,
-    request: &StreamRequest,
+    position: &Position,
+    identity: &str,
 ) -> Result<(SourceSettings, BinlogPosition)> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let mut after = BinlogPosition::parse(&request.after.text)?;
+    let mut after = BinlogPosition::parse(&position.text)?;
     // The change stream compares the GTIDs, for which MariaDB reads the whole binlog file.
     if after.generation == generation(host) && after.skip.is_empty() {
         after.executed = None;
     }
-    let after = find_position(host, &mut session, after, &request.identity).await?;
+    let after = find_position(host, &mut session, after, identity).await?;
     let source = SourceSettings::read(host, &mut session).await?;
     Ok((source, after))
 }
@@ -176,11 +179,6 @@ impl TraceRequest<'_> {
         let key = |name: &str| self.names.normalize_case(name);
         let catalog: HashMap<_, _> = catalog.iter().map(|it| (key(&it.name), it)).collect();
         let listed = |name: &str| catalog.get(&key(name)).copied();
-        // After a failover, the position may precede transactions that the reader has passed.
-        let is_passed = |statement: &LoggedDdl| {
-            let gtids = self.after.executed.as_ref().zip(statement.gtid.as_ref());
-            gtids.is_some_and(|(executed, gtid)| executed.contains(gtid))
-        };
         let (no_history, mut changed) = (TableHistory::default(), Vec::new());
         for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
             let since = self.request.since.get(&no).copied().unwrap_or_default();
@@ -191,7 +189,9 @@ impl TraceRequest<'_> {
             let after = since.max(self.request.after.order);
             let mut replay = TableReplay::new(&scan.source, plan, history, after);
             for statement in &scan.statements {
-                if statement.position > after.max(history.traced_to) && !is_passed(statement) {
+                if statement.position > after.max(history.traced_to)
+                    && !statement.is_passed(&self.after)
+                {
                     replay.apply(statement);
                 }
             }

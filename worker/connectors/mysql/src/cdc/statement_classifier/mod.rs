@@ -19,7 +19,7 @@ use super::binlog::query_event::BinlogStatement;
 use super::binlog::sql_lexer::StatementTokens;
 use super::ddl_parser::alter_table::AlterClause;
 use super::ddl_parser::column_definition::DefaultValue;
-use super::ddl_parser::{Ddl, TableOperation, parse_ddl, statement_start};
+use super::ddl_parser::{Ddl, DdlParser, TableOperation, statement_start};
 
 /// The classification of an SQL statement in the binlog.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ impl StatementClassifier<'_> {
             "ANALYZE" | "CHANGE" | "CHECK" | "CHECKSUM" | "FLUSH" | "GRANT" | "INSTALL"
             | "KILL" | "OPTIMIZE" | "PURGE" | "RELEASE" | "REPAIR" | "RESET" | "REVOKE" | "SET"
             | "UNINSTALL" | "USE" => StatementClass::Nothing,
-            _ => match parse_ddl(self.statement, words) {
+            _ => match DdlParser::new(self.statement, words).parse() {
                 Some(Ddl::Tables(operations)) => self.classify_ddl(&operations),
                 Some(Ddl::Programs) => StatementClass::Programs,
                 None => self.classify_unknown(at),
