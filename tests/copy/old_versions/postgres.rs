@@ -8,6 +8,7 @@ use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::servers::old_version::OldServer;
 use test_support::servers::postgres::bin_dir;
 use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
 
 use super::version_tests;
 use crate::cutover::fixture::CutoverFixture;
@@ -22,6 +23,7 @@ version_tests! {
     default_settings_10 = default_settings("postgres-10");
     cutover_10 = cutover("postgres-10");
     changes_10 = changes("postgres-10");
+    in_place_10 = in_place("postgres-10");
     late_truncate_10 = late_truncate("postgres-10");
     split_comparison_10 = split_comparison("postgres-10");
     detach_after_snapshot_10 = detach_after_snapshot("postgres-10");
@@ -134,6 +136,71 @@ async fn changes(version: &str) -> Option<()> {
     }
     assert_equals_dump(&lab, &source, &target).await;
     row_diff::assert_same(&target, &merged, &[]).await;
+    Some(())
+}
+
+/// Before a cutover the old server is traced, and afterwards it is altered and reloaded.
+async fn in_place(version: &str) -> Option<()> {
+    let (_server, lab, source, target) = start(version).await?;
+    let schema = "CREATE TYPE mood AS ENUM ('sad');
+        CREATE TABLE t (id serial PRIMARY KEY, name varchar(5), mood mood, a int, b int, c int);
+        CREATE TABLE filled (id int PRIMARY KEY);
+        INSERT INTO t (name, mood, c) VALUES ('ann', 'sad', 1); INSERT INTO filled VALUES (1)";
+    source.exec(&[schema]).await;
+    let options = ["--drift", "apply"];
+    lab.follow_until_synced(&source, &target, &options).await;
+    let before_cutover = [
+        "INSERT INTO t (mood, c) VALUES ('sad', 2)",
+        "ALTER TABLE t ADD note text, DROP a, ALTER name TYPE varchar(9), ALTER c SET NOT NULL",
+        "ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'",
+        "ALTER TABLE t RENAME c TO d; ALTER TABLE t RENAME TO u",
+        "INSERT INTO u (mood, d, note) VALUES ('bad', 3, 'new')",
+        // PostgreSQL 10 rewrites the table for a default.
+        "ALTER TABLE filled ADD n int DEFAULT 7",
+    ];
+    source.exec(&before_cutover).await;
+    // A sync or a reload would overwrite this value.
+    target.exec(&["UPDATE t SET b = -1"]).await;
+    lab.follow_until_synced(&source, &target, &options).await;
+    let is_kept = "SELECT b = -1 FROM u WHERE id = 1";
+    assert_eq!(target.query_bool(is_kept).await, Ok(true));
+    target.exec(&["UPDATE u SET b = NULL"]).await;
+    lab.follow(&source, &target, &options)
+        .args(&["--complete"])
+        .ok()
+        .await;
+    assert_equals_dump(&lab, &source, &target).await;
+
+    let target = lab.database(Kind::Postgres, "active").await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
+    job.switch("cutover").await;
+    let oid = query_strings(&source, "SELECT 'u'::regclass::oid::text").await;
+    let after_cutover = [
+        "ALTER TYPE mood ADD VALUE 'glad'",
+        "ALTER TABLE u ADD n int NOT NULL DEFAULT 7, DROP b, ALTER name TYPE text, ADD CHECK (d > 0)",
+        "ALTER TABLE u RENAME d TO e; ALTER TABLE u RENAME TO v",
+        "INSERT INTO v (mood, e) VALUES ('glad', 4)",
+        // Another key needs a reload.
+        "ALTER TABLE filled DROP CONSTRAINT filled_pkey, ADD PRIMARY KEY (id, n)",
+        "INSERT INTO filled VALUES (1, 8)",
+    ];
+    target.exec(&after_cutover).await;
+    for (table, rows) in [("filled", "2"), ("v", "4")] {
+        let count = format!("SELECT count(*)::text FROM {table}");
+        until("the new row on the source", short_wait(), || async {
+            (query_strings(&source, &count).await == [rows]).then_some(())
+        })
+        .await;
+    }
+    job.until_ready("reverse").await;
+    job.switch("reverse").await;
+    job.complete().await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    assert_eq!(
+        query_strings(&source, "SELECT 'v'::regclass::oid::text").await,
+        oid
+    );
     Some(())
 }
 
