@@ -118,6 +118,33 @@ async fn a_burst_between_engines() {
     check_burst([Kind::Mariadb, Kind::Postgres]).await;
 }
 
+/// Of the two values of `size`, either may have had the other's label in between.
+#[tokio::test(flavor = "multi_thread")]
+async fn types_and_enum_values_are_renamed() {
+    let schema = r#"CREATE TYPE mood AS ENUM ('sad', 'a",sad,b')
+        CREATE TYPE size AS ENUM ('s', 'l')
+        CREATE DOMAIN amount AS int
+        CREATE TABLE day (id int, mood mood DEFAULT 'sad', n amount, PRIMARY KEY (id, mood))
+        CREATE TYPE tag AS ENUM ('old one')
+        CREATE TABLE post (id int PRIMARY KEY, tags tag[])
+        CREATE TABLE week (moods mood[]); ALTER TABLE week REPLICA IDENTITY FULL
+        CREATE TABLE shirt (id int PRIMARY KEY, sizes size[])
+        INSERT INTO day VALUES (1), (2); INSERT INTO post VALUES (1, '{old one}')
+        INSERT INTO week VALUES ('{sad}'), ('{sad,sad}'); INSERT INTO shirt VALUES (1, '{s,l}')"#;
+    let deployment = Deployment::start([Kind::Postgres; 2], [schema, ""], &[]).await;
+    let script = r#"DELETE FROM day WHERE id = 1; INSERT INTO day VALUES (3, 'sad', 3)
+        UPDATE week SET moods = '[0:1][1:2]={{sad,NULL},{"a\",sad,b",sad}}' WHERE moods = '{sad}'
+        INSERT INTO post VALUES (2, '{old one}')
+        ALTER TYPE mood RENAME VALUE 'sad' TO 'it''s \ bad'
+        ALTER TYPE tag RENAME VALUE 'old one' TO 'null'
+        ALTER TYPE mood RENAME TO feeling; ALTER DOMAIN amount RENAME TO quantity
+        ALTER TYPE size RENAME VALUE 's' TO 'small'; ALTER TYPE size RENAME VALUE 'l' TO 'large'
+        INSERT INTO day VALUES (4); INSERT INTO post SELECT -id, tags FROM post"#;
+    run(&deployment.source, script).await;
+    deployment.complete(1).await;
+    deployment.assert_same().await;
+}
+
 /// Only the exchanged names do not show that the DDL has run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_the_ddl_and_its_checkpoint_is_recovered() {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::difference::{Backfill, ColumnOrigins};
+use super::difference::{Backfill, ChangeAction, ColumnOrigins, TableChange};
 use super::{Column, SchemaObject, TableRef, TableSchema};
 use crate::base::id::{Millis, TableNo};
 use crate::base::log_position::{LogOrder, Position};
@@ -58,6 +58,23 @@ impl Layout {
     }
 }
 
+/// A renamed value of a column's enum type, or of the element type of its arrays.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RenamedLabel {
+    /// The column's name in the older definition.
+    pub column: String,
+    pub from: String,
+    pub to: String,
+}
+
+impl RenamedLabel {
+    pub fn new(column: &str, from: &str, to: &str) -> RenamedLabel {
+        let [column, from, to] = [column, from, to].map(str::to_owned);
+        RenamedLabel { column, from, to }
+    }
+}
+
 /// What happened to one table between its planned and its current definition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -66,10 +83,14 @@ pub struct TableTrace {
     /// The current definition as inspected, under its current name; `None` if the table was dropped.
     pub definition: Option<TableSchema>,
     pub origins: ColumnOrigins,
-    /// Why the change log, the origins and the dropped partitions may not explain the current rows.
+    /// Why the change log, the origins and the fields below may not explain the current rows.
     pub unlogged_rows: Option<String>,
     /// The table partitions whose rows were dropped with them, where partitions are not tables.
     pub dropped_partitions: Vec<String>,
+    /// The enum values to rename, which changes the existing rows as on the source.
+    pub renamed_labels: Vec<RenamedLabel>,
+    /// The columns, by current name, whose type is the same one with another name or other labels.
+    pub renamed_types: Vec<String>,
     /// The history to store if the definition is adopted.
     pub history: TableHistory,
     /// The position and commit time of each change, if the change log shows them all.
@@ -78,17 +99,17 @@ pub struct TableTrace {
     pub statement: String,
 }
 
-/// The transactions that wrote the current catalog entries of a table or another object. A dropped
-/// entry leaves no evidence, and an entry that was written twice shows only the second write.
-#[derive(Clone, Debug, Default)]
-#[non_exhaustive]
-pub struct DdlCommits {
-    /// The end position and commit time of each transaction, in log order.
-    pub commits: Vec<(Position, Millis)>,
-    /// Whether one of them wrote a name, a column or a type, rather than only storage or indexes.
-    pub alters_columns: bool,
-    /// The server's identifier of a new table whose rows are all in the change log.
-    pub logged_table_id: Option<u64>,
+impl TableTrace {
+    /// Returns what a change needs in a copy with the source's types. The definitions alone do not
+    /// tell a renamed type from another one.
+    pub fn action_for(&self, change: &TableChange) -> ChangeAction {
+        match change {
+            TableChange::ChangeType(name) if self.renamed_types.contains(name) => {
+                ChangeAction::Alter
+            }
+            other => other.action(),
+        }
+    }
 }
 
 /// The schema changes up to the end of the change log. It needs no further access to the source, so

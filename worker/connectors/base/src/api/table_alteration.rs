@@ -4,6 +4,7 @@ use common::base::error_code::Code;
 use common::base::remedy::Remedy;
 use common::plan::TablePlan;
 use common::schema::difference::{Backfill, TableChange, TableDifference};
+use common::schema::history::RenamedLabel;
 use common::schema::{Column, ColumnDefault, Engine, SchemaObject};
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,9 @@ pub struct TableAlteration {
     pub difference: TableDifference,
     /// The table partitions to drop with their rows. The rows of all others must be kept.
     pub dropped_partitions: Vec<String>,
+    /// The enum values to rename before any other change.
+    #[serde(default)]
+    pub renamed_labels: Vec<RenamedLabel>,
     /// Whether a table sync follows. Only then may a conversion change values, or a column with an
     /// unknown backfill stay empty. Otherwise such a column gets its default, which must be constant.
     pub is_synced: bool,
@@ -32,6 +36,7 @@ impl TableAlteration {
             after,
             difference,
             dropped_partitions: Vec::new(),
+            renamed_labels: Vec::new(),
             is_synced: false,
         }
     }

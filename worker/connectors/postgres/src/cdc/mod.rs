@@ -416,9 +416,13 @@ impl PgChangeStream {
             return Ok(());
         }
         self.begin_change(oid)?;
-        let Some(RelationMapping::Table(table)) = self.relations.get(&oid) else {
+        let Some(RelationMapping::Table(table)) = self.relations.get_mut(&oid) else {
             return Ok(());
         };
+        table.xid = self
+            .transaction
+            .as_ref()
+            .map_or(0, |it| it.origin.xid as u32);
         match pgoutput::parse(data)? {
             PgOutputMessage::Insert { new, .. } => self.batcher.insert(table, new)?,
             PgOutputMessage::Update { old, tuples, .. } => {

@@ -231,6 +231,11 @@ impl XidSnapshot {
         let full = self.xmax.saturating_add_signed(i64::from(distance));
         full < self.xmax && (full < self.xmin || !self.in_progress.contains(&full))
     }
+
+    /// Returns whether the snapshot shows a transaction as ended or in progress.
+    pub fn had_started(&self, xid: u32) -> bool {
+        (xid.wrapping_sub(self.xmax as u32) as i32) < 0
+    }
 }
 
 /// Returns whether `snapshot` includes more transactions than `other`, which may be empty.

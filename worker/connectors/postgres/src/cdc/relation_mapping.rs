@@ -141,6 +141,9 @@ impl PgChangeStream {
         let statement = match decoder {
             Ok(Ok(mut table)) => {
                 table.floats = self.catalog.float_columns(&relation.columns).await?;
+                if let Some(versions) = self.poller.versions.get(&no) {
+                    table.project_labels(versions);
+                }
                 let computed = table.missing_generated(logged.generated);
                 if self.register_generated(no, is_partition, computed) {
                     return Ok(RelationMapping::Table(Box::new(table)));

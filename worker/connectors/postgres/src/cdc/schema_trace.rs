@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
-use common::cdc::LogOrder;
+use common::cdc::{DriftMode, LogOrder};
 use common::plan::TablePlan;
 use common::plan::mapping::prepare_canonical_read;
 use common::row::batch::RowBatch;
@@ -233,6 +233,7 @@ impl<'a> SchemaTracer<'a> {
                 }
             }
             traced.unlogged_rows = table.unlogged_rows();
+            trace_renamed_types(&mut traced, table, plan, spec);
             traced.history = unaltered
                 .cloned()
                 .unwrap_or_else(|| encode_history(versions, end));
@@ -285,6 +286,34 @@ impl<'a> SchemaTracer<'a> {
         let cell = row.cells().next().flatten();
         Ok(cell.map_or(Backfill::Unknown, |it| Backfill::Value(it.to_vec())))
     }
+}
+
+/// Records the renamed types and enum values. Only a target with the source's types can rename a
+/// value in its rows.
+fn trace_renamed_types(
+    traced: &mut TableTrace,
+    table: &ExaminedTable,
+    plan: &TablePlan,
+    spec: &JobSpec,
+) {
+    let (Some(planned), Some(now)) = (&table.planned, &table.current) else {
+        return;
+    };
+    let has_source_types =
+        plan.form == CellForm::Native && plan.rule.is_none() && !spec.target.is_archive();
+    if has_source_types && spec.drift == DriftMode::Apply {
+        traced.renamed_labels.clone_from(&table.renamed_labels);
+    } else if traced.unlogged_rows.is_none() && !table.renamed_labels.is_empty() {
+        traced.unlogged_rows = Some("an enum value was renamed".to_owned());
+    }
+    let labels = &traced.renamed_labels;
+    let renamed = now.columns().filter(|new| {
+        planned.column(new.number).is_some_and(|old| {
+            (old.type_oid, old.modifier) == (new.type_oid, new.modifier)
+                && (old.type_name != new.type_name || labels.iter().any(|it| it.column == old.name))
+        })
+    });
+    traced.renamed_types = renamed.map(|it| it.name.clone()).collect();
 }
 
 /// Returns the definition with the types in which the job reads its columns.

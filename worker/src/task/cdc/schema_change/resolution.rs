@@ -213,9 +213,11 @@ impl Resolver<'_> {
             "its rows have another key"
         } else if self.is_copy_affected(table) {
             "its rows may have been read after the change"
-        } else if !table.traced.dropped_partitions.is_empty() && !self.has_source_partitions(table)
+        } else if !table.traced.dropped_partitions.is_empty() && !self.has_source_definition(table)
         {
             "the change log does not list the rows of a dropped partition"
+        } else if !table.traced.renamed_labels.is_empty() && !self.has_source_definition(table) {
+            "the change log does not list the rows with a renamed enum value"
         } else if table.exchanges_names()
             || (table.reuses_names() && self.policy(table) == DefinitionPolicy::Keep)
         {
@@ -247,7 +249,7 @@ impl Resolver<'_> {
         name != table.before.source.full_name() && self.unreplicated.newcomers.contains(&name)
     }
 
-    fn has_source_partitions(&self, table: &ChangedTable<'_>) -> bool {
+    fn has_source_definition(&self, table: &ChangedTable<'_>) -> bool {
         self.applies_drift
             && table.before.form == CellForm::Native
             && self.plan.may_rebuild(&self.ctx.job.spec, table.no)
@@ -335,12 +337,17 @@ impl Resolver<'_> {
         });
         // Only a reload replaces a redefined type on the target.
         let after = &table.change.after.source;
+        let is_replaced = |it: &TableChange| {
+            let mut renamed = table.traced.renamed_types.iter();
+            !self.has_source_definition(table)
+                || !renamed.any(|name| it.column() == Some(name.as_str()))
+        };
         let types = || TableDifference::of_types(after, self.types, &self.planner.objects);
         table.loses_key()
             || (self.applies_drift && needs_history && !self.plan.strategy.syncs_tables)
             // The reload of the supposedly new table may have begun.
             || (self.applies_drift && self.is_known_as_new(table))
-            || (table.unknown_values().is_some() && !types().is_empty())
+            || (table.unknown_values().is_some() && types().has(is_replaced))
     }
 
     /// Leaves all other differences to the final schema verification.
@@ -431,10 +438,13 @@ impl Resolver<'_> {
         let mut alteration =
             TableAlteration::new(before, change.after.definitions(), change.target.clone());
         alteration.is_synced = is_synced;
-        if self.has_source_partitions(table) {
+        if self.has_source_definition(table) {
             alteration
                 .dropped_partitions
                 .clone_from(&table.traced.dropped_partitions);
+            alteration
+                .renamed_labels
+                .clone_from(&table.traced.renamed_labels);
         }
         alteration
     }
@@ -451,6 +461,7 @@ impl Resolver<'_> {
         let is_changed = !table.change.source.is_empty()
             || (decision == Decision::Alter && table.change.target.changes_layout())
             || !traced.dropped_partitions.is_empty()
+            || !traced.renamed_labels.is_empty()
             || (&old.foreign_keys, &old.native_ddl, &old.native_key)
                 != (&new.foreign_keys, &new.native_ddl, &new.native_key);
         let mut plan = if is_changed {

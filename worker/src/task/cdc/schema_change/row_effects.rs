@@ -27,6 +27,9 @@ impl ChangedTable<'_> {
 
     /// Returns whether the stream must deliver the table's rows in another form.
     pub fn changes_rows(&self) -> bool {
+        if !self.traced.renamed_labels.is_empty() {
+            return true;
+        }
         self.has(|change| match change {
             TableChange::RenameTable | TableChange::Structure => true,
             _ if change.only_extends_type(&self.before.source, &self.change.after.source) => false,
@@ -98,6 +101,7 @@ impl ChangedTable<'_> {
                 TableChange::ChangeType(name) if !is_native && self.stays_integer(name) => {
                     ChangeAction::Alter
                 }
+                other if is_native && after.rule.is_none() => self.traced.action_for(other),
                 other => other.action(),
             })
         });

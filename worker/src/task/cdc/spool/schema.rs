@@ -186,6 +186,7 @@ impl SpoolSchema {
             };
             let has_other_rows = table.unlogged_rows.is_some()
                 || !table.dropped_partitions.is_empty()
+                || !table.renamed_labels.is_empty()
                 || table
                     .origins
                     .values()

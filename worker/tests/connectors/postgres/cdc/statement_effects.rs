@@ -79,7 +79,12 @@ const STATEMENTS: &[StatementGroup] = &[
         &[
             ("ALTER TABLE t ALTER s TYPE text", IN_PLACE),
             ("ALTER TYPE mood ADD VALUE 'new'", IN_PLACE),
-            ("ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'", SYNC),
+            ("ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'", IN_PLACE),
+            (
+                "ALTER TYPE mood RENAME VALUE 'sad' TO 'bad'; ALTER TYPE mood RENAME VALUE 'ok' TO 'sad'",
+                SYNC,
+            ),
+            ("ALTER TYPE mood RENAME TO feeling", IN_PLACE),
         ],
     ),
     (
@@ -119,7 +124,8 @@ async fn observed_effect(job: &mut TracedJob) -> &'static str {
             TableDifference::between(Engine::Postgres, &before, after, &traced.origins);
         let affects_rows = difference.changes_layout() || traced.unlogged_rows.is_some();
         assert!(is_reported || !affects_rows, "{traced:?}");
-        match difference.action() {
+        let actions = difference.changes.iter().map(|it| traced.action_for(it));
+        match actions.max().unwrap_or(ChangeAction::Ignore) {
             ChangeAction::Rebuild => return REBUILD,
             ChangeAction::AlterAndSync => return SYNC,
             _ if traced.unlogged_rows.is_some() => return SYNC,

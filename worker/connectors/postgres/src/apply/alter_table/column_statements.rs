@@ -16,6 +16,7 @@ use crate::ddl::normalize_type_name;
 use crate::load::copy_in::CopyInSpec;
 
 pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
+    require_enum_columns(table)?;
     drop_and_rename(script, table);
     let (mut conversions, mut fallbacks) = (Vec::new(), Vec::new());
     for column in &table.change.after.target.columns {
@@ -53,6 +54,19 @@ pub fn alter_columns(script: &mut Script, table: &AlteredTable<'_>) -> Result<()
         script.alter(Phase::ChangeTypes, table, &conversions.join(", "));
         let fallback = format!("ALTER TABLE {} {}", table.name(), fallbacks.join(", "));
         script.placeholder_conversions.push(fallback);
+    }
+    Ok(())
+}
+
+/// Fails if a renamed enum value would not reach a column, because it has another type on the target.
+fn require_enum_columns(table: &AlteredTable<'_>) -> Result<()> {
+    let labels = table.change.renamed_labels.iter();
+    for column in labels.filter_map(|it| table.existing.column(&it.column)) {
+        let element = column.r#type.trim_end_matches("[]");
+        if !table.change.is_synced && table.planned_object("type", element).is_none() {
+            let reason = format!("column {} has another type on the target", column.name);
+            return Err(table.change.unsupported(&reason));
+        }
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use common::schema::difference::TableChange;
 use common::schema::{Column, ColumnDefault, SchemaObject};
 use common::sql::lexer::{Syntax, TokenKind};
 use connector_base::Result;
-use connector_base::api::table_alteration::SchemaAlteration;
+use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 
 use super::native_definition::{NativeDefinition, SYNTAX};
 use crate::connection::quote::{ident, quote_literal};
@@ -127,12 +127,8 @@ impl<'a> RequiredObjects<'a> {
     pub async fn read(session: &mut PgSession, alteration: &'a SchemaAlteration) -> Result<Self> {
         let mut required = Self::default();
         // The names of an extension's types and functions are unknown.
-        required.missing.extend(
-            alteration
-                .objects
-                .iter()
-                .filter(|it| it.kind == "extension"),
-        );
+        required.missing.extend(&alteration.objects);
+        required.missing.retain(|it| it.kind == "extension");
         if !required.missing.is_empty() {
             let installed =
                 query_first_column(session, "SELECT extname::text FROM pg_catalog.pg_extension")
@@ -143,7 +139,10 @@ impl<'a> RequiredObjects<'a> {
         if referenced.is_empty() {
             return Ok(required);
         }
-        let existing = Box::pin(read_existing_objects(session, &alteration.objects)).await?;
+        let mut existing = Box::pin(read_existing_objects(session, &alteration.objects)).await?;
+        for table in &alteration.tables {
+            required.rename_labels(table, &mut existing)?;
+        }
         for object in referenced {
             let former = former_type(alteration, &object.name);
             let Some(found) = existing.get(&object_key(object)) else {
@@ -191,6 +190,45 @@ impl<'a> RequiredObjects<'a> {
             }
         }
         Ok(required)
+    }
+
+    /// Renames the enum values that still have their old labels, also in `existing`.
+    fn rename_labels(
+        &mut self,
+        table: &TableAlteration,
+        existing: &mut ExistingObjects,
+    ) -> Result<()> {
+        for label in &table.renamed_labels {
+            let column = table.before.target.column(&label.column);
+            let name = column.map_or("", |it| it.native_type.trim_end_matches("[]"));
+            let found = existing.get_mut(&("type".to_owned(), name.to_owned()));
+            // An earlier attempt may have renamed the type as well.
+            let Some(definition) = found.and_then(|it| it.first_mut()) else {
+                continue;
+            };
+            let [from, to] =
+                [&label.from, &label.to].map(|it| quote_literal(it).trim_start().to_owned());
+            let ranges = [&from, &to].map(|literal| {
+                let token = SYNTAX
+                    .tokens(definition.as_str())
+                    .find(|it| it.text == literal.as_str());
+                token.map(|it| it.start..it.end())
+            });
+            match ranges {
+                [Some(range), None] => {
+                    definition.replace_range(range, &to);
+                    self.statements
+                        .push(format!("ALTER TYPE {name} RENAME VALUE {from} TO {to}"));
+                }
+                [old, new] if table.is_synced || (old.is_none() && new.is_some()) => {}
+                _ => {
+                    return Err(
+                        table.unsupported(&format!("the target's type {name} has other values"))
+                    );
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Renames a column's former type to `object`, if the source lacks it and the definitions agree.

@@ -12,6 +12,8 @@ use connector_base::{Error, Result};
 use super::generated_columns::{BatchColumn, GeneratedColumnRow, GeneratedColumns};
 use super::pgoutput::{RelationMessage, TupleValue};
 use crate::catalog::value_format::pgoutput_text_conversion::{self, TextConversion};
+use crate::cdc::schema_history::TableVersions;
+use crate::cdc::schema_history::enum_labels::LabelProjection;
 use crate::connection::copy_format::column_codec;
 use crate::connection::version::float_text::FloatColumns;
 
@@ -51,6 +53,8 @@ pub struct TupleDecoder {
     pub is_partition: bool,
     /// The floating-point numbers to rewrite, by index in the tuple.
     pub floats: FloatColumns,
+    /// The transaction whose tuples are being decoded.
+    pub xid: u32,
 }
 
 #[derive(Debug)]
@@ -64,6 +68,7 @@ struct DecodedColumn {
     /// The length n of a `bit(n)` column.
     width: Option<usize>,
     is_identity: bool,
+    labels: Option<LabelProjection>,
 }
 
 impl TupleDecoder {
@@ -101,6 +106,7 @@ impl TupleDecoder {
                 conversion: render,
                 width: column_codec::bit_width(&column.native_type),
                 is_identity: relation.columns.get(at).is_some_and(|c| c.is_identity),
+                labels: None,
             });
         }
         let key = source_key(plan);
@@ -112,7 +118,15 @@ impl TupleDecoder {
             fields,
             is_partition,
             floats: FloatColumns::default(),
+            xid: 0,
         })
+    }
+
+    /// Gives older rows the labels that renamed enum values have in the planned version.
+    pub fn project_labels(&mut self, versions: &TableVersions) {
+        for field in &mut self.fields {
+            field.labels = LabelProjection::for_column(versions, &field.name);
+        }
     }
 
     pub fn column_count(&self) -> usize {
@@ -240,6 +254,8 @@ impl TupleDecoder {
     }
 
     fn push_value(&self, field: &DecodedColumn, text: &[u8], rows: &mut RowBatch) -> Result<()> {
+        let relabeled = field.labels.as_ref().map(|it| it.project(text, self.xid));
+        let text = relabeled.as_deref().unwrap_or(text);
         let text = &field
             .tuple_index
             .map_or(text.into(), |at| self.floats.rewrite(at, text, false));

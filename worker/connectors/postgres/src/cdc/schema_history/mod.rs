@@ -5,6 +5,7 @@
 //! one's does not, therefore wrote rows with a layout between those two versions.
 
 pub mod alignment;
+pub mod enum_labels;
 
 use std::collections::BTreeMap;
 
@@ -67,6 +68,14 @@ impl From<&Attribute> for RelationColumn {
     }
 }
 
+/// A `pg_enum` row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EnumValue {
+    label: String,
+    /// The OIDs of the enum type and its array type.
+    types: [u32; 2],
+}
+
 /// A table's catalog entries as of one snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -84,7 +93,7 @@ pub struct TableVersion {
     /// The file numbers of the relations that store the rows, and of their unique indexes.
     pub files: Vec<u32>,
     /// The values of the enum types that the columns use, by OID.
-    pub enum_values: BTreeMap<u32, String>,
+    pub enum_values: BTreeMap<u32, EnumValue>,
     /// Hash of the leaf partitions, if they are copied as one table.
     pub partitions_hash: Option<String>,
     /// True if one of those partitions has its columns in another order.

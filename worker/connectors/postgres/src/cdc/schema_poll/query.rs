@@ -189,8 +189,9 @@ const TABLE_VERSION: &str = "json_build_object('oid', t.oid::int8, 'schema', t.n
     'files', ARRAY(SELECT c.relfilenode::int8 FROM pg_class c WHERE c.relfilenode <> 0 AND c.oid = ANY \
     (m.relations || ARRAY(SELECT unnest(ARRAY(SELECT i.indexrelid FROM pg_index i WHERE i.indrelid = r.oid \
     AND i.indisunique AND i.indisvalid)) FROM unnest(m.relations) r(oid))) ORDER BY 1), \
-    'enum_values', (SELECT coalesce(json_object_agg(e.oid, e.enumlabel), '{}') FROM pg_enum e WHERE \
-    e.enumtypid = ANY (m.types)), \
+    'enum_values', (SELECT coalesce(json_object_agg(e.oid, json_build_array(e.enumlabel, \
+    ARRAY[p.oid::int8, p.typarray::int8])), '{}') FROM pg_enum e JOIN pg_type p ON p.oid = e.enumtypid \
+    WHERE e.enumtypid = ANY (m.types)), \
     'has_reordered_partition', t.whole AND (SELECT count(DISTINCT ARRAY(SELECT b.attname FROM pg_attribute \
     b WHERE b.attrelid = r.oid AND b.attnum > 0 AND NOT b.attisdropped ORDER BY b.attnum)) > 1 FROM \
     unnest(m.relations) r(oid)))";

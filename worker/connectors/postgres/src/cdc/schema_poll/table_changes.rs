@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use common::base::id::TableNo;
 use common::plan::TablePlan;
-use common::schema::history::ColumnId;
+use common::schema::history::{ColumnId, RenamedLabel};
 use common::schema::log_gap::LogGap;
 use common::schema::{CanonicalType, Engine, PartitionRole};
 use connector_base::Result;
@@ -18,6 +18,7 @@ use crate::cdc::decode::tuple_decoder::describe_columns;
 use crate::cdc::position::{PolledCatalogState, XidSnapshot, is_later_snapshot, snapshot_age_sql};
 use crate::cdc::prerequisites::is_logged;
 use crate::cdc::schema_history::TableVersion;
+use crate::cdc::schema_history::enum_labels::LabelChanges;
 
 /// Number of rows among which one that predates a table rewrite is sought.
 const SAMPLED_ROWS: u32 = 1_000;
@@ -93,6 +94,7 @@ pub struct ExaminedTable {
     pub planned: Option<TableVersion>,
     pub current: Option<TableVersion>,
     pub missing_values: MissingValues,
+    pub renamed_labels: Vec<RenamedLabel>,
     /// True if the definition hash differs from the history's.
     pub has_new_metadata: bool,
     /// False if a standby has replayed a column change between its snapshot and the poll.
@@ -172,9 +174,8 @@ impl SchemaPoller {
             (seen.is_published, seen.rewrites, partitions) = (true, None, None);
             (seen.may_have_new_file, seen.came, seen.now) = (false, None, None);
         }
-        state
-            .partitions
-            .extend(seen.now.clone().map(|now| (seen.no, now)));
+        let leaves = seen.now.clone().map(|now| (seen.no, now));
+        state.partitions.extend(leaves);
         let tables_changed =
             !["", state.tables_hash.as_str()].contains(&self.state.tables_hash.as_str());
         seen.may_have_new_file &= tables_changed;
@@ -187,17 +188,18 @@ impl SchemaPoller {
             planned = stored.cloned().or_else(inferred).filter(|_| !seen.is_made);
             (now.snapshot, now.lsn) = (state.snapshot.clone(), state.lsn);
             let snapshot = XidSnapshot::parse(&state.snapshot)?;
-            is_in_snapshot = now
-                .attributes
-                .iter()
-                .all(|it| !altered.contains(&it.number) || snapshot.is_visible(it.xmin));
+            let mut rows = now.attributes.iter();
+            is_in_snapshot =
+                rows.all(|it| !altered.contains(&it.number) || snapshot.is_visible(it.xmin));
         }
-        let definition_change = detect_definition_change(plan, &seen, planned.as_ref());
+        let labels = self.label_changes(&seen);
+        let definition_change = detect_definition_change(plan, &seen, planned.as_ref())
+            .or_else(|| describe_label_changes(&labels));
         let versions = planned.as_ref().zip(seen.version.as_ref());
         let mut row_change = self
             .detect_publication_gap(&seen)
             .or_else(|| detect_row_change(plan, &seen, partitions))
-            .or_else(|| detect_type_change(plans, &seen))
+            .or_else(|| detect_type_change(plans, &seen, &labels))
             .or_else(|| detect_untraced_change(versions?, &altered, stored.is_some()));
         if row_change.is_none() {
             row_change = detect_attached_rows(catalog, &seen).await?;
@@ -213,12 +215,20 @@ impl SchemaPoller {
             planned,
             current: seen.version,
             missing_values,
+            renamed_labels: labels.renamed,
             is_in_snapshot,
             only_lost_rows: is_unchanged && row_change.is_some(),
             rewrites: seen.rewrites.unwrap_or_default(),
             definition_change,
             row_change,
         })
+    }
+
+    fn label_changes(&self, seen: &PolledTable) -> LabelChanges {
+        match (self.versions.get(&TableNo(seen.no)), &seen.version) {
+            (Some(versions), Some(now)) => LabelChanges::between(versions, now),
+            _ => LabelChanges::default(),
+        }
     }
 
     /// Returns a change if a DBA's publication may have omitted changes of the table.
@@ -294,16 +304,6 @@ fn detect_untraced_change(
     altered: &[ColumnId],
     has_history: bool,
 ) -> ChangeVerdict {
-    let mut values = before.enum_values.iter();
-    if let Some((_, value)) =
-        values.find(|(oid, old)| now.enum_values.get(*oid).is_some_and(|new| new != *old))
-    {
-        return Some((
-            DdlEffect::Columns,
-            format!("enum value {value} was renamed"),
-            NOT_LOGGED,
-        ));
-    }
     let is_missed = now.columns().any(|new| {
         let old = before
             .column(new.number)
@@ -355,13 +355,30 @@ fn detect_row_change(
     None
 }
 
+fn describe_label_changes(labels: &LabelChanges) -> ChangeVerdict {
+    let statement = match labels.renamed.first() {
+        Some(label) => format!("enum value {} was renamed to {}", label.from, label.to),
+        None if labels.is_ambiguous => "enum values were renamed".to_owned(),
+        None => return None,
+    };
+    Some((DdlEffect::Columns, statement, NOT_LOGGED))
+}
+
 /// Returns a change if a column's enum or composite type was altered in a way that affects existing
 /// values.
-fn detect_type_change(plans: &[TablePlan], seen: &PolledTable) -> ChangeVerdict {
+fn detect_type_change(
+    plans: &[TablePlan],
+    seen: &PolledTable,
+    labels: &LabelChanges,
+) -> ChangeVerdict {
+    if labels.is_ambiguous {
+        return describe_label_changes(labels);
+    }
     let now = seen
         .types
         .iter()
         .flatten()
+        .filter(|now| now.labels.is_none() || labels.renamed.is_empty())
         .find(|now| affects_existing_values(plans, now))?;
     let has = match &now.labels {
         Some(labels) => format!("the enum values {}", labels.join(", ")),
