@@ -121,7 +121,8 @@ pub struct Checkpoint {
     /// queried.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<Millis>,
-    /// Incremental backups only: the schema changes found so far, in log order.
+    /// The schema changes that an incremental backup has found so far, in log order. Other jobs list
+    /// the last change that has left each table unverified.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub schema_changes: Vec<SchemaChange>,
 }

@@ -104,6 +104,7 @@ impl State {
                 self.apply_extended(command).inspect(|_| {
                     self.step_snapshots();
                     self.interrupt_cdc_for_syncs();
+                    self.settle_unverified_tables();
                     self.discard_unused_pages();
                 })
             })

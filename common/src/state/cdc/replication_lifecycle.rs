@@ -413,8 +413,9 @@ impl Job {
     pub(crate) fn adopt_checkpoint(&mut self, checkpoint: Checkpoint) {
         let departed = &self.apart.newcomers - &checkpoint.apart.newcomers;
         self.adopt_suspensions(&checkpoint.apart);
-        self.followed = Some(checkpoint);
+        let known = self.followed.replace(checkpoint).unwrap_or_default();
         self.revise_plan_tables();
+        self.record_unverified_tables(&known.schema_changes);
         if !departed.is_empty() && self.syncs_tables() && self.spec.drift == DriftMode::Apply {
             for name in &departed - &self.planned_tables_matching(&[]) {
                 self.record_reload_event(ReloadEvent::Vanished(&name));

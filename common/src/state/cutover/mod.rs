@@ -140,7 +140,10 @@ impl State {
             ));
         }
         // Reverse replication with fixed tables reports the others in `tables-left-behind`.
-        let must_be_in_sync = stream == id || job.spec.reverses_ddl() || job.needs_sync();
+        let must_be_in_sync = stream == id
+            || job.spec.reverses_ddl()
+            || job.needs_sync()
+            || job.unverified_tables().next().is_some();
         if must_be_in_sync && let Some(tables) = self.describe_unsynced_tables(stream) {
             let what = format!("{UNREPLICATED_TABLES}; {tables}");
             let mut failure = Failure::new(Code::WrongState, what);

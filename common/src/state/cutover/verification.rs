@@ -244,7 +244,9 @@ impl Job {
     /// Adds the verification tasks that run while writes are blocked, when every mismatch is a real
     /// difference.
     pub(super) fn add_cutover_verification(&mut self, were_compared: bool) {
-        let (synced, mut others) = (self.final_sync_tables(), self.last_proofs(were_compared));
+        let (mut synced, mut others) = (self.final_sync_tables(), self.last_proofs(were_compared));
+        // A table may have become unverified since the cutover began.
+        synced.extend(self.unverified_tables());
         others.retain(|table| !synced.contains(table));
         self.add_blocked_comparisons(synced.into_iter().chain(others));
     }

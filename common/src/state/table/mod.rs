@@ -15,6 +15,7 @@ mod sync;
 mod sync_parts;
 mod sync_queue;
 pub(super) mod transition;
+mod unverified_tables;
 
 use crate::base::id::{JobId, TableNo};
 use crate::cdc::StaleCause;
@@ -44,6 +45,9 @@ pub enum TableState {
     Dropped,
     /// The table was excluded after planning.
     Excluded,
+    /// Changes are applied, but a schema change may have left other values, and the job cannot sync
+    /// the table. It awaits a verification.
+    Unverified,
 }
 
 impl TableState {
@@ -61,6 +65,7 @@ impl TableState {
             TableState::Copied => "copied",
             TableState::Dropped => "dropped",
             TableState::Excluded => "excluded",
+            TableState::Unverified => "unverified",
         }
     }
 
@@ -188,6 +193,8 @@ impl Job {
             TableState::Deferred
         } else if phase < Phase::Following {
             TableState::CatchingUp
+        } else if self.tables.get(table).unverified_after.is_some() {
+            TableState::Unverified
         } else {
             TableState::Streaming
         }

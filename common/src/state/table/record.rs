@@ -6,7 +6,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::TableNo;
+use crate::base::id::{JobId, TableNo};
 use crate::cdc::StaleCause;
 use crate::protocol::recovery_task::RewrittenRows;
 use crate::protocol::table_sync::SyncMode;
@@ -40,6 +40,9 @@ pub(crate) struct TableRecord {
     /// Whether a sync has done so, and CDC has not altered the table since.
     #[serde(skip_serializing_if = "Not::not")]
     pub awaits_alteration: bool,
+    /// Set until a verification that was submitted after this job finds the table equal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unverified_after: Option<JobId>,
 }
 
 /// What a sync has done with one table, or with all.
@@ -66,6 +69,9 @@ pub(crate) enum SyncEvent {
     Postponed,
     /// The plan has adopted another definition of the source table.
     Altered,
+    /// The table needs a sync that the job cannot do. See [`TableRecord::unverified_after`].
+    Unverified(JobId),
+    Verified,
     Ended,
 }
 

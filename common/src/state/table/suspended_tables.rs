@@ -398,7 +398,7 @@ impl Job {
         }
         let names: Vec<&str> = names.take(NAMES_MAX).collect();
         if names.is_empty() || self.spec.drift == DriftMode::Apply || self.spec.has_fixed_tables() {
-            return Vec::new();
+            return Vec::from_iter(self.verification_remedy());
         }
         vec![self.spec.reload_action(&names.join(",")).into()]
     }

@@ -106,6 +106,8 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
             (record.is_postponed, record.awaits_alteration) = (true, true);
         }
         SyncEvent::Altered => record.awaits_alteration = false,
+        SyncEvent::Unverified(after) => record.unverified_after = Some(after),
+        SyncEvent::Verified => record.unverified_after = None,
         SyncEvent::Ended => {
             record.awaits_alteration &= record.is_postponed;
             (record.syncing, record.equal_parts, record.is_postponed) = (None, None, false);

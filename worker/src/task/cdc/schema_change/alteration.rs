@@ -3,14 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
-use common::base::id::TableNo;
+use common::base::id::{Millis, TableNo};
 use common::cdc::foreign_key_cascade::Cascades;
 use common::cdc::{StaleCause, TableSuspension, UnreplicatedTables};
 use common::schema::SchemaObject;
 use common::schema::difference::{TableChange, TableDifference};
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
+use connector_base::shared::clock::now_ms;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
@@ -32,6 +34,7 @@ impl CdcTask<'_> {
     ) -> Result<Progress> {
         let is_new = |(no, it): (&TableNo, &Adoption)| {
             it.alteration.is_some()
+                || it.is_unverified
                 || buffer
                     .plan(*no)
                     .is_some_and(|known| known.without_bounds() != it.plan)
@@ -239,7 +242,31 @@ impl CdcTask<'_> {
         Ok(())
     }
 
+    /// Lists an unverified table in the checkpoint under its current name, where the leader finds it.
+    fn record_unverified(&self, buffer: &mut ApplyBuffer<'_>, no: TableNo, adoption: &Adoption) {
+        let [old, table] =
+            [buffer.job_plan().table(no), &adoption.plan].map(|it| it.source.full_name());
+        let pending = &mut buffer.checkpoints.pending;
+        let is_own = |it: &SchemaChange| it.tables.contains(&old);
+        let is_renamed = old != table && pending.schema_changes.iter().any(is_own);
+        if !(adoption.is_unverified || is_renamed) || self.ctx.job.spec.target.is_archive() {
+            return;
+        }
+        tracing::warn!(lease = %self.ctx.lease, table, why = adoption.statement.as_str(), "the table cannot be synced, and is unverified until `sterna verify -j JOB` finds it equal");
+        pending.touched.insert(no);
+        pending.schema_changes.retain(|it| !is_own(it));
+        pending.schema_changes.push(SchemaChange {
+            tables: BTreeSet::from([table]),
+            effect: SchemaChangeEffect::Outdated,
+            statement: String::new(),
+            position: pending.position.clone(),
+            at: ArchiveTimestamp(Millis(now_ms())),
+            is_exact: false,
+        });
+    }
+
     fn record_adoption(&self, buffer: &mut ApplyBuffer<'_>, no: TableNo, adoption: Adoption) {
+        self.record_unverified(buffer, no, &adoption);
         let Adoption {
             plan,
             history,
@@ -355,6 +382,7 @@ impl CdcTask<'_> {
                 plan: after,
                 history: None,
                 stale: None,
+                is_unverified: false,
                 ahead: Some(Ahead::default()),
                 may_rebuild: plan.may_rebuild(&self.ctx.job.spec, no),
                 statement: "its new constraints hold for all rows".to_owned(),

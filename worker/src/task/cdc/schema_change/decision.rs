@@ -77,7 +77,7 @@ pub fn decide(situation: Situation) -> Decision {
         (None, _) => Decision::Stop,
         (Some(Policy::Rebuild | Policy::Alter), _) if can_alter => Decision::Alter,
         (Some(Policy::Rebuild), _) => Decision::Rebuild,
-        // Without a sync, the user's own migration must have given the rows their values.
+        // Without a sync, the table is unverified until its rows are compared.
         (_, TargetState::Migrated) => Decision::Adopt,
         (_, TargetState::Sufficient) if keeps_rows || can_sync => Decision::Adopt,
         (_, TargetState::Sufficient) => Decision::Stop,

@@ -170,10 +170,15 @@ impl Resolver<'_> {
                 }
             }
         }
-        if let Some((_, why)) = reason.take_if(|_| !situation.can_sync) {
-            tracing::warn!(lease = %self.ctx.lease, table = %table.before.source.full_name(), why, "the table cannot be synced; only verification checks the values of the target's own migration");
+        let unverified = reason.take_if(|_| !situation.can_sync);
+        if let Some((_, why)) = &unverified
+            && self.applies_drift
+            && self.plan.may_rebuild(&self.ctx.job.spec, no)
+        {
+            return Ok(self.replace(no, traced, why));
         }
         let mut adoption = self.adoption(&table, decision, reason.as_ref());
+        adoption.is_unverified = unverified.is_some();
         let is_about_values = matches!(reason, Some((StaleCause::SchemaChange, _)));
         if is_about_values
             && self.is_empty(&table).await?
@@ -491,6 +496,7 @@ impl Resolver<'_> {
             alteration,
             stale: reason
                 .map(|(cause, why)| TableSuspension::stale(*cause, &describe(&statement, why))),
+            is_unverified: false,
             ahead: is_ahead.then_some(Ahead {
                 until: self.log_end,
                 ..ahead

@@ -54,6 +54,9 @@ pub struct Adoption {
     /// `None` if the target needs no statement.
     pub alteration: Option<TableAlteration>,
     pub stale: Option<TableSuspension>,
+    /// Whether the table needs a sync that the job cannot do.
+    #[serde(default)]
+    pub is_unverified: bool,
     pub ahead: Option<Ahead>,
     /// Whether the table is reloaded if the target cannot alter it.
     pub may_rebuild: bool,
