@@ -35,7 +35,7 @@ pub struct JobContextExtension {
     pub is_adopting: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncContext>,
-    /// The tables that the running sync skips. Workers must not cache them.
+    /// The tables that CDC and syncs skip. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub suspended_tables: BTreeSet<TableNo>,
     /// In snapshot mode, the source's write counters before the first snapshot.

@@ -67,10 +67,7 @@ impl State {
                 ..job.extension.clone()
             },
             sync: job.sync_context(),
-            suspended_tables: job
-                .skipped_tables()
-                .filter(|_| job.is_resyncing())
-                .collect(),
+            suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),
             rewrite_stage: job.rewrite_stage(),
             source_origin: origin

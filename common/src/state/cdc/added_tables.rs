@@ -1,7 +1,8 @@
 //! Adds tables to a running job without replacing target tables of the same name.
 //!
 //! The reload job then works in place: it adopts the target tables, or appends to them if its parent
-//! does, and joins the parent without a swap. It never covers a table that the parent has planned.
+//! does, and joins the parent without a swap. Of the tables that the parent has planned, it covers
+//! only suspended ones that must keep their definitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use crate::base::glob_pattern::unmatched_patterns;
 use crate::base::id::{JobId, TableNo};
 use crate::schema::object_dependencies::is_unselected_table_note;
 use crate::spec::job::{JobSpec, exact_pattern};
+use crate::state::table::TableState;
 use crate::state::table::transition::ReloadEvent;
 use crate::state::{Job, PartitionStage, State};
 
 impl State {
-    /// Restarts a reload as an adoption if its inspection found that a new table exists on the
-    /// target, which the failure then names. Returns whether it did.
+    /// Restarts a reload as an adoption if its inspection found a target table that it must not
+    /// replace, which the failure then names. Returns whether it did.
     pub(crate) fn adopt_added_tables(&mut self, id: JobId, failure: &Failure) -> bool {
         let job = &self.jobs[&id];
         let applies = failure.code == Code::TargetNotEmpty
@@ -30,14 +32,26 @@ impl State {
         let Some(parent) = self.jobs.get_mut(&parent) else {
             return false;
         };
-        let (added, planned) = parent.split_added(&spec.include);
+        let kept = parent.kept_tables_matching(&spec.include);
+        let (mut added, mut planned) = parent.split_added(&spec.include);
+        let mut overrides = parent.extension.overrides;
+        if failure.table.iter().any(|name| kept.contains(name)) {
+            let mut others = &parent.planned_tables_matching(&spec.include) - &kept;
+            let new = parent.apart.newcomers.difference(&kept);
+            others.extend(new.filter(|name| spec.chooses(name)).cloned());
+            planned = added;
+            planned.extend(others.iter().map(|name| exact_pattern(name)));
+            added = kept.iter().map(|name| exact_pattern(name)).collect();
+            // As with a swap, only the tables that a resync has skipped have safeguards.
+            overrides.allow_mass_delete |= parent.tables.unrepaired().next().is_none();
+        } else {
+            // The user has agreed to empty the tables that the job's first patterns select.
+            overrides.allow_mass_delete |= parent.spec.is_destructive() && !spec.has_added_tables;
+        }
         if added.is_empty() {
             return false;
         }
         parent.record_reload_event(ReloadEvent::Queued(planned));
-        let mut overrides = parent.extension.overrides;
-        // The user has agreed to empty the tables that the job's first patterns select.
-        overrides.allow_mass_delete |= parent.spec.is_destructive() && !spec.has_added_tables;
         spec.include = added;
         spec.adopt_target();
         let job = self.existing_job(id);
@@ -127,6 +141,17 @@ impl State {
 }
 
 impl Job {
+    /// Returns the names of the tables matching `patterns` that a reload rewrites in place.
+    fn kept_tables_matching(&self, patterns: &[String]) -> BTreeSet<String> {
+        let Some(plan) = self.plan.as_ref().filter(|_| self.syncs_tables()) else {
+            return BTreeSet::new();
+        };
+        let kept = self.skipped_tables().filter(|no| {
+            !matches!(self.table_state(*no), TableState::Stale(_)) && !self.may_rebuild(*no)
+        });
+        &plan.source_names(kept) & &self.planned_tables_matching(patterns)
+    }
+
     /// Returns the queued tables of an append that an interrupted reload has claimed. Their matching
     /// rows are the job's own, so the next reload syncs them.
     pub(super) fn interrupted_appends(&self) -> Vec<String> {

@@ -82,7 +82,6 @@ impl Job {
         if self.spec.drift != DriftMode::Apply {
             return;
         }
-        self.refuse_automatic_rebuilds();
         let suspended = self
             .suspended_tables()
             .map(|(table, _)| table.source.full_name());
@@ -92,32 +91,6 @@ impl Job {
             .map(|name| exact_pattern(&name))
             .collect();
         self.record_reload_event(ReloadEvent::Queued(pending));
-    }
-
-    /// Returns whether only a requested reload replaces the table. The reload of an irreplaceable table
-    /// fails by itself, with a more specific reason.
-    fn keeps_user_definition(&self, table: TableNo) -> bool {
-        !self.may_rebuild(table)
-            && self
-                .plan
-                .iter()
-                .all(|plan| plan.table(table).is_replaceable(&self.spec))
-    }
-
-    /// Leaves to the user the reload of suspended tables that the job did not create.
-    fn refuse_automatic_rebuilds(&mut self) {
-        let Some(plan) = &self.plan else { return };
-        let kept = self.skipped_tables().filter(|no| {
-            self.table_state(*no) == TableState::Suspended && self.keeps_user_definition(*no)
-        });
-        let mut names = Vec::from_iter(plan.source_names(kept));
-        names.retain(|name| !self.not_reloaded.contains_key(name));
-        let what = "the table cannot be altered in place, and the job did not create it, so only a \
-             requested reload replaces its definition";
-        self.record_reload_event(ReloadEvent::Failed(
-            names,
-            &Failure::new(Code::SchemaDrift, what),
-        ));
     }
 
     /// Returns the command that retries a failed reload. `key` is a table name, or the user's
@@ -153,15 +126,8 @@ impl Job {
     /// On resume, schedules a reload of all suspended tables and of new tables whose copy failed.
     pub(crate) fn queue_remaining_reloads(&mut self) {
         let left = self
-            .skipped_tables()
-            .filter(|no| {
-                self.table_state(*no) == TableState::Suspended && !self.keeps_user_definition(*no)
-            })
-            .filter_map(|no| {
-                Some(exact_pattern(
-                    &self.plan.as_ref()?.table(no).source.full_name(),
-                ))
-            });
+            .suspended_tables()
+            .map(|(table, _)| exact_pattern(&table.source.full_name()));
         let new_tables = self
             .not_reloaded
             .keys()

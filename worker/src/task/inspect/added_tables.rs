@@ -1,19 +1,22 @@
 //! Protects existing target tables from tables that are new to a running job, because the source
 //! created them or the user added them. A reload replaces any target table of the same name, which
-//! is right only for a table that the job already replicates and that the user has not partitioned.
+//! is right only for a table that the job already replicates and that the user has not defined.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::plan::{Plan, TablePlan, naming};
+use common::schema::table_index::TableIndex;
 use common::schema::{TableRef, TableSchema};
-use common::spec::job::{JobSpec, TargetMode};
+use common::spec::job::{ReloadSpec, TargetMode};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
 
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::ensure_target_fits;
 
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
 /// the target, unless the target mode permits deleting them. If the job can adopt an existing
@@ -27,27 +30,23 @@ pub async fn ensure_absent_from_target(
     let Some(reload) = &spec.reload else {
         return Ok(());
     };
-    let contexts = &ctx.shared.contexts;
-    let parent = contexts
-        .get(reload.of, &reload.uid, 0, &PlanScope::Whole)
-        .await?;
+    let (parent_ctx, suspended) = Box::pin(parent_context(ctx, target, reload)).await?;
+    let (parent, plan) = (&parent_ctx.job, parent_ctx.plan()?);
     let keeps_rows = !parent.spec.is_destructive();
-    // The cached plan may lack the tables of earlier reloads.
-    let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
-    let Some(plan) = parent
-        .with_altered(&checkpoint.unwrap_or_default().altered)
-        .plan
-    else {
-        return Err(Error::transient(
-            Code::Internal,
-            "the parent job has no plan",
-        ));
-    };
-    ensure_definitions_survive(target, &plan, (&parent.spec, &reload.gone), tables).await?;
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     if spec.staging().is_none() {
-        return ensure_all_new(tables, &known);
+        let idle = suspended
+            .into_iter()
+            .filter(|no| (no.0 as usize) < plan.tables.len() && !parent.spec.shares_tables());
+        return ensure_all_new(tables, &(&known - &plan.source_names(idle)));
     }
+    Box::pin(ensure_definitions_survive(
+        &parent_ctx,
+        target,
+        &reload.gone,
+        tables,
+    ))
+    .await?;
     let replaces = parent.spec.target_mode == TargetMode::Recreate && !spec.has_added_tables;
     let adopts = plan.strategy.syncs_tables && !parent.spec.mirrors_schema() && !replaces;
     let added = tables.iter().filter(|it| !known.contains(&it.full_name()));
@@ -58,7 +57,7 @@ pub async fn ensure_absent_from_target(
     if names.is_empty() {
         return Ok(());
     }
-    let copies = names_of_copies(&plan, &names);
+    let copies = names_of_copies(plan, &names);
     let states = target.writable()?.occupied(&names).await?;
     let existing: Vec<String> = { names.iter().zip(states) }
         .filter(|(name, state)| match state {
@@ -86,6 +85,27 @@ pub async fn ensure_absent_from_target(
     Err(error)
 }
 
+/// Returns the task's context with the current plan of the reload's parent, and the tables that the
+/// parent has suspended.
+async fn parent_context(
+    ctx: &TaskContext,
+    target: &dyn Connector,
+    reload: &ReloadSpec,
+) -> Result<(TaskContext, BTreeSet<TableNo>)> {
+    let (contexts, id, whole) = (&ctx.shared.contexts, reload.of, PlanScope::Whole);
+    let cached = contexts.get(id, &reload.uid, 0, &whole).await?;
+    let (current, extension) = contexts.fetch_current(id, &cached).await?;
+    let parent = contexts
+        .get(id, &reload.uid, current.revision, &whole)
+        .await?;
+    let checkpoint = target.writable()?.follow_mark(&reload.uid).await?;
+    let job = Arc::new(parent.with_altered(&checkpoint.unwrap_or_default().altered));
+    Ok((
+        TaskContext { job, ..ctx.clone() },
+        extension.suspended_tables,
+    ))
+}
+
 /// Returns the `names` under which the target finds the job's copy of another source table, as after
 /// a rename that changes only case. Such a copy must not be adopted.
 fn names_of_copies(plan: &Plan, names: &[TableRef]) -> BTreeSet<TableRef> {
@@ -104,55 +124,53 @@ fn names_of_copies(plan: &Plan, names: &[TableRef]) -> BTreeSet<TableRef> {
         .collect()
 }
 
-/// Fails if reloading `tables` would replace a table that is partitioned only on the target, or an
-/// original table by a translated one. The source has dropped the tables in `gone`.
+/// Fails if a swap of `tables` would replace a definition that the `parent` job must keep. If the
+/// rows can be reloaded in place, the failure names a table. The source has dropped those in `gone`.
 async fn ensure_definitions_survive(
+    parent: &TaskContext,
     target: &dyn Connector,
-    plan: &Plan,
-    (spec, gone): (&JobSpec, &BTreeSet<String>),
+    gone: &BTreeSet<String>,
     tables: &[TableSchema],
 ) -> Result<()> {
-    let reloaded: BTreeSet<TableRef> = tables.iter().map(TableSchema::place).collect();
-    let is_kept = |(no, table): &(TableNo, &TablePlan)| {
-        let is_original = spec.translates_schema()
-            && !plan.has_created(spec, *no)
-            && !gone.contains(&table.source.full_name());
-        (is_original || table.has_partitioned_target()) && reloaded.contains(&table.source.place())
-    };
-    let kept = (0u32..).map(TableNo).zip(&plan.tables).filter(is_kept);
-    let names = Vec::from_iter(kept.map(|(_, table)| table.target.place()));
-    if names.is_empty() {
+    let (plan, spec) = (parent.plan()?, &parent.job.spec);
+    let (reloaded, mut kept) = (TableIndex::new(tables), Vec::new());
+    for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+        let source = &table.source;
+        // The swap refuses the tables that are exempt from mirroring.
+        let is_replaced = plan.may_rebuild(spec, no)
+            || table.is_exempt_from_mirroring(spec)
+            || (spec.translates_schema()
+                && gone.contains(&source.full_name())
+                && !table.has_partitioned_target());
+        let now = reloaded
+            .get(&source.schema, &source.name)
+            .filter(|_| !is_replaced);
+        kept.extend(now.map(|now| (no, now)));
+    }
+    if !kept.is_empty() {
+        let names = Vec::from_iter(kept.iter().map(|(no, _)| plan.table(*no).target.place()));
+        let mut states = target.writable()?.occupied(&names).await?.into_iter();
+        kept.retain(|_| states.next() != Some(TargetTableState::Absent));
+    }
+    if kept.is_empty() {
         return Ok(());
     }
-    let states = target.writable()?.occupied(&names).await?;
-    let existing: Vec<String> = names
-        .iter()
-        .zip(states)
-        .filter(|(_, state)| *state != TargetTableState::Absent)
-        .map(|(name, _)| name.to_string())
-        .collect();
-    if existing.is_empty() {
-        return Ok(());
-    }
-    if spec.translates_schema() {
-        let what = format!(
-            "a reload would replace the original definition of {} with a translated one",
-            format_name_list(&existing)
-        );
+    let names = Vec::from_iter(kept.iter().map(|(_, now)| now.full_name()));
+    let what = format!(
+        "a reload would replace the original definition of {}",
+        format_name_list(&names)
+    );
+    if spec.reverse.is_some() {
         let fix = "drop the table on the inactive side, and then reload it";
         return Err(Error::refused(
             Failure::new(Code::UnsupportedTable, what).fix(fix),
         ));
     }
-    let what = format!(
-        "a reload would replace the partitioned target table {} with an unpartitioned one",
-        format_name_list(&existing)
-    );
-    let mut error = Error::permanent(Code::UnsupportedTable, what);
-    error.failure = error.failure
-.fix("to keep the partitions, alter the table as needed and start a new job with --target-mode truncate")
-.fix("or drop the table on the target, and then reload it");
-    Err(error)
+    Box::pin(ensure_target_fits(parent, &kept)).await?;
+    let mut failure = Failure::new(Code::TargetNotEmpty, what)
+        .fix("drop the table on the target, and then reload it");
+    failure.table = names.into_iter().next();
+    Err(Error::refused(failure))
 }
 
 /// A reload that works in place must not write the `known` tables of its parent job.
@@ -164,8 +182,7 @@ fn ensure_all_new(tables: &[TableSchema], known: &BTreeSet<String>) -> Result<()
     else {
         return Ok(());
     };
-    let what = format!(
-        "the added tables exist on the target and include {name}, which the job already replicates"
-    );
+    let what =
+        format!("the tables to rewrite in place include {name}, which the job already replicates");
     Err(Error::permanent(Code::TargetNotEmpty, what))
 }

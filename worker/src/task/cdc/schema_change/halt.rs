@@ -24,6 +24,8 @@ use crate::task::cdc::{ApplyBuffer, CdcTask};
 const WAIT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const WAIT_INTERVAL_MAX: Duration = Duration::from_secs(60);
 const RELOAD_HINT: &str = "reloads only this table, and the job continues";
+const KEPT_RELOAD_HINT: &str =
+    "reloads the rows; a table that you defined must have the change first";
 
 impl CdcTask<'_> {
     /// Fails if a table stops CDC. Returns whether the task has waited for one instead.
@@ -36,7 +38,7 @@ impl CdcTask<'_> {
         objects: &[SchemaObject],
     ) -> Result<bool> {
         let (mut alterations, mut stopped, mut cause) = (Vec::new(), Vec::new(), None);
-        let mut created = None;
+        let (mut created, mut hint) = (None, RELOAD_HINT);
         for (no, resolution) in resolutions {
             let (traced, name) = (
                 &trace.changed[no],
@@ -62,6 +64,9 @@ impl CdcTask<'_> {
                         created.extend(now.filter(|it| self.ctx.job.spec.chooses(it)));
                         created.extend(event.iter().flat_map(|it| it.new.clone()));
                     }
+                    if !buffer.job_plan().may_rebuild(&self.ctx.job.spec, *no) {
+                        hint = KEPT_RELOAD_HINT;
+                    }
                     stopped.push(name);
                 }
                 _ => {}
@@ -79,9 +84,7 @@ impl CdcTask<'_> {
             "{} was altered on the source: {statement}; {why}",
             stopped.join(", ")
         );
-        let effect = created
-            .as_ref()
-            .map_or(RELOAD_HINT, |_| RELOAD_DROPPED_HINT);
+        let effect = created.as_ref().map_or(hint, |_| RELOAD_DROPPED_HINT);
         let mut created = created.unwrap_or_default();
         created.retain(|name| !stopped.contains(name));
         stopped.extend(created);

@@ -234,7 +234,7 @@ fn may_reveal_data(
 }
 
 /// Returns a trace without a history.
-fn trace_by_name(table: &TablePlan, now: Option<&TableSchema>) -> TableTrace {
+pub(super) fn trace_by_name(table: &TablePlan, now: Option<&TableSchema>) -> TableTrace {
     let mut traced = TableTrace::default();
     if let Some(now) = now {
         traced.origins = origins_by_name(&table.source, now);
