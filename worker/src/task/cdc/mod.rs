@@ -46,6 +46,7 @@ use self::progress::CdcProgressReporter;
 use self::schema_change::alteration::releasable_tables;
 use self::schema_change::backup_history::BackupHistory;
 use self::schema_change::ddl_events::RepeatedEvent;
+pub(super) use self::schema_change::hidden_data::ensure_hidden_by_name;
 pub(super) use self::schema_change::kept_definitions::ensure_target_fits;
 pub(super) use self::schema_change::new_tables::find_new_tables;
 use self::schema_change::reconcile::Progress;

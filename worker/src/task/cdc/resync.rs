@@ -22,6 +22,7 @@ use connector_base::{Connector, Error, Result};
 
 use super::apply::checkpoint_rows::checkpoint_rows;
 use super::apply::target_session::{NO_BASELINE, connect_at_checkpoint, hold_fence, lane_session};
+use super::schema_change::hidden_data::{Presence, ensure_hidden};
 use super::schema_change::state::SchemaState;
 use super::{difference_from_plan, spool, start_position, unlogged_cascades};
 use crate::runtime::progress_meter::WaitOn;
@@ -361,6 +362,13 @@ async fn changed_tables(
             .fix("check the source's address and the account's privileges");
         return Err(error);
     }
+    let presence = |no: TableNo| dropped.contains(&no).then_some(Presence::Gone);
+    ensure_hidden(
+        &ctx.job.spec,
+        &ctx.plan()?.tables,
+        &Vec::from_iter(&seen),
+        presence,
+    )?;
     Ok(&dropped | &start_position::outdated_among(ctx, seen)?)
 }
 

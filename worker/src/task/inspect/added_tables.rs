@@ -16,7 +16,7 @@ use connector_base::{Connector, Error, Result, TargetTableState};
 
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cdc::ensure_target_fits;
+use crate::task::cdc::{ensure_hidden_by_name, ensure_target_fits};
 
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
 /// the target, unless the target mode permits deleting them. If the job can adopt an existing
@@ -32,6 +32,13 @@ pub async fn ensure_absent_from_target(
     };
     let (parent_ctx, suspended) = Box::pin(parent_context(ctx, target, reload)).await?;
     let (parent, plan) = (&parent_ctx.job, parent_ctx.plan()?);
+    if plan.tables.iter().any(TablePlan::hides_data) {
+        let (source, mut selection) = (ctx.source()?, spec.clone());
+        selection.include.clone_from(&reload.within);
+        selection.reverse.clone_from(&parent.spec.reverse);
+        let listed = source.source_tables(&parent.spec).await?;
+        ensure_hidden_by_name(&selection, &plan.tables, &listed, &Vec::from_iter(tables))?;
+    }
     let keeps_rows = !parent.spec.is_destructive();
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     if spec.staging().is_none() {

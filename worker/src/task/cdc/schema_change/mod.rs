@@ -8,6 +8,7 @@ mod catalog_poll;
 pub(super) mod ddl_events;
 mod decision;
 mod halt;
+pub(super) mod hidden_data;
 pub(super) mod kept_definitions;
 pub(super) mod new_tables;
 pub(super) mod planning;

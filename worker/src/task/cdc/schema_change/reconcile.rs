@@ -13,7 +13,8 @@ use common::schema::history::SchemaTrace;
 use common::schema::{ObjectStage, SchemaObject, TableRef, table_hierarchy};
 use connector_base::Result;
 
-use super::planning::{PlannedChange, Planner};
+use super::hidden_data::{Presence, ensure_hidden};
+use super::planning::{PlannedChange, Planner, old_name};
 use super::resolution::{Resolution, Resolver};
 use super::row_effects::ChangedTable;
 use super::trace::{Observed, Trigger};
@@ -57,6 +58,7 @@ impl CdcTask<'_> {
         if observed.trace.changed.is_empty() {
             return Ok((Progress::Unchanged, observed));
         }
+        self.ensure_rules_follow(buffer, &observed.trace)?;
         let (resolutions, objects) = Box::pin(self.resolve(buffer, trigger, &observed)).await?;
         for table in vanished_tables(buffer.job_plan(), trigger, &observed, &resolutions) {
             self.source.confirm_gone(&table).await?;
@@ -100,6 +102,30 @@ impl CdcTask<'_> {
             }
         }
         Ok((progress, observed))
+    }
+
+    /// Checks the tables that are matched by name, because they were replaced or have no history.
+    fn ensure_rules_follow(&self, buffer: &ApplyBuffer<'_>, trace: &SchemaTrace) -> Result<()> {
+        let (plan, suspended) = (buffer.job_plan(), &buffer.pending().apart.aside);
+        let read = trace.changed.iter().filter_map(|(no, traced)| {
+            let (now, origins) = (traced.definition.as_ref()?, &traced.origins);
+            let keeps_names = now.place() == plan.table(*no).source.place()
+                && origins
+                    .keys()
+                    .all(|name| old_name(origins, name).is_none_or(|old| old == name.as_str()));
+            let is_unknown = traced.unlogged_rows.is_some() || suspended.contains_key(no);
+            (keeps_names && is_unknown).then_some(now)
+        });
+        ensure_hidden(
+            &self.ctx.job.spec,
+            &plan.tables,
+            &Vec::from_iter(read),
+            |no| match trace.changed.get(&no) {
+                Some(traced) if traced.definition.is_some() => Some(Presence::Listed),
+                Some(_) => Some(Presence::Gone),
+                None => suspended.get(&no)?.gone.then_some(Presence::Gone),
+            },
+        )
     }
 
     /// Returns what happens to each changed table, and the objects that new definitions may need.

@@ -1,0 +1,161 @@
+//! Keeps data that a rule hides from reaching the target after a rename that no trace has followed.
+//! Rules then match by name, so whatever may be the renamed table or column is refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::base::remedy::{Remedy, StepKind};
+use common::plan::{TablePlan, naming};
+use common::schema::{Column, PartitionRole, TableSchema};
+use common::spec::job::{JobSpec, exact_pattern};
+use connector_base::{Error, Result};
+
+/// What is known about the source table of a plan that hides data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Presence {
+    Listed,
+    /// A table has its name, but may have replaced it.
+    Doubtful,
+    Gone,
+}
+
+/// Like [`ensure_hidden`], judging by the names of all `listed` source tables.
+pub fn ensure_hidden_by_name(
+    spec: &JobSpec,
+    plans: &[TablePlan],
+    listed: &[TableSchema],
+    read: &[&TableSchema],
+) -> Result<()> {
+    let names = BTreeSet::from_iter(listed.iter().map(TableSchema::full_name));
+    ensure_hidden(spec, plans, read, |no| {
+        Some(
+            match names.contains(&plans[no.0 as usize].source.full_name()) {
+                true => Presence::Listed,
+                false => Presence::Gone,
+            },
+        )
+    })
+}
+
+/// Fails if a table that is about to be `read` may reveal what one of the `plans` hides. Plans without
+/// a `presence` are skipped.
+pub fn ensure_hidden(
+    spec: &JobSpec,
+    plans: &[TablePlan],
+    read: &[&TableSchema],
+    presence: impl Fn(TableNo) -> Option<Presence>,
+) -> Result<()> {
+    if read.is_empty() || spec.reverse.is_some() {
+        return Ok(());
+    }
+    let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
+    let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
+    let unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
+        Some(plan) => !plan.hides_data(),
+        None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
+    }));
+    for (no, plan) in (0u32..)
+        .map(TableNo)
+        .zip(plans)
+        .filter(|(_, it)| it.hides_data())
+    {
+        let (Some(mut presence), old) = (presence(no), plan.source.full_name()) else {
+            continue;
+        };
+        if let Some(column) = read.get(&old).and_then(|now| find_moved_values(plan, now)) {
+            let what = format!(
+                "column {old}.{} may be a hidden column under another name, and would be copied without its rule",
+                column.name
+            );
+            return Err(refusal(&old, what));
+        }
+        // An exclusion confirms a drop, and dropping a table partition is routine.
+        if presence == Presence::Gone
+            && (spec.excludes(&old) || plan.source.member == Some(PartitionRole::Leaf))
+        {
+            presence = Presence::Doubtful;
+        }
+        for &(name, now) in &unprotected {
+            let is_new = !known.contains_key(name);
+            if may_be_renamed(plan, presence, now, is_new) {
+                let way = match presence {
+                    Presence::Gone => format!("if {old} was dropped, exclude it"),
+                    _ => format!("if it is another table, name {name} exactly in `tables.include`"),
+                };
+                let what = format!(
+                    "table {name} may be {old} under another name, and would be copied without its rule; {way}"
+                );
+                return Err(refusal(name, what));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn refusal(table: &str, what: String) -> Error {
+    let pattern = naming::shell_word(&exact_pattern(table));
+    let exclude = format!("-x {pattern} (`exclude` in the job file): continues without this table");
+    Error::refused(
+        Failure::new(Code::SchemaDrift, what)
+            .remedy(Remedy::new(StepKind::ExcludeTable, exclude))
+            .fix("or undo the rename on the source, and resume the job"),
+    )
+}
+
+fn is_hidden(plan: &TablePlan, column: &Column) -> bool {
+    let rule = plan.rule.as_ref().and_then(|it| it.of(&column.name));
+    rule.is_some_and(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
+}
+
+/// The less is known about the planned table, the less `now` must resemble it.
+fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_new: bool) -> bool {
+    let old = &plan.source.columns;
+    // A table partition inherits the filter of its parent.
+    if now.member == Some(PartitionRole::Leaf) && !old.iter().any(|it| is_hidden(plan, it)) {
+        return false;
+    }
+    let has_hidden_name = now.columns.iter().any(|it| is_hidden(plan, it));
+    let shared = old.iter().filter(|it| now.column(&it.name).is_some());
+    let types = now.columns.iter().take(old.len()).map(|it| &it.native_type);
+    let is_alike = 2 * shared.count() > old.len() || types.eq(old.iter().map(|it| &it.native_type));
+    match (presence, is_new) {
+        (Presence::Gone, true) => true,
+        (Presence::Gone, false) | (Presence::Doubtful, true) => has_hidden_name || is_alike,
+        (Presence::Listed, true) => has_hidden_name && is_alike,
+        (_, false) => false,
+    }
+}
+
+/// Finds a visible column that may have passed its hidden name to another. A renamed column keeps its
+/// place, and an added one comes last. Planning refuses a hidden name that is gone.
+fn find_moved_values<'t>(plan: &TablePlan, now: &'t TableSchema) -> Option<&'t Column> {
+    let old = &plan.source;
+    let is_added = |it: &Column| old.column(&it.name).is_none();
+    let mut hidden = old
+        .columns
+        .iter()
+        .enumerate()
+        .filter(|(_, it)| is_hidden(plan, it));
+    hidden.find_map(|(was_at, column)| {
+        let at = now.columns.iter().position(|it| it.name == column.name)?;
+        let may_be_added = now.columns[at + 1..]
+            .iter()
+            .all(|it| is_added(it) || is_hidden(plan, it));
+        let has_exchanged =
+            |other: &Column| old.columns.get(at).is_some_and(|it| it.name == other.name);
+        let mut others = now
+            .columns
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !is_hidden(plan, it));
+        others.find_map(|(place, other)| {
+            let is_suspect = if is_added(other) {
+                may_be_added && place < at && place <= was_at
+            } else {
+                place == was_at && has_exchanged(other)
+            };
+            (is_suspect && other.native_type == column.native_type).then_some(other)
+        })
+    })
+}
