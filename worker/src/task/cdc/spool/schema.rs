@@ -134,17 +134,14 @@ impl SpoolSchema {
         })
     }
 
-    /// Adopts the source's current definitions from position `end` on. Returns `None` if the job
-    /// cannot spool schema changes.
+    /// Adopts the source's current definitions from position `end` on. Returns `None` if the source
+    /// has no traces.
     pub async fn trace(
         &mut self,
         ctx: &TaskContext,
         source: &dyn CdcSource,
         end: &Position,
     ) -> Result<Option<SpooledTrace>> {
-        if !self.plan.strategy.syncs_tables || ctx.job.spec.reload.is_some() {
-            return Ok(None);
-        }
         self.request.after.clone_from(end);
         let traced = source
             .trace_schema(&self.request, &self.history, &ctx.job.spec)

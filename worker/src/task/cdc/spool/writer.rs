@@ -216,25 +216,23 @@ impl SpoolWriter {
             if place != previous {
                 (previous, traces_left) = (place, TRACES_MAX);
             }
-            let mut can_continue = false;
-            if traces_left == 0 {
-                can_continue = self.skip(&mut schema, &change, is_in_transaction);
-                self.write_frame(&schema, None).await?;
-            } else if let Some(spooled) =
-                Box::pin(schema.trace(ctx, source.followable()?, &self.head.end)).await?
-            {
-                let spooled = Some(&spooled).filter(|it| !it.trace.changed.is_empty());
+            let may_continue = schema.plan.strategy.syncs_tables && ctx.job.spec.reload.is_none();
+            let mut spooled = None;
+            if may_continue && traces_left > 0 {
+                spooled = Box::pin(schema.trace(ctx, source.followable()?, &self.head.end)).await?;
                 traces_left = if change.tables.is_empty() {
                     0
                 } else {
                     traces_left - 1
                 };
-                self.write_frame(&schema, spooled).await?;
-                can_continue = true;
             }
-            if !can_continue {
+            if !may_continue
+                || (spooled.is_none() && !self.skip(ctx, &mut schema, &change, is_in_transaction))
+            {
                 return Ok(format!("a schema change of {}", change.name));
             }
+            let spooled = spooled.filter(|it| !it.trace.changed.is_empty());
+            self.write_frame(&schema, spooled.as_ref()).await?;
             self.commit(Some(&schema.ahead)).await?;
             changes = self.open_source(ctx, &mut schema).await?;
         }
@@ -243,6 +241,7 @@ impl SpoolWriter {
     /// Gets past a schema change that no trace explains. Returns false if that is impossible.
     fn skip(
         &mut self,
+        ctx: &TaskContext,
         schema: &mut SpoolSchema,
         change: &SchemaChangeEvent,
         is_in_transaction: bool,
@@ -251,6 +250,13 @@ impl SpoolWriter {
         let can_advance = !is_in_transaction && change.position.order > end;
         let mut has_changed = schema.ignore_unplanned(change);
         if change.effect != DdlEffect::Beside || !can_advance {
+            let (plan, spec) = (&schema.plan, &ctx.job.spec);
+            let is_recoverable = |no: &TableNo| {
+                plan.syncs_when_stale(spec, plan.table(*no)) || plan.may_rebuild(spec, *no)
+            };
+            if !change.tables.iter().all(is_recoverable) {
+                return false;
+            }
             has_changed |= schema.omit(&change.tables, end);
         }
         if can_advance {
