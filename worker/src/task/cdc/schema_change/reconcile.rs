@@ -8,10 +8,12 @@ use common::base::id::TableNo;
 use common::cdc::{DriftMode, UnreplicatedTables};
 use common::plan::Plan;
 use common::protocol::task::CdcStopPoint;
-use common::schema::difference::TableChange;
+use common::schema::difference::{TableChange, TableDifference};
 use common::schema::history::SchemaTrace;
-use common::schema::{ObjectStage, SchemaObject, TableRef, table_hierarchy};
+use common::schema::table_hierarchy::{self, TableHierarchy};
+use common::schema::{ObjectStage, SchemaObject, TableRef, TableSchema};
 use connector_base::Result;
+use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 
 use super::hidden_data::{Presence, ensure_hidden};
 use super::planning::{PlannedChange, Planner, old_name};
@@ -49,6 +51,9 @@ impl CdcTask<'_> {
         trigger: Trigger<'_>,
     ) -> Result<(Progress, Observed)> {
         let mut observed = Box::pin(self.observe(buffer, trigger)).await?;
+        let widened = with_altered_relatives(trigger, buffer.job_plan(), &observed.trace)
+            .filter(|_| !self.applies_drift());
+        let trigger = widened.as_ref().map_or(trigger, Trigger::Event);
         if !self.applies_drift() && matches!(trigger, Trigger::Event(_) | Trigger::Unexplained(_)) {
             keep_reported_tables(&mut observed.trace, buffer.job_plan(), trigger);
         }
@@ -215,6 +220,46 @@ async fn resolve_tables(
         resolutions.insert(no, resolution);
     }
     Ok(resolutions)
+}
+
+/// Returns a blocking event together with the tables of the same hierarchy whose columns have changed.
+/// One statement alters them all, but the stream reports each at its next row.
+fn with_altered_relatives(
+    trigger: Trigger<'_>,
+    plan: &Plan,
+    trace: &SchemaTrace,
+) -> Option<SchemaChangeEvent> {
+    let Trigger::Event(event) = trigger else {
+        return None;
+    };
+    let engine = plan.source.engine;
+    let hierarchy = TableHierarchy::new(engine, plan.tables.iter().map(|it| &it.source));
+    let lineage = |no: TableNo| {
+        hierarchy
+            .line(no.0 as usize)
+            .chain(hierarchy.ancestors(no.0 as usize))
+    };
+    let blocked = event
+        .tables
+        .iter()
+        .copied()
+        .filter(|no| trigger.blocks(*no));
+    let (above, mut event) = (
+        BTreeSet::from_iter(blocked.flat_map(lineage)),
+        event.clone(),
+    );
+    for (&no, traced) in &trace.changed {
+        let is_altered = |now: &TableSchema| {
+            TableDifference::by_name(engine, &plan.table(no).source, now).changes_layout()
+        };
+        if !trigger.blocks(no)
+            && lineage(no).any(|it| above.contains(&it))
+            && traced.definition.as_ref().is_some_and(is_altered)
+        {
+            event.tables.push(no);
+        }
+    }
+    Some(event)
 }
 
 /// Limits a trace to the tables of the event, and to those whose foreign keys follow their renames.
