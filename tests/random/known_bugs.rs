@@ -36,12 +36,6 @@ pub const KNOWN_BUGS: &[KnownBug] = &[
         symptoms: "definitions",
     },
     KnownBug {
-        summary: "an index that is added to a table with rules is neither created nor reported",
-        trigger: "same-engine rename-rule|mask-rule add-index",
-        example: "postgres postgres follow rename-rule add-index",
-        symptoms: "definitions",
-    },
-    KnownBug {
         summary: "a rule changes the types and constraint names of a SQLite table",
         trigger: "from-sqlite same-engine rename-rule|mask-rule",
         example: "sqlite sqlite copy rename-rule mask-rule",

@@ -33,6 +33,32 @@ pub fn compare_indexes(
     compare_foreign_keys(context, planned, other, found);
 }
 
+/// Finds the missing native indexes of a table that a rule has redefined within one engine. The
+/// target may spell them differently, so a name or a column list suffices.
+pub(super) fn compare_native_indexes(
+    context: TableDiffContext<'_>,
+    planned: &TableSchema,
+    other: &TableSchema,
+    found: &mut Vec<SchemaDifference>,
+) {
+    for index in planned
+        .indexes
+        .iter()
+        .filter(|it| it.native.is_some() && it.partial.is_none())
+    {
+        let (engine, columns) = (context.engine, column_names(index));
+        let exists = other.indexes.iter().any(|known| {
+            known.unique == index.unique
+                && (known.name == index.name
+                    || same_index(engine, known, index)
+                    || (!columns.is_empty() && same_names(engine, &column_names(known), &columns)))
+        });
+        if !exists {
+            found.push(context.differs("index", &index.name, Some(describe_index(index)), None));
+        }
+    }
+}
+
 /// Returns whether the table has an equivalent of `index`. Across engines, a primary key on the
 /// same columns counts, and a unique index can replace a non-unique one.
 fn has_equivalent_index(measure: TableDiffContext<'_>, table: &TableSchema, index: &Index) -> bool {

@@ -60,6 +60,9 @@ pub(super) fn diff_with_existing(
         match by_name.find(planned, |left, right| same_name(target.engine, left, right)) {
             Some(other) => {
                 let planned = columns::expected_table(table, context.engine, other);
+                if same_flavor && !context.alike {
+                    indexes::compare_native_indexes(context, &planned, other, &mut found);
+                }
                 if table.has_filter() {
                     let planned = without_identity_options(&planned);
                     compare_table(
