@@ -3,11 +3,14 @@
 
 use test_support::oracle::{row_diff, schema_dumps};
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
+use crate::cutover::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
+
+const STOP: &str = "--drift=stop";
 
 struct Deployment {
     lab: TestEnv,
@@ -30,7 +33,10 @@ impl Deployment {
         let target = lab.database(kinds[1], "in_place_copy").await;
         run(&source, schemas[0]).await;
         run(&target, schemas[1]).await;
-        let options = [&["--drift", "apply"], options].concat();
+        let mut options = options.to_vec();
+        if !options.contains(&STOP) {
+            options.push("--drift=apply");
+        }
         lab.follow_until_synced(&source, &target, &options).await;
         Self {
             lab,
@@ -52,6 +58,13 @@ impl Deployment {
         let count = |text: &str| ended.stderr.matches(text).count();
         let syncs = count("action=\"synced\"") + count("a table is stale");
         assert_eq!((syncs, count("action=\"rebuilt\"")), (synced, 0), "{ended}");
+    }
+
+    /// Returns the output of a completion that must fail.
+    async fn refusal(&self, options: &[&str]) -> String {
+        let stopped = self.job().args(options).args(&["--complete"]).run().await;
+        assert_ne!(stopped.code, 0, "{stopped}");
+        stopped.stderr
     }
 
     async fn assert_same(&self) {
@@ -268,13 +281,160 @@ async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {
 async fn an_untraced_rename_does_not_reveal_masked_values() {
     const RULE: &str =
         "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";
+    const MOVE: &str = "ALTER TABLE person RENAME TO member
+        ALTER TABLE member RENAME mail TO contact
+        ALTER TABLE member DROP age";
+    const REUSE_TABLE: &str = "ALTER TABLE person RENAME TO member
+        CREATE TABLE person (id int PRIMARY KEY, mail text, age int)";
+    const REUSE_COLUMN: &str = "ALTER TABLE person RENAME mail TO contact
+        ALTER TABLE person ADD mail text";
+    const REPLACE: &str = "DROP TABLE twin
+        ALTER TABLE person RENAME TO twin";
     let schema = "PRAGMA journal_mode = WAL
-        CREATE TABLE person (id int PRIMARY KEY, mail text)
-        INSERT INTO person VALUES (1, 'secret')";
-    let deployment = Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
-    run(&deployment.source, "ALTER TABLE person RENAME TO member").await;
-    let stopped = deployment.job().args(&["--complete"]).run().await;
-    assert!(stopped.stderr.contains("-x member"), "{stopped}");
-    let is_absent = "SELECT count(*) = 0 FROM sqlite_master WHERE name = 'member'";
-    assert_eq!(deployment.target.query_bool(is_absent).await, Ok(true));
+        CREATE TABLE person (id int PRIMARY KEY, mail text, age int)
+        CREATE TABLE twin (id int PRIMARY KEY, mail text, age int)
+        INSERT INTO person VALUES (1, 'secret', 1)";
+    for (script, refused) in [
+        (MOVE, "member"),
+        (REUSE_TABLE, "member"),
+        (REUSE_COLUMN, "person"),
+        (REPLACE, "twin"),
+    ] {
+        for options in [&[][..], &["--resync", "--allow-mass-delete"][..]] {
+            let deployment =
+                Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
+            run(&deployment.source, script).await;
+            let stopped = deployment.refusal(options).await;
+            assert!(stopped.contains(&format!("-x {refused}")), "{stopped}");
+            let is_hidden = "SELECT count(*) = 0 AND NOT EXISTS (SELECT 1 FROM twin) FROM sqlite_master \
+                WHERE name = 'member' OR sql LIKE '%contact%'";
+            assert_eq!(deployment.target.query_bool(is_hidden).await, Ok(true));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reload_after_a_stop_keeps_the_users_definition() {
+    let schemas = [
+        "CREATE TABLE t (id int PRIMARY KEY, active boolean)
+         INSERT INTO t VALUES (1, 1), (2, 0)",
+        "CREATE TABLE t (id bigint PRIMARY KEY, active boolean)",
+    ];
+    let options = [STOP, "--target-mode=truncate"];
+    let deployment = Deployment::start([Kind::Mariadb, Kind::Postgres], schemas, &options).await;
+    let Deployment { source, target, .. } = &deployment;
+    run(
+        source,
+        "ALTER TABLE t ADD n int DEFAULT 7\nDELETE FROM t WHERE id = 2",
+    )
+    .await;
+    deployment.refusal(&[]).await;
+    let stopped = deployment.refusal(&["--reload", "t"]).await;
+    assert!(stopped.contains("ADD COLUMN"), "{stopped}");
+    run(target, "ALTER TABLE t ADD n bigint").await;
+    deployment.complete(0).await;
+    let rows = query_strings(target, "SELECT concat(t, pg_typeof(n)) FROM t").await;
+    assert_eq!(rows, ["(1,t,7)bigint"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_alter_of_a_partitioned_table_stops_once() {
+    let schema = "CREATE TABLE t (id int PRIMARY KEY, old int) PARTITION BY LIST (id)
+        CREATE TABLE t1 PARTITION OF t FOR VALUES IN (1)
+        CREATE TABLE t2 PARTITION OF t FOR VALUES IN (2)";
+    let deployment = Deployment::start([Kind::Postgres; 2], [schema, ""], &[STOP]).await;
+    let mut job = deployment.job().spawn();
+    job.wait_output("in sync", short_wait()).await;
+    run(
+        &deployment.source,
+        "ALTER TABLE t DROP old; INSERT INTO t VALUES (1), (2)",
+    )
+    .await;
+    let stopped = job.finish(short_wait()).await;
+    assert!(stopped.stderr.contains("--reload 't,t1,t2'"), "{stopped}");
+    run(&deployment.target, "ALTER TABLE t DROP old").await;
+    deployment.complete(0).await;
+    deployment.assert_same().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migrated_table_that_cannot_be_synced_needs_a_verification() {
+    const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY)";
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "unverified").await;
+    let target = lab.database(Kind::Postgres, "unverified_copy").await;
+    source.exec(&[TABLE, "INSERT INTO t VALUES (1)"]).await;
+    target.exec(&[TABLE, "INSERT INTO t VALUES (100)"]).await;
+    let options = ["--target-mode=append", "--drift=apply"];
+    let job = CutoverFixture::start_with(
+        TestDir::new(),
+        (&source.url, &target.url),
+        "",
+        &[],
+        &options,
+    )
+    .await;
+    run(
+        &target,
+        "ALTER TABLE t ADD n int; ALTER TABLE t ALTER n SET DEFAULT 7",
+    )
+    .await;
+    run(
+        &source,
+        "ALTER TABLE t ADD n int DEFAULT 7; INSERT INTO t VALUES (2)",
+    )
+    .await;
+    let status = job
+        .until("the table to be unverified", |it| {
+            it.to_string().contains("\"state\":\"unverified\"")
+        })
+        .await;
+    assert_eq!(status["follow"]["in_sync"], false);
+    let plan = job.file("repair.json");
+    assert_eq!(job.run(&["verify", "--plan", &plan]).await.code, 10);
+    let refused = job.run(&["cutover", "--no-reverse"]).await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains("t (unverified)"),
+        "{refused}"
+    );
+    run(&target, "UPDATE t SET n = 7 WHERE id = 1").await;
+    job.run(&["verify"]).await.expect_ok();
+    job.until("the job to be in sync", |it| {
+        it["follow"]["in_sync"] == true
+    })
+    .await;
+    job.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_spool_of_a_sqlite_source_continues_after_ddl() {
+    let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = lab.database(Kind::Sqlite, "spooled").await;
+    let target = lab.database(Kind::Postgres, "spooled_copy").await;
+    run(&source, &format!("PRAGMA journal_mode = WAL\n{SHOP}")).await;
+    let hold = FaultHold::new();
+    let mut job = lab
+        .follow(&source, &target, &["--drift=apply", "--complete"])
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_TIMER_SPOOL_DELAY_MS", "0")
+        .env("STERNA_FAULT", &hold.at("foreign-keys-midway"))
+        .spawn();
+    job.wait_output("fault point stalls", short_wait()).await;
+    let script = "ALTER TABLE retyped ADD m int DEFAULT 7
+        INSERT INTO retyped VALUES (2, 2, 2)
+        INSERT INTO unused VALUES (1, 1), (2, 2)";
+    run(&source, script).await;
+    until("the change table to be purged", short_wait(), || async {
+        (source
+            .query_bool("SELECT count(*) = 1 FROM sterna_changes")
+            .await
+            == Ok(true))
+        .then_some(())
+    })
+    .await;
+    hold.release();
+    job.finish(short_wait()).await.expect_ok();
+    row_diff::assert_same(&source, &target, &[]).await;
 }

@@ -140,7 +140,10 @@ async fn ensure_definitions_survive(
     tables: &[TableSchema],
 ) -> Result<()> {
     let (plan, spec) = (parent.plan()?, &parent.job.spec);
-    let (reloaded, mut kept) = (TableIndex::new(tables), Vec::new());
+    let (reloaded, mut kept) = (
+        TableIndex::new(tables),
+        Vec::<(TableNo, &TableSchema)>::new(),
+    );
     for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
         let source = &table.source;
         // The swap refuses the tables that are exempt from mirroring.

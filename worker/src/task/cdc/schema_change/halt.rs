@@ -40,10 +40,8 @@ impl CdcTask<'_> {
         let (mut alterations, mut stopped, mut cause) = (Vec::new(), Vec::new(), None);
         let (mut created, mut hint) = (None, RELOAD_HINT);
         for (no, resolution) in resolutions {
-            let (traced, name) = (
-                &trace.changed[no],
-                buffer.job_plan().table(*no).source.full_name(),
-            );
+            let traced = &trace.changed[no];
+            let name = buffer.job_plan().table(*no).source.full_name();
             match resolution {
                 Resolution::Wait(alteration) => {
                     alterations.push(TableAlteration::clone(alteration))

@@ -77,7 +77,12 @@ pub fn ensure_hidden(
             presence = Presence::Doubtful;
         }
         for &(name, now) in &unprotected {
-            let is_new = !known.contains_key(name);
+            // Two tables that change together may have exchanged their names.
+            let is_new = known.get(name).is_none_or(|before| {
+                read.get(&old)
+                    .is_some_and(|it| is_alike(&before.source, it))
+                    && !is_alike(&before.source, now)
+            });
             if may_be_renamed(plan, presence, now, is_new) {
                 let way = match presence {
                     Presence::Gone => format!("if {old} was dropped, exclude it"),
@@ -108,6 +113,18 @@ fn is_hidden(plan: &TablePlan, column: &Column) -> bool {
     rule.is_some_and(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
 }
 
+/// Returns whether `now` has most of the column names of `old`, or all of its types.
+fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
+    let count = old.columns.len();
+    let shared = old
+        .columns
+        .iter()
+        .filter(|it| now.column(&it.name).is_some());
+    let [before, after] =
+        [old, now].map(|it| it.columns.iter().take(count).map(|it| &it.native_type));
+    2 * shared.count() > count || before.eq(after)
+}
+
 /// The less is known about the planned table, the less `now` must resemble it.
 fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_new: bool) -> bool {
     let old = &plan.source.columns;
@@ -116,9 +133,7 @@ fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_ne
         return false;
     }
     let has_hidden_name = now.columns.iter().any(|it| is_hidden(plan, it));
-    let shared = old.iter().filter(|it| now.column(&it.name).is_some());
-    let types = now.columns.iter().take(old.len()).map(|it| &it.native_type);
-    let is_alike = 2 * shared.count() > old.len() || types.eq(old.iter().map(|it| &it.native_type));
+    let is_alike = is_alike(&plan.source, now);
     match (presence, is_new) {
         (Presence::Gone, true) => true,
         (Presence::Gone, false) | (Presence::Doubtful, true) => has_hidden_name || is_alike,
