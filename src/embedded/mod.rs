@@ -5,6 +5,7 @@
 //! in the same state directory. Each command prints its own final report.
 
 pub(crate) mod cluster;
+mod restart;
 mod resume;
 pub(crate) mod state_dir;
 
@@ -44,6 +45,7 @@ const CUTOVER_DEADLINE: Duration = Duration::from_secs(30);
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
 /// A job and the options for running it in this process.
+#[derive(Clone)]
 pub struct RunOptions<'a> {
     pub spec: &'a JobSpec,
     pub secrets: Secrets,
@@ -130,21 +132,13 @@ pub async fn run_job(
     if options.spec.purpose.is_migration() {
         dir.publish_address(&embedded.addresses().join(","));
     }
-    let driving = async {
-        let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
-        let end =
-            start_and_watch(&embedded, &mut dir, &options, &mut progress, &mut signals).await?;
-        let Some(lost) = end.unresumable_backup(options.spec, earlier.as_deref()) else {
-            return Ok(end);
-        };
-        progress.finish();
-        progress = ProgressDisplay::new(options.progress, global);
-        progress.print_message(&format!(
-            "the previous run's backup cannot be finished: {}",
-            lost.what
-        ));
-        start_and_watch(&embedded, &mut dir, &options, &mut progress, &mut signals).await
-    };
+    let driving = run_with_restarts(
+        &embedded,
+        &mut dir,
+        (&options, global),
+        &mut progress,
+        &mut signals,
+    );
     let end = tokio::select! {
         end = Box::pin(driving) => end,
         failure = embedded.wait_for_failure() => Err(failure),
@@ -202,18 +196,36 @@ enum WatchOutcome {
     },
 }
 
-impl WatchOutcome {
-    /// Returns the error if a full backup resumed from the job `earlier` can no longer be finished.
-    /// The caller then starts a new backup instead.
-    fn unresumable_backup(&self, spec: &JobSpec, earlier: Option<&str>) -> Option<&Failure> {
-        let WatchOutcome::Done { status, .. } = self else {
-            return None;
+/// Runs the job, and then each [`restart::replacement`].
+async fn run_with_restarts(
+    embedded: &EmbeddedCluster,
+    dir: &mut StateDir,
+    (options, global): (&RunOptions<'_>, &GlobalArgs),
+    progress: &mut ProgressDisplay,
+    signals: &mut Signals,
+) -> Result<WatchOutcome> {
+    let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
+    let mut end = Box::pin(start_and_watch(embedded, dir, options, progress, signals)).await?;
+    for _ in 0..restart::RESTARTS_MAX {
+        let (WatchOutcome::Done { status, .. }, false) = (&end, options.resync) else {
+            break;
         };
-        let has_failed = status.phase == Phase::Failed && earlier == Some(&status.uid);
-        let failure = status.failure.as_ref();
-        failure
-            .filter(|failure| has_failed && spec.since().is_none() && spec.is_lost_backup(failure))
+        progress.finish();
+        let is_resumed = earlier.as_ref() == Some(&status.uid);
+        let next = restart::replacement(status, is_resumed, options.spec, &options.secrets);
+        let Some((spec, reason)) = Box::pin(next).await else {
+            break;
+        };
+        *progress = ProgressDisplay::new(options.progress, global);
+        progress.print_message(&reason);
+        let options = RunOptions {
+            spec: &spec,
+            yes: true,
+            ..options.clone()
+        };
+        end = Box::pin(start_and_watch(embedded, dir, &options, progress, signals)).await?;
     }
+    Ok(end)
 }
 
 /// Starts or resumes the job, and shows its progress until it ends or a signal arrives.

@@ -279,13 +279,16 @@ fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
 }
 
 fn full_verification_summary(status: &JobStatus, verify: VerifyMode) -> &'static str {
+    let is_as_copied = status
+        .tables
+        .iter()
+        .any(|table| table.proof == VerificationBasis::AsCopied);
     match (status.verified, verify) {
-        (true, _)
-            if status
-                .tables
-                .iter()
-                .any(|table| table.proof == VerificationBasis::AsCopied) =>
-        {
+        (true, _) if is_as_copied && status.source_proof == CopyConsistency::Snapshot => {
+            "verified as copied, but possibly inconsistent: every row matches the row that was copied, \
+             which may not be that of the snapshot (see the notes)"
+        }
+        (true, _) if is_as_copied => {
             "verified as copied: every row was read back and matches the row that was copied \
              from the source"
         }

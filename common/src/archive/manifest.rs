@@ -71,7 +71,7 @@ pub struct Manifest {
     /// leave no gap.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superseded_by: Option<String>,
-    /// One line for each source object or property that the backup omits.
+    /// One line for each source object or property that the backup omits or may hold inconsistently.
     #[serde(default)]
     pub notes: Vec<String>,
 }

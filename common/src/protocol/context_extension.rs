@@ -9,7 +9,6 @@ use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
-use crate::schema::WriteCounters;
 use crate::spec::job::JobSpecExtension;
 
 /// Further job data. An older coordinator sends none, which yields the default.
@@ -38,9 +37,12 @@ pub struct JobContextExtension {
     /// The tables that CDC and syncs skip. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub suspended_tables: BTreeSet<TableNo>,
-    /// In snapshot mode, the source's write counters before the first snapshot.
+    /// The DDL baseline that a holder of the snapshot has reported. Workers must not cache it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub inspected_mark: Option<WriteCounters>,
+    pub ddl_baseline: Option<String>,
+    /// Notes on the tables that may be inconsistent. Workers must not cache them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub inconsistency_notes: Vec<String>,
 }
 
 /// What the task for one part of a resync or repair does.

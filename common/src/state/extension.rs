@@ -73,7 +73,8 @@ impl State {
             source_origin: origin
                 .filter(|_| job.is_starting_resync() && !job.extension.overrides.trust_source),
             opposite_jobs: opposite.cloned().collect(),
-            inspected_mark: job.mark.clone().filter(|_| job.uses_snapshot()),
+            ddl_baseline: job.snapshot_ddl_baseline(),
+            inconsistency_notes: job.inconsistency_notes(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }

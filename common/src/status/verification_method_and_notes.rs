@@ -40,9 +40,7 @@ pub(super) fn verification_basis(
         CopyConsistency::Replayed if !job.is_as_copied(table) => VerificationBasis::Compared,
         CopyConsistency::Replayed | CopyConsistency::Unmoved => VerificationBasis::Unchanged,
         CopyConsistency::Reread => VerificationBasis::Compared,
-        CopyConsistency::Snapshot if job.unstable_tables().contains(&table) => {
-            VerificationBasis::AsCopied
-        }
+        CopyConsistency::Snapshot if job.may_be_inconsistent(table) => VerificationBasis::AsCopied,
         CopyConsistency::Snapshot => VerificationBasis::Snapshot,
         CopyConsistency::Waived | CopyConsistency::Open => VerificationBasis::AsCopied,
     }
@@ -94,18 +92,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
             format!("{name}: the source's copy may lack changes since the cutover; only a failback syncs it")
         }));
     }
-    let unstable = job
-        .unstable_tables()
-        .iter()
-        .filter_map(|no| Some(job.plan.as_ref()?.table(*no)));
-    notes.extend(unstable.map(|table| {
-        format!(
-            "{}: may be inconsistent: snapshots do not cover non-transactional tables or foreign partitions, and \
-             this table was written to during the copy",
-            table.source.full_name()
-        )
-    }));
-    notes.extend_from_slice(job.snapshot_warnings());
+    notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));
     notes.extend(job.noted.values().flatten().cloned());
     notes.extend(job.dropped_foreign_keys.iter().map(|key| {

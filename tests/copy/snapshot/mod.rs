@@ -4,4 +4,5 @@ mod bank_fixture;
 mod concurrent_writes;
 mod lock_yielding;
 mod recopy;
+mod schema_changes;
 mod standby;

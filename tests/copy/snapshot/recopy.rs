@@ -7,10 +7,10 @@ use test_support::wait::until;
 
 use super::bank_fixture::{Bank, assert_balanced, held_midway, restore, transfer};
 
-const BACKUP: &[&str] = &["backup", "create"];
+pub const BACKUP: &[&str] = &["backup", "create"];
 
 /// Runs `statements` on the source when two partitions of `account` are copied and `entry` is not.
-async fn change_midway(bank: &Bank, command: Sterna, statements: &[&str]) -> CommandOutput {
+pub async fn change_midway(bank: &Bank, command: Sterna, statements: &[&str]) -> CommandOutput {
     let (running, hold) = held_midway(command, "worker-before-begin").await;
     bank.db.exec(statements).await;
     hold.release();

@@ -59,9 +59,12 @@ pub(crate) struct SnapshotState {
     /// Whether partitions were rewritten in place, which the ledger does not show.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_rewritten: bool,
-    /// Why the last snapshot may have shown rows that a table did not have.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub(super) warnings: Vec<String>,
+    /// The source's record of the snapshot's start, if a holder cannot prove the identity of its tables.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) ddl_baseline: Option<String>,
+    /// Tables that DDL may have replaced without a read noticing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) unproven: BTreeSet<TableNo>,
 }
 
 impl SnapshotState {

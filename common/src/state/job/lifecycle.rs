@@ -182,7 +182,15 @@ impl State {
             unreachable!("the lease was checked to be a task lease")
         };
         if let TaskResult::Snapshot(SnapshotResult::Opened(opened)) = result {
-            return self.record_opened(lease.job, no, opened);
+            return self.record_opened(lease.job, no, opened, None);
+        }
+        if let TaskResult::Batch(parts) = &result
+            && let [
+                TaskResult::Snapshot(SnapshotResult::Opened(opened)),
+                TaskResult::Noted(baseline),
+            ] = parts.as_slice()
+        {
+            return self.record_opened(lease.job, no, opened.clone(), baseline.first().cloned());
         }
         let kind = job.tasks[no.0 as usize].kind.clone();
         let done = EventKind::TaskDone {

@@ -199,6 +199,7 @@ impl ArchiveConnector {
             .collect();
         let mut notes: Vec<String> = backup.describe_chain().into_iter().collect();
         notes.extend(backup.describe_deferred_tables());
+        notes.extend(backup.manifest.iter().flat_map(|it| it.notes.clone()));
         notes.extend(backup.gaps.check(
             schema,
             spec,
@@ -551,13 +552,21 @@ impl TargetConnector for ArchiveConnector {
     }
 
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
+        self.resolve_with_notes(work, &[]).await
+    }
+
+    async fn resolve_with_notes(
+        &self,
+        work: ResolveRequest,
+        notes: &[String],
+    ) -> Result<(u32, u32)> {
         let folder = if self.backup.is_empty() {
             open_backup::find_job_backup(&self.bucket, &work.job).await?
         } else {
             Some(self.backup_folder()?)
         };
         match folder {
-            Some(folder) => finalize::finalize_backup(&self.bucket, folder, &work).await,
+            Some(folder) => finalize::finalize_backup(&self.bucket, folder, &work, notes).await,
             None => Ok((0, 0)),
         }
     }

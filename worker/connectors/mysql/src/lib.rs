@@ -67,7 +67,7 @@ use self::load::{
 };
 use self::preflight::{constraint_violations, same_database};
 use self::read::reader::{self, row_count};
-use self::read::{checksum, key_sampling, snapshot, source_write_detection};
+use self::read::{checksum, key_sampling, snapshot, source_write_detection, table_identity};
 
 /// A connector for one MySQL or MariaDB database.
 #[derive(Clone)]
@@ -154,9 +154,15 @@ impl Connector for MysqlConnector {
         source_write_detection::read_write_marker(&mut session).await
     }
 
-    async fn snapshot_warning(&self, since: Option<&WriteCounters>) -> Result<Option<String>> {
-        let now = self.mark().await?;
-        Ok(source_write_detection::ddl_warning(since, now.as_ref()))
+    async fn unproven_tables(
+        &self,
+        baseline: &str,
+        tables: &[&TableSchema],
+    ) -> Result<Vec<String>> {
+        Box::pin(table_identity::unproven_tables(
+            &self.host, baseline, tables,
+        ))
+        .await
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {

@@ -48,7 +48,12 @@ pub async fn run(
     if completes {
         incremental_backup::record_log_retention(ctx).await?;
     }
-    let (committed, rolled_back) = target.writable()?.resolve(work).await?;
+    let mut notes = Vec::new();
+    if completes && ctx.job.spec.target.is_archive() && ctx.plan()?.snapshot {
+        let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
+        notes = Box::pin(current).await?.1.inconsistency_notes;
+    }
+    let (committed, rolled_back) = target.writable()?.resolve_with_notes(work, &notes).await?;
     if completes {
         incremental_backup::release_superseded_logs(ctx).await;
     }

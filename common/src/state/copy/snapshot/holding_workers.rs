@@ -65,6 +65,7 @@ impl State {
         id: JobId,
         no: TaskNo,
         opened: OpenedSnapshot,
+        ddl_baseline: Option<String>,
     ) -> Result<Applied, Rejected> {
         let now = self.now;
         let job = self.job_mut(id)?;
@@ -83,6 +84,7 @@ impl State {
                 )));
             }
         };
+        job.snapshot.ddl_baseline = job.snapshot.ddl_baseline.take().or(ddl_baseline);
         if is_new {
             let may_miss_writes = opened.mark.is_none() || job.has_copied_untracked_table();
             let snapshot = &mut job.snapshot;

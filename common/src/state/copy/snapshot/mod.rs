@@ -85,13 +85,39 @@ impl Job {
             && (!self.needs_holders() || self.snapshot.step == SnapshotStep::Copying)
     }
 
-    /// Tables that snapshots do not cover and that were written to during the copy.
-    pub(crate) fn unstable_tables(&self) -> &BTreeSet<TableNo> {
-        &self.snapshot.unstable
+    /// Returns whether the table's copy may differ from its rows at the time of the snapshot.
+    pub(crate) fn may_be_inconsistent(&self, table: TableNo) -> bool {
+        self.snapshot.unstable.contains(&table) || self.snapshot.unproven.contains(&table)
     }
 
-    pub(crate) fn snapshot_warnings(&self) -> &[String] {
-        &self.snapshot.warnings
+    /// Names the tables that may be inconsistent, for the job's status and a backup's manifest.
+    pub(crate) fn inconsistency_notes(&self) -> Vec<String> {
+        let Some(plan) = &self.plan else {
+            return Vec::new();
+        };
+        let name = |no: &TableNo| plan.table(*no).source.full_name();
+        let mut notes = Vec::from_iter(self.snapshot.unstable.iter().map(|no| {
+            format!(
+                "{}: may be inconsistent: snapshots do not cover non-transactional tables or foreign partitions, and \
+                 this table was written to during the copy",
+                name(no)
+            )
+        }));
+        let unproven = match self.snapshot.unproven.len() {
+            0 => return notes,
+            count if count == plan.tables.len() => "all tables".to_owned(),
+            _ => Vec::from_iter(self.snapshot.unproven.iter().map(name)).join(", "),
+        };
+        notes.push(format!(
+            "{unproven}: may be inconsistent: the source server ran DDL during the copy, and the account cannot \
+             see whether that replaced a table, column or table partition; `sterna check` names the \
+             missing privileges (snapshot-ddl)"
+        ));
+        notes
+    }
+
+    pub(crate) fn snapshot_ddl_baseline(&self) -> Option<String> {
+        self.snapshot.ddl_baseline.clone()
     }
 
     /// Whether any difference between the source's catalog and the plan arose after the snapshot.
@@ -105,7 +131,8 @@ impl Job {
 
     fn begin_taking(&mut self) -> SnapshotStep {
         self.snapshot.declined.clear();
-        self.snapshot.warnings.clear();
+        self.snapshot.unproven.clear();
+        self.snapshot.ddl_baseline = None;
         let mut request = self.open_request(self.session_budget());
         request.mark = request.mark.or_else(|| self.mark.clone());
         self.add_snapshot_task(SnapshotTask::Take(request));
@@ -249,9 +276,14 @@ impl Job {
                     self.snapshot.step = SnapshotStep::Closed;
                 }
             },
-            (T::Probe { .. }, TaskResult::Noted(warnings)) => {
+            (T::Probe { .. }, TaskResult::Noted(names)) => {
                 self.source_proof = CopyConsistency::Snapshot;
-                self.snapshot.warnings.clone_from(warnings);
+                let names = BTreeSet::from_iter(names);
+                let tables = self.plan.iter().flat_map(|plan| &plan.tables);
+                let named = (0u32..)
+                    .zip(tables)
+                    .filter(|(_, it)| names.contains(&it.source.full_name()));
+                self.snapshot.unproven = named.map(|(no, _)| TableNo(no)).collect();
             }
             _ => return false,
         }

@@ -33,6 +33,7 @@ pub async fn finalize_backup(
     archive: &StoreFolder,
     folder: StoreFolder,
     work: &ResolveRequest,
+    notes: &[String],
 ) -> Result<(u32, u32)> {
     let records = BackupJobRecords(folder.clone());
     // Once the manifest exists, the job records are being deleted, so the remaining ones are
@@ -70,7 +71,7 @@ pub async fn finalize_backup(
     }
     let manifest = match finished {
         Some(manifest) => manifest,
-        None => complete_backup(&records, work).await?,
+        None => complete_backup(&records, work, notes).await?,
     };
     fault_injection::point(Fault::ResolveBeforeForget).await?;
     unless_denied(delete_orphan_files(&folder, &manifest).await)?;
@@ -100,9 +101,16 @@ async fn end_open_epochs(records: &BackupJobRecords, work: &ResolveRequest) -> R
 
 /// Builds and publishes the manifest. Returns the stored manifest, which another worker may have
 /// published first.
-async fn complete_backup(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+async fn complete_backup(
+    records: &BackupJobRecords,
+    work: &ResolveRequest,
+    notes: &[String],
+) -> Result<Manifest> {
     match build_manifest(records, work).await {
-        Ok(manifest) => backup_catalog::publish_manifest(&records.0, &manifest).await,
+        Ok(mut manifest) => {
+            manifest.notes.extend_from_slice(notes);
+            backup_catalog::publish_manifest(&records.0, &manifest).await
+        }
         // Another worker may have published the manifest and deleted the job records concurrently.
         Err(error) => backup_catalog::find_manifest(&records.0)
             .await?
@@ -445,7 +453,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
-        let lost = finalize_backup(&archive, folder.clone(), &work()).await;
+        let lost = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
         let lost = lost.expect_err("no job records exist");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
 
@@ -484,7 +492,7 @@ mod tests {
             prepared.expect("prepared");
             let committed = records.commit(partition, Epoch(1)).await;
             committed.expect("committed");
-            let ended = finalize_backup(&archive, folder.clone(), &work()).await;
+            let ended = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
             assert_eq!(ended.is_ok(), partition == PartitionNo(2), "{ended:?}");
         }
     }
@@ -548,7 +556,7 @@ mod tests {
                 partitions,
                 ..work()
             };
-            let ended = finalize_backup(&archive, folder.clone(), &work).await;
+            let ended = finalize_backup(&archive, folder.clone(), &work, &[]).await;
             assert_eq!(ended.is_ok(), is_complete, "{ended:?}");
         }
     }
@@ -576,11 +584,11 @@ mod tests {
         };
         let checkpoint = serde_json::to_string(&checkpoint).expect("a text");
         replay.commit(&[(0, checkpoint)]).await.expect("committed");
-        let lost = finalize_backup(&archive, folder.clone(), &work()).await;
+        let lost = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
         let lost = lost.expect_err("no merge is recorded").failure;
         assert!(lost.what.contains("job/merged/t"), "{lost}");
         records.record_merged_files("t", &[]).await.expect("noted");
-        finalize_backup(&archive, folder, &work())
+        finalize_backup(&archive, folder, &work(), &[])
             .await
             .expect("the backup completes");
     }
@@ -633,11 +641,11 @@ mod tests {
         records.record_start(&start).await.expect("noted");
 
         // A stale worker that reads the leftover records receives the published manifest.
-        let late = complete_backup(&records, &work())
+        let late = complete_backup(&records, &work(), &[])
             .await
             .expect("the backup is complete");
         assert_eq!(late, published);
-        let ended = finalize_backup(&archive, folder.clone(), &work()).await;
+        let ended = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
         assert_eq!(ended.expect("repeatable"), (0, 0));
         assert_eq!(folder.read(&object.stored).await.expect("there"), "rows");
         assert_eq!(records.start_record().await.expect("asked"), None);

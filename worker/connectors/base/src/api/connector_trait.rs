@@ -97,11 +97,15 @@ pub trait Connector: Send + Sync {
     /// Returns `None` if they are unavailable.
     async fn mark(&self) -> Result<Option<WriteCounters>>;
 
-    /// Returns a warning unless the reads of a snapshot are known to have seen its tables. `since` is
-    /// a [`Connector::mark`] that is not later than the snapshot.
-    async fn snapshot_warning(&self, since: Option<&WriteCounters>) -> Result<Option<String>> {
-        let _ = since;
-        Ok(None)
+    /// Returns the full names of those `tables` that DDL may have replaced, unnoticed by their reads,
+    /// since a [`Snapshot::ddl_baseline`].
+    async fn unproven_tables(
+        &self,
+        baseline: &str,
+        tables: &[&TableSchema],
+    ) -> Result<Vec<String>> {
+        let _ = baseline;
+        Ok(tables.iter().map(|table| table.full_name()).collect())
     }
 
     /// Counts the rows of a target table, up to the limit `limit`.

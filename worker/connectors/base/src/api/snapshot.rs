@@ -41,6 +41,12 @@ pub trait Snapshot: Send + Sync {
         None
     }
 
+    /// Returns the argument of `Connector::unproven_tables`, or `None` if each read proves that its
+    /// table and columns are those of the snapshot.
+    fn ddl_baseline(&self) -> Option<String> {
+        None
+    }
+
     /// Like `Connector::read`, but reads in the snapshot. Waits for a free session.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
 

@@ -150,6 +150,16 @@ pub trait TargetConnector: Send + Sync {
     /// committed and rolled-back transactions.
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)>;
 
+    /// Like [`Self::resolve`]. A backup that this completes keeps `notes` in its manifest.
+    async fn resolve_with_notes(
+        &self,
+        work: ResolveRequest,
+        notes: &[String],
+    ) -> Result<(u32, u32)> {
+        let _ = notes;
+        self.resolve(work).await
+    }
+
     /// Drops a reload's leftover staging tables, whose names or schemas start with `staging`.
     async fn discard(&self, staging: &str) -> Result<()>;
 

@@ -47,7 +47,8 @@ pub async fn run_checks(host: &MysqlHost, request: &CheckRequest) -> Vec<Check> 
             checks.extend(source::run_source_checks(&mut ctx).await);
             checks.extend(binlog_checks::run_binlog_checks(&mut ctx).await);
             let lock_waits = source::check_snapshot_locks(&mut ctx, &checks).await;
-            checks.extend(lock_waits);
+            let ddl = Box::pin(source::check_snapshot_ddl(&mut ctx, &checks)).await;
+            checks.extend(lock_waits.into_iter().chain(ddl));
         }
         Role::Target => checks.extend(target::run_target_checks(&mut ctx).await),
     }

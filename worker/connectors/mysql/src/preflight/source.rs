@@ -14,10 +14,12 @@ use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text, is_privilege_error};
 use super::server::database_literal;
+use crate::cdc::schema_trace::ddl_scan::DdlScan;
 use crate::connection::lock_probe::ALWAYS_PROBED_MAX;
 use crate::connection::quote::{database_of, quote_ident, table_name};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::current_account;
+use crate::read::table_identity::{has_dictionary, read_storage_ids};
 
 pub async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
@@ -60,19 +62,58 @@ async fn check_upstream(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>
     })
 }
 
-/// Warns if a snapshot will lock more tables than each poll for lock waits examines. `checks` must
-/// include the binlog checks, which tell whether the job falls back to a snapshot.
+/// `checks` must include the binlog checks, which tell whether the job falls back to a snapshot.
+fn reads_snapshot(ctx: &MysqlCheckContext<'_>, checks: &[Check]) -> bool {
+    let spec = &ctx.request.spec;
+    spec.follow == FollowMode::Auto
+        && !spec.allow_changing_source
+        && checks
+            .iter()
+            .any(|check| check.code == Some(Code::LogUnusable))
+}
+
+/// Warns if a snapshot cannot prove that DDL has kept its tables.
+pub async fn check_snapshot_ddl(
+    ctx: &mut MysqlCheckContext<'_>,
+    checks: &[Check],
+) -> Option<Check> {
+    if !reads_snapshot(ctx, checks) {
+        return None;
+    }
+    let scan = Box::pin(DdlScan::at_end(ctx.host, &mut ctx.session)).await;
+    if scan.is_ok_and(|it| it.is_some()) {
+        return None;
+    }
+    let account = current_account(&mut ctx.session).await.ok()?;
+    let lacks_ids = read_storage_ids(&mut ctx.session, ctx.host)
+        .await
+        .ok()?
+        .is_empty();
+    let effect = if lacks_ids {
+        "after an ALTER TABLE in any database during the copy, all tables are reported as possibly inconsistent"
+    } else {
+        "a table that is altered during the copy is reported as possibly inconsistent"
+    };
+    let found = "the account cannot read the server's DDL from the binlog";
+    let mut check = ctx
+        .warning("snapshot-ddl", Code::CheckFound, found)
+        .means(effect);
+    if lacks_ids && !has_dictionary(&ctx.session) {
+        check = check.fix(format!(
+            "GRANT PROCESS ON *.* TO {account}; -- limits this to the altered tables"
+        ));
+    }
+    Some(check.fix(format!(
+"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {account}; -- needs an unfiltered binlog of any format"
+)))
+}
+
+/// Warns if a snapshot will lock more tables than each poll for lock waits examines.
 pub async fn check_snapshot_locks(
     ctx: &mut MysqlCheckContext<'_>,
     checks: &[Check],
 ) -> Option<Check> {
-    let spec = &ctx.request.spec;
-    let reads_snapshot = spec.follow == FollowMode::Auto
-        && !spec.allow_changing_source
-        && checks
-            .iter()
-            .any(|check| check.code == Some(Code::LogUnusable));
-    let applies = reads_snapshot
+    let applies = reads_snapshot(ctx, checks)
         && ctx.session.info.mariadb
         && ctx.request.tables.len() > ALWAYS_PROBED_MAX
         && ctx.variable("log_bin").await.ok()? == "ON";

@@ -72,6 +72,7 @@ pub struct MysqlSnapshot {
 
 pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Result<MysqlSnapshot> {
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
+    let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     // Take half, because other workers are opening their sessions at the same time.
     let spare = capacity::spare_connections(&mut session)
         .await?
@@ -79,7 +80,6 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
         / 2;
     let keeps_locks = session.info.mariadb
         && session.query_value("SELECT @@log_bin").await?.as_deref() == Some("1");
-    let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     drop(session);
     let mut conns = vec![connect(host).await?];
     let more = 1..i64::from(request.sessions).min(spare + 1);
@@ -431,6 +431,10 @@ impl Snapshot for MysqlSnapshot {
         self.is_synchronized || self.sessions() == 1
     }
 
+    fn ddl_baseline(&self) -> Option<String> {
+        self.identities.baseline()
+    }
+
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let slot = self.pool.borrow().await?;
         let (opened, reader) = oneshot::channel();
@@ -475,6 +479,7 @@ impl Snapshot for MysqlSnapshot {
                 return_connection(&mut slot, link).await;
             }
         }
+        Box::pin(self.identities.follow_binlog()).await;
         self.pool.check()
     }
 }

@@ -18,9 +18,11 @@ use connector_base::Result;
 use connector_base::shared::connection::query_batch::QueryBatch;
 use tokio::time::sleep;
 
-use super::table_identity::COUNTERS_QUERY;
 use crate::connection::session::MysqlSession;
 use crate::error::MysqlError;
+
+pub(super) const COUNTERS_QUERY: &str =
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_table', 'Com_rename_table')";
 
 /// Time to wait for MySQL to refresh its redo log status: the measured 20 ms plus a margin.
 const LSN_REFRESH_DELAY: Duration = Duration::from_millis(30);
@@ -41,25 +43,6 @@ pub async fn read_write_marker(session: &mut MysqlSession) -> Result<Option<Writ
         return Ok(None);
     };
     Ok(Some(WriteCounters(format!("{counter} since {started}"))))
-}
-
-/// Returns a warning unless two markers show that the server has altered and renamed no table.
-pub fn ddl_warning(
-    before: Option<&WriteCounters>,
-    after: Option<&WriteCounters>,
-) -> Option<String> {
-    let [before, after] = [before, after].map(|marker| Some(marker?.0.split_once(" since ")?.1));
-    let cause = match before.zip(after) {
-        Some((before, after)) if before == after => return None,
-        Some(_) => {
-            "the source server ran ALTER TABLE or RENAME TABLE in some database, or restarted"
-        }
-        None => "the source server may have run ALTER TABLE or RENAME TABLE",
-    };
-    Some(format!(
-        "during the copy, {cause}: a table that was swapped, or whose column or table partition was \
-         replaced, may be inconsistent; none was found, but if you know of one, copy it again"
-    ))
 }
 
 /// Extracts the next transaction ID from `SHOW ENGINE INNODB STATUS`, or returns `None` if a write
@@ -125,7 +108,9 @@ async fn start_time_and_ddl_count(session: &mut MysqlSession) -> Result<Option<S
 }
 
 /// Converts a server error into `None`, but propagates connection errors.
-fn none_if_rejected<T>(result: std::result::Result<Option<T>, MysqlError>) -> Result<Option<T>> {
+pub(super) fn none_if_rejected<T>(
+    result: std::result::Result<Option<T>, MysqlError>,
+) -> Result<Option<T>> {
     match result {
         Err(failed) if failed.number != 0 => Ok(None),
         result => Ok(result?),

@@ -2,31 +2,40 @@
 //!
 //! A snapshot reads old rows through the current catalog. The server rejects a rebuilt table, but not
 //! a swapped one, a dropped or exchanged table partition, or on MariaDB a column that was replaced
-//! instantly. InnoDB's identifiers need the PROCESS privilege, so the evidence is `CREATE_TIME`,
-//! which has whole seconds and which `ALTER TABLE` resets. Where that cannot tell two tables apart,
-//! any statement on the server that could have swapped them invalidates the snapshot. This evidence
-//! is not a proof, so the job also ends with a warning if the server has run any such statement.
+//! instantly. Each read uses the first evidence that applies:
+//!
+//! 1. InnoDB's table identifiers, with the `CREATE_TIME` that `ALTER TABLE` resets.
+//! 2. The DDL in the binlog.
+//! 3. `CREATE_TIME` and the server's statement counters. These can miss a replacement, so
+//!    [`unproven_tables`] names the tables that may have depended on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use common::base::error_code::{Code, ErrorClass};
 use common::schema::TableSchema;
-use connector_base::api::snapshot::table_invalidated_error;
-use connector_base::{Result, Role};
+use connector_base::api::snapshot::{snapshot_lost_error, table_invalidated_error};
+use connector_base::{Error, Result, Role};
+use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use tokio::time::sleep;
 
+use super::logged_ddl::SnapshotDdl;
 use super::reader::ReadConnection;
+use super::source_write_detection::{COUNTERS_QUERY, none_if_rejected};
 use crate::connection::quote::{quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 use crate::error::LOCK_WAIT_TIMEOUT;
 
 /// The number of rows in which an altered table is searched for a replaced column.
 const SAMPLE_ROWS: u32 = 10_000;
-pub(super) const COUNTERS_QUERY: &str =
-    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Com_alter_table', 'Com_rename_table')";
+const STORAGE_TABLES: &str = "information_schema.innodb_sys_tables";
+/// The name of a table partition is that of its table, followed by `#` and its own.
+const STORAGE_NAME: &str = "SUBSTRING_INDEX(name, '#', 1)";
+const STORAGE_ID: &str = "SUM(CRC32(CONCAT(name, ' ', table_id)))";
 
 /// The server's statement counters.
+#[derive(PartialEq, Serialize, Deserialize)]
 struct DdlCounters {
     alters: Option<String>,
     renames: Option<String>,
@@ -40,10 +49,22 @@ impl DdlCounters {
     }
 }
 
+/// The state of the server when a snapshot began.
+#[derive(Serialize, Deserialize)]
+struct DdlBaseline {
+    counters: DdlCounters,
+    unix_seconds: u64,
+    has_storage_ids: bool,
+}
+
 struct TableIdentity {
+    /// A checksum of InnoDB's identifiers of the table or its table partitions.
+    storage_id: Option<String>,
     created: Option<String>,
     columns: Vec<String>,
     is_partitioned: bool,
+    /// Whether `created` is the second in which it was read, so that a further change could keep it.
+    is_fresh: bool,
     /// Whether `RENAME TABLE` could replace the table without changing `created`.
     hides_rename: bool,
     /// Whether `ALTER TABLE` could replace rows without changing `created`.
@@ -54,7 +75,8 @@ struct TableIdentity {
 pub struct TableIdentities {
     host: MysqlHost,
     tables: BTreeMap<String, TableIdentity>,
-    counters: DdlCounters,
+    baseline: DdlBaseline,
+    logged: Option<SnapshotDdl>,
     /// Since MySQL 8.0, a snapshot covers `information_schema`, and a rename keeps `CREATE_TIME`.
     has_dictionary: bool,
     /// The `CREATE_TIME` with which each altered table was accepted. The lock also limits the checks
@@ -69,6 +91,7 @@ impl TableIdentities {
             "SELECT table_name, create_time, create_options LIKE '%partitioned%', IF(create_time = NOW(), \
              1000000 - MICROSECOND(NOW(6)), NULL) FROM information_schema.tables WHERE table_schema = {database}"
         );
+        let logged = SnapshotDdl::start(host, session).await?;
         let counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
         let mut rows = session.query_rows(&query).await?;
         // A further change within the same second would be invisible.
@@ -79,22 +102,26 @@ impl TableIdentities {
             sleep(Duration::from_micros(rest_us)).await;
             rows = session.query_rows(&query).await?;
         }
+        let unix_seconds = read_number(session, "SELECT UNIX_TIMESTAMP()").await?;
+        let storage_ids = read_storage_ids(session, host).await?;
         let mut columns = read_columns(session, &format!("table_schema = {database}")).await?;
         let mut tables = BTreeMap::new();
         for row in rows {
             let name = row[0].clone().unwrap_or_default();
             let identity = TableIdentity {
+                storage_id: storage_ids.get(&storage_name(host, &name)).cloned(),
                 created: row[1].clone(),
                 columns: columns.remove(&name).unwrap_or_default(),
                 is_partitioned: row[2].as_deref() == Some("1"),
+                is_fresh: row[3].is_some(),
                 hides_rename: row[3].is_some(),
                 hides_alter: row[3].is_some(),
             };
             tables.insert(name, identity);
         }
-        let has_dictionary = !session.info.mariadb && !session.info.is_mysql_57();
+        let has_dictionary = has_dictionary(session);
         mark_interchangeable(&mut tables, has_dictionary);
-        if has_dictionary {
+        if has_dictionary && logged.is_none() {
             let query = format!(
                 "SELECT DISTINCT create_time FROM information_schema.tables WHERE table_schema <> {database}"
             );
@@ -106,51 +133,109 @@ impl TableIdentities {
         Ok(Self {
             host: host.clone(),
             tables,
-            counters,
+            baseline: DdlBaseline {
+                counters,
+                unix_seconds,
+                has_storage_ids: !storage_ids.is_empty(),
+            },
+            logged,
             has_dictionary,
             accepted: Mutex::default(),
         })
+    }
+
+    /// Returns the argument of [`unproven_tables`], unless the binlog settles every read.
+    pub fn baseline(&self) -> Option<String> {
+        self.logged
+            .is_none()
+            .then(|| serde_json::json!(self.baseline).to_string())
+    }
+
+    /// Keeps the scan near the end of the binlog. An error matters only once a read needs the scan.
+    pub async fn follow_binlog(&self) {
+        if let Some(logged) = &self.logged
+            && let Err(error) = logged.scan_if_due(&self.host).await
+        {
+            tracing::debug!(%error, "cannot scan the binlog for DDL");
+        }
     }
 
     /// Fails unless the snapshot of `link`, which holds the tables' metadata locks, reads the rows
     /// that the tables had when it began. No snapshot covers a non-transactional table.
     pub async fn verify(&self, link: &mut ReadConnection, tables: &[&TableSchema]) -> Result<()> {
         let current = self.current_times(link, tables).await?;
-        let mut counters = None;
+        let counters = DdlCounters::parse(&link.cells(COUNTERS_QUERY, 2).await?);
+        let mut is_scanned = false;
         for (position, table) in tables.iter().enumerate() {
-            if table.non_transactional || table.schema.is_some() {
+            if !is_covered(table) {
                 continue;
             }
             let invalidated =
                 || table_invalidated_error(table, "it may have been altered or replaced");
             let known = self.tables.get(&table.name).ok_or_else(invalidated)?;
             let created = current.get(position);
-            if created == Some(&known.created) && !known.hides_rename && !known.hides_alter {
+            let has_same_time = created.is_none_or(|it| *it == known.created);
+            // The counters omit a statement that was already running when the snapshot began.
+            let is_ambiguous = known.hides_rename || known.hides_alter;
+            if has_same_time && !is_ambiguous && counters == self.baseline.counters {
                 continue;
             }
-            if counters.is_none() {
-                counters = Some(DdlCounters::parse(&link.cells(COUNTERS_QUERY, 2).await?));
-            }
-            let has_renamed = counters
-                .iter()
-                .any(|now| now.renames != self.counters.renames);
-            let has_altered = counters
-                .iter()
-                .any(|now| now.alters != self.counters.alters);
-            let is_same = match created {
-                _ if known.hides_alter && has_altered => false,
-                None => !has_renamed && !has_altered,
-                Some(created) if *created == known.created => !(known.hides_rename && has_renamed),
-                Some(_) if has_renamed || !has_altered || known.is_partitioned => false,
-                Some(created) => {
-                    Box::pin(self.only_gained_columns(link, table, known, created)).await?
+            if known.storage_id.is_some() {
+                let name = text_literal(&storage_name(&self.host, &table.name));
+                let query = format!(
+                    "SELECT {STORAGE_ID} FROM {STORAGE_TABLES} WHERE CAST({STORAGE_NAME} AS BINARY) = {name}"
+                );
+                if link.cells(&query, 1).await?.first() != Some(&known.storage_id) {
+                    return Err(invalidated());
                 }
+                if has_same_time && !known.is_fresh {
+                    continue;
+                }
+            }
+            let is_same = if let Some(logged) = &self.logged {
+                if !is_scanned {
+                    logged
+                        .scan(&self.host, usize::MAX)
+                        .await
+                        .map_err(unreadable_binlog_error)?;
+                    is_scanned = true;
+                }
+                logged
+                    .keeps(&table.name, &known.columns)
+                    .await
+                    .unwrap_or(has_same_time)
+            } else {
+                Box::pin(self.seems_unchanged(link, table, known, created, &counters)).await?
             };
             if !is_same {
                 return Err(invalidated());
             }
         }
         Ok(())
+    }
+
+    /// Judges by `CREATE_TIME`. Where that cannot tell two tables apart, any statement on the server that
+    /// could have swapped them counts as a swap.
+    async fn seems_unchanged(
+        &self,
+        link: &mut ReadConnection,
+        table: &TableSchema,
+        known: &TableIdentity,
+        created: Option<&Option<String>>,
+        counters: &DdlCounters,
+    ) -> Result<bool> {
+        let has_renamed =
+            known.storage_id.is_none() && counters.renames != self.baseline.counters.renames;
+        let has_altered = counters.alters != self.baseline.counters.alters;
+        Ok(match created {
+            _ if known.hides_alter && has_altered => false,
+            None => !has_renamed && !has_altered,
+            Some(created) if *created == known.created => !(known.hides_rename && has_renamed),
+            Some(_) if has_renamed || !has_altered || known.is_partitioned => false,
+            Some(created) => {
+                Box::pin(self.only_gained_columns(link, table, known, created)).await?
+            }
+        })
     }
 
     /// Returns each table's current `CREATE_TIME`, or nothing if the account has no connection left.
@@ -218,6 +303,104 @@ impl TableIdentities {
         let (database, name) = (text_literal(&self.host.database), text_literal(&table.name));
         format!("table_schema = {database} AND table_name = {name}")
     }
+}
+
+/// Returns the names of the `tables` whose reads since `baseline` may have missed a replacement.
+pub async fn unproven_tables(
+    host: &MysqlHost,
+    baseline: &str,
+    tables: &[&TableSchema],
+) -> Result<Vec<String>> {
+    let baseline: DdlBaseline = serde_json::from_str(baseline).map_err(|error| {
+        Error::permanent(Code::Internal, format!("invalid DDL baseline: {error}"))
+    })?;
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
+    let now = read_number(&mut session, "SELECT UNIX_TIMESTAMP()").await?;
+    let uptime = read_number(&mut session, "SHOW GLOBAL STATUS LIKE 'Uptime'").await?;
+    let has_restarted = now > baseline.unix_seconds + uptime;
+    if counters == baseline.counters && !has_restarted {
+        return Ok(Vec::new());
+    }
+    // EXCHANGE PARTITION keeps CREATE_TIME, and its other table may be invisible to the account.
+    let needs_id =
+        has_restarted || has_dictionary(&session) || counters.alters != baseline.counters.alters;
+    let storage_ids = read_storage_ids(&mut session, host).await?;
+    let query = format!(
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND UNIX_TIMESTAMP(create_time) < {}",
+        text_literal(&host.database),
+        baseline.unix_seconds
+    );
+    let unaltered = BTreeSet::from_iter(
+        session
+            .query_rows(&query)
+            .await?
+            .concat()
+            .into_iter()
+            .flatten(),
+    );
+    let unproven = tables.iter().filter(|table| {
+        let has_id =
+            baseline.has_storage_ids && storage_ids.contains_key(&storage_name(host, &table.name));
+        is_covered(table) && (!unaltered.contains(&table.name) || (needs_id && !has_id))
+    });
+    Ok(unproven.map(|table| table.full_name()).collect())
+}
+
+fn is_covered(table: &TableSchema) -> bool {
+    !table.non_transactional && table.schema.is_none()
+}
+
+pub fn has_dictionary(session: &MysqlSession) -> bool {
+    !session.info.mariadb && !session.info.is_mysql_57()
+}
+
+/// A new snapshot starts a new scan, or does without the binlog.
+fn unreadable_binlog_error(error: Error) -> Error {
+    match error.class {
+        ErrorClass::Permanent => snapshot_lost_error(&error.failure.what),
+        _ => error,
+    }
+}
+
+/// Returns the last cell of the query's result.
+async fn read_number(session: &mut MysqlSession, query: &str) -> Result<u64> {
+    let cell = session.query_rows(query).await?.concat().pop().flatten();
+    Ok(cell.and_then(|it| it.parse().ok()).unwrap_or_default())
+}
+
+/// Returns the storage identifiers by [`storage_name`]. There are none without the `PROCESS`
+/// privilege, and none with a data dictionary, whose list of them opens every table of the server.
+pub async fn read_storage_ids(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+) -> Result<BTreeMap<String, String>> {
+    if has_dictionary(session) {
+        return Ok(BTreeMap::new());
+    }
+    let query = format!(
+        "SELECT MIN({STORAGE_NAME}), {STORAGE_ID} FROM {STORAGE_TABLES} WHERE INSTR(name, {}) = 1 \
+         GROUP BY CAST({STORAGE_NAME} AS BINARY)",
+        text_literal(&storage_name(host, ""))
+    );
+    let rows = none_if_rejected(session.query_rows(&query).await.map(Some))?;
+    let rows = rows.into_iter().flatten();
+    Ok(rows
+        .filter_map(|row| row[0].clone().zip(row[1].clone()))
+        .collect())
+}
+
+/// Returns InnoDB's name of a table. The server encodes accented and some other letters differently,
+/// so tables with those have no storage identifier.
+fn storage_name(host: &MysqlHost, table: &str) -> String {
+    let encode = |character: char| match character {
+        '0'..='9' | 'a'..='z' | 'A'..='Z' | '_' => character.to_string(),
+        _ => format!("@{:04x}", u32::from(character)),
+    };
+    let names = [host.database.as_str(), table];
+    names
+        .map(|name| String::from_iter(name.chars().map(encode)))
+        .join("/")
 }
 
 /// Returns the column names of the tables that satisfy `condition`.

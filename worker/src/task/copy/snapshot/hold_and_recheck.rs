@@ -35,8 +35,8 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
     let result = match &task {
-        SnapshotTask::Take(request) => open::take(ctx, request).await,
-        SnapshotTask::Import(request) => open::import(ctx, request).await,
+        SnapshotTask::Take(request) => return open::take(ctx, request).await,
+        SnapshotTask::Import(request) => return open::import(ctx, request).await,
         SnapshotTask::Hold(_) => return hold(ctx).await,
         SnapshotTask::Count { check_schema } => count(ctx, *check_schema).await,
         SnapshotTask::Recheck { spec, .. } => return recheck(ctx, spec.clone()).await,
@@ -49,10 +49,11 @@ pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
             schema_as_planned,
         } => {
             let activity = probe(ctx, mark.as_ref(), *watch_ms, *schema_as_planned).await;
-            if matches!(activity, Ok(SourceActivity::Unknown))
-                && let Some(warning) = Box::pin(snapshot_warning(ctx, mark.as_ref())).await?
-            {
-                return Ok(TaskResult::Noted(vec![warning]));
+            if matches!(activity, Ok(SourceActivity::Unknown)) {
+                let names = Box::pin(unproven_tables(ctx)).await?;
+                if !names.is_empty() {
+                    return Ok(TaskResult::Noted(names));
+                }
             }
             activity.map(SnapshotResult::Probed)
         }
@@ -174,17 +175,13 @@ fn missing_ranges() -> Error {
     Error::permanent(Code::Internal, "the directive has no key ranges")
 }
 
-/// A snapshot of a busy source has no `mark`, so the one of the inspection stands in.
-async fn snapshot_warning(
-    ctx: &TaskContext,
-    mark: Option<&WriteCounters>,
-) -> Result<Option<String>> {
-    // The coordinator of an older plan may not accept a warning.
-    if !ctx.plan()?.strategy.syncs_tables {
-        return Ok(None);
-    }
-    let since = mark.or(ctx.job.extension.inspected_mark.as_ref());
-    ctx.source()?.snapshot_warning(since).await
+async fn unproven_tables(ctx: &TaskContext) -> Result<Vec<String>> {
+    let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
+    let Some(baseline) = Box::pin(current).await?.1.ddl_baseline else {
+        return Ok(Vec::new());
+    };
+    let tables = Vec::from_iter(ctx.plan()?.tables.iter().map(|table| &table.source));
+    ctx.source()?.unproven_tables(&baseline, &tables).await
 }
 
 async fn probe(

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use common::protocol::snapshot_task::{OpenSnapshotRequest, OpenedSnapshot, SnapshotResult};
+use common::protocol::task::TaskResult;
 use common::schema::{TableSchema, WriteCounters};
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::{Connector, Result};
@@ -23,7 +24,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 type SnapshotWithMarker = (Box<dyn Snapshot>, Option<WriteCounters>);
 
-pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+pub async fn take(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job);
     let taking = Box::pin(async {
         let (snapshot, marker) = take_any(ctx, options).await?;
@@ -86,11 +87,11 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
 
 /// Imports another worker's snapshot. On any failure, this worker leaves the reading to the other
 /// workers.
-pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotResult> {
+pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     // The session to which this worker has yielded may rely on the end of that snapshot, as CREATE
     // INDEX CONCURRENTLY does.
     if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job) {
-        return Ok(SnapshotResult::NotImported);
+        return Ok(TaskResult::Snapshot(SnapshotResult::NotImported));
     }
     let mut exports = Vec::from_iter(options.exports.iter().cloned().map(Some));
     if exports.is_empty() {
@@ -103,7 +104,7 @@ pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<
             Err(error) => tracing::info!(%error, "cannot import the source snapshot"),
         }
     }
-    Ok(SnapshotResult::NotImported)
+    Ok(TaskResult::Snapshot(SnapshotResult::NotImported))
 }
 
 /// Imports the given exported snapshot. Without an export, takes a new snapshot, which is
@@ -149,13 +150,20 @@ fn request(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<SnapshotR
     })
 }
 
-fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) -> SnapshotResult {
+fn register_snapshot(ctx: &TaskContext, (snapshot, marker): SnapshotWithMarker) -> TaskResult {
     let opened = OpenedSnapshot {
         sessions: snapshot.sessions(),
         export: snapshot.export(),
         mark: marker,
     };
     tracing::info!(job = %ctx.lease.job, sessions = opened.sessions, "source snapshot opened");
+    // The coordinator of an older plan may not accept a baseline.
+    let is_accepted = ctx.plan().is_ok_and(|plan| plan.strategy.syncs_tables);
+    let baseline = snapshot.ddl_baseline().filter(|_| is_accepted);
     ctx.shared.snapshots.insert(ctx.lease, snapshot);
-    SnapshotResult::Opened(opened)
+    let opened = TaskResult::Snapshot(SnapshotResult::Opened(opened));
+    match baseline {
+        Some(baseline) => TaskResult::Batch(vec![opened, TaskResult::Noted(vec![baseline])]),
+        None => opened,
+    }
 }

@@ -138,6 +138,15 @@ impl DdlScan {
         }))
     }
 
+    /// Returns an empty range that starts at the end of this one.
+    pub fn successor(&self) -> DdlScan {
+        DdlScan {
+            source: self.source.clone(),
+            end: self.end.clone(),
+            ..DdlScan::default()
+        }
+    }
+
     /// Moves the start of the range to `after`, and keeps what was scanned beyond it.
     pub fn start_at(&mut self, source: SourceSettings, after: &BinlogPosition) {
         if self.source != source || !(self.start..self.end()).contains(&after.order()) {
