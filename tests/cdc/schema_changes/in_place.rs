@@ -158,6 +158,47 @@ async fn types_and_enum_values_are_renamed() {
     deployment.assert_same().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_from_postgres_to_mariadb() {
+    check_burst([Kind::Postgres, Kind::Mariadb]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_within_mysql9() {
+    if TestEnv::new(&[Kind::Mysql9]).await.is_some() {
+        check_burst([Kind::Mysql9; 2]).await;
+    }
+}
+
+/// The swaps are those of gh-ost and pt-online-schema-change.
+#[tokio::test(flavor = "multi_thread")]
+async fn table_swaps_need_a_sync_and_partition_changes_none() {
+    let schema = "CREATE TABLE a (id int PRIMARY KEY)
+        CREATE TABLE b (id int PRIMARY KEY)
+        CREATE TABLE p (id int PRIMARY KEY) PARTITION BY LIST (id) (PARTITION p1 VALUES IN (1))
+        INSERT INTO a VALUES (1)
+        INSERT INTO b VALUES (1)
+        INSERT INTO p VALUES (1)";
+    let deployment = Deployment::start([Kind::Mariadb; 2], [schema, ""], &[]).await;
+    for (table, new, old) in [("a", "_a_gho", "_a_del"), ("b", "_b_new", "_b_old")] {
+        let script = format!(
+            "CREATE TABLE {new} LIKE {table}
+            ALTER TABLE {new} ADD n int
+            INSERT INTO {new} SELECT id, 7 FROM {table}
+            RENAME TABLE {table} TO {old}, {new} TO {table}
+            INSERT INTO {table} VALUES (2, 2)
+            DROP TABLE {old}"
+        );
+        run(&deployment.source, &script).await;
+    }
+    let script = "ALTER TABLE p ADD PARTITION (PARTITION p2 VALUES IN (2))
+        INSERT INTO p VALUES (2)
+        ALTER TABLE p DROP PARTITION p1";
+    run(&deployment.source, script).await;
+    deployment.complete(2).await;
+    deployment.assert_same().await;
+}
+
 /// Only the exchanged names do not show that the DDL has run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_the_ddl_and_its_checkpoint_is_recovered() {
