@@ -379,8 +379,12 @@ async fn cdc_requires_the_binlog() {
         .assert_only_failure("binary-log", Failed)
         .await;
     assert!(bad.fixes[0].contains("--log-bin"), "{bad:#?}");
-    scenario(FollowMode::Auto)
-        .assert_only_failure("binary-log", Warning)
-        .await;
+    let bad = scenario(FollowMode::Auto).failing_checks().await;
+    let names = Vec::from_iter(bad.iter().map(|bad| (&*bad.name, bad.grade)));
+    assert_eq!(names, [("binary-log", Warning), ("snapshot-ddl", Warning)]);
+    for bad in &bad {
+        assert!(!bad.means.is_empty() && bad.code.is_some(), "{bad:#?}");
+        assert!(!bad.fixes.is_empty(), "{bad:#?}");
+    }
     scenario(FollowMode::Off).wait_until_passing().await;
 }
