@@ -57,6 +57,9 @@ def value_for(field):
         return chance.choice(list(field.related_model._base_manager.values_list("pk", flat=True)) or [None])
     if field.name == "object_id":
         return str(chance.choice(field.model._meta.apps.get_model("wagtailcore", "Page").objects.all()).pk)
+    if (field.model.__name__, field.name) == ("WorkflowState", "status"):
+        # A page has at most one running workflow, which MariaDB does not enforce.
+        return "approved" if field.model._base_manager.exists() else "in_progress"
     if field.choices:
         return chance.choice(list(field.choices))[0]
     if isinstance(field, models.JSONField):
