@@ -155,7 +155,7 @@ async fn table_that_cannot_be_reloaded_can_be_excluded() {
 
 /// The binlog records neither the foreign key's earlier definition nor its cascaded changes.
 #[tokio::test(flavor = "multi_thread")]
-async fn adding_or_dropping_a_cascading_key_causes_a_sync() {
+async fn cascades_apply_only_while_their_key_exists() {
     let job = StoppedJob::new(Kind::Mariadb, &[]).await;
     let add_key = [
         "ALTER TABLE t ADD CONSTRAINT k FOREIGN KEY (v) REFERENCES other (id) ON DELETE CASCADE",

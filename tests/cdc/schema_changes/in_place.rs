@@ -199,6 +199,46 @@ async fn table_swaps_need_a_sync_and_partition_changes_none() {
     deployment.assert_same().await;
 }
 
+/// `retyped` adopts its key with its new column, before a delete that must not cascade to it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cascade_needs_a_sync_only_if_it_could_apply_too_early() {
+    for target in [Kind::Mariadb, Kind::Postgres] {
+        let schema = SHOP.replace(" ON DELETE CASCADE", "");
+        let deployment = Deployment::start([Kind::Mariadb, target], [&schema, ""], &[]).await;
+        let Deployment {
+            lab,
+            source,
+            target,
+            options,
+        } = &deployment;
+        let script = "ALTER TABLE unused ADD owner int
+            UPDATE client SET a = 0
+            ALTER TABLE unused ADD CONSTRAINT owned FOREIGN KEY (owner) REFERENCES client (id) ON DELETE CASCADE
+            INSERT INTO client (id) VALUES (7), (8)
+            INSERT INTO unused VALUES (1, 1, 8), (2, 2, 9), (3, 3, 7)
+            DELETE FROM client WHERE id = 9";
+        run(source, script).await;
+        // A sync would undo this.
+        run(target, "INSERT INTO unused VALUES (99, 0)").await;
+        lab.follow_until_synced(source, target, options).await;
+        let ids = query_strings(target, "SELECT concat(id) FROM unused ORDER BY id").await;
+        assert_eq!(ids, ["1", "3", "99"]);
+        let is_indexed = match target.kind {
+            Kind::Postgres => "SELECT count(*) = 2 FROM pg_indexes WHERE tablename = 'unused'",
+            _ => "SELECT count(*) = 3 FROM unused FORCE INDEX (owned)",
+        };
+        assert_eq!(target.query_bool(is_indexed).await, Ok(true));
+        run(target, "DELETE FROM unused WHERE id = 99").await;
+        let script = "ALTER TABLE retyped ADD m int
+            DELETE FROM client WHERE id = 8
+            INSERT INTO unused VALUES (1, 1, 1)
+            ALTER TABLE retyped ADD FOREIGN KEY (n) REFERENCES unused (id) ON DELETE CASCADE";
+        run(source, script).await;
+        deployment.complete(1).await;
+        deployment.assert_same().await;
+    }
+}
+
 /// Only the exchanged names do not show that the DDL has run.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_between_the_ddl_and_its_checkpoint_is_recovered() {

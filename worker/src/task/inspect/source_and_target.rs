@@ -407,8 +407,9 @@ impl InspectedPair {
                 Err(error) => CdcAvailability::Unusable(error.failure),
             }),
         };
+        // During continuous CDC, the source may add its first cascade.
         let omits_cascades = log == Some(CdcAvailability::Usable)
-            && self.external_cascades.is_some()
+            && (self.external_cascades.is_some() || spec.follow == FollowMode::Live)
             && !source.followable()?.logs_cascades().await?;
         let is_full_backup =
             spec.target.is_archive() && matches!(spec.chain, None | Some(BackupChainRole::Begins));
@@ -443,7 +444,8 @@ impl InspectedPair {
             notes,
             servers: None,
         };
-        if let Some(children) = self.external_cascades.filter(|_| sampled.omits_cascades) {
+        if sampled.omits_cascades {
+            let children = self.external_cascades.unwrap_or_default();
             catalog.notes.extend(children.iter().map(|child| {
                 format!("the change log omits cascades to {child} from a table outside the job")
             }));

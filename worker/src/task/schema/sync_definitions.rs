@@ -486,7 +486,8 @@ fn key_names(table: &TableSchema) -> BTreeSet<String> {
         .collect()
 }
 
-async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
+/// Creates those of the tables' indexes and foreign keys whose names the target lacks.
+pub async fn create_keys(ctx: &TaskContext, mut tables: Vec<TablePlan>) -> Result<()> {
     let (plan, table) = (ctx.plan()?, TableNo(0));
     for (at, batch) in tables.chunks(BATCH_TABLES_MAX).enumerate() {
         let mut request = batch.to_vec();

@@ -16,6 +16,7 @@ use connector_base::shared::clock::now_ms;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
+use super::new_cascades::{create_indexes, is_fully_linked, keys_of};
 use super::reconcile::Progress;
 use super::state::{Adoption, Ahead, set_constraints};
 use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
@@ -343,13 +344,29 @@ impl CdcTask<'_> {
     }
 
     /// Unlogged cascades are found by name, so they break if only one of two tables adopts a rename.
+    /// The children of new cascades get their indexes.
     async fn suspend_relinked_children(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
         let altered = &buffer.checkpoints.pending.altered;
         let plan = self.ctx.altered_plan(altered).await?;
         let now = unlogged_cascades(self.ctx, &plan.tables).await?;
         let links =
             |all: &Cascades| BTreeSet::from_iter(all.keys().iter().map(|it| (it.child, it.parent)));
-        for (child, _) in &links(&buffer.cascades.foreign_keys) ^ &links(&now) {
+        let before = buffer.cascades.foreign_keys.clone();
+        let (old_links, new_links) = (links(&before), links(&now));
+        let mut relinked = BTreeSet::from_iter(old_links.difference(&new_links).map(|it| it.0));
+        for no in BTreeSet::from_iter(new_links.iter().map(|it| it.0)) {
+            if keys_of(&now, no).count() > keys_of(&before, no).count()
+                && !buffer.pending().apart.aside.contains_key(&no)
+            {
+                let has_new_key = buffer
+                    .plan(no)
+                    .is_some_and(|it| is_fully_linked(&before, no, it));
+                if !has_new_key || !create_indexes(self.ctx, &now, no, plan.table(no)).await? {
+                    relinked.insert(no);
+                }
+            }
+        }
+        for child in relinked {
             let stale = TableSuspension::stale(
                 StaleCause::ChangedCascade,
                 "a table that it references was altered",

@@ -17,6 +17,7 @@ use connector_base::{Connector, ReadRequest, Result};
 
 use super::ddl_events::abbreviate;
 use super::decision::{Decision, Situation, TargetState, Urgency, decide};
+use super::new_cascades::are_reproducible;
 use super::planning::{Planner, new_name};
 use super::row_effects::ChangedTable;
 use super::state::{Adoption, Ahead, SchemaState, set_constraints};
@@ -209,6 +210,9 @@ impl Resolver<'_> {
     fn sync_reason(&self, table: &ChangedTable<'_>) -> Option<SyncReason> {
         if !self.logs_cascades
             && let Some(cause) = table.changed_cascades(self.plan, &self.ctx.job.spec)
+            && (cause != StaleCause::ChangedCascade
+                || self.replayed.is_some()
+                || !are_reproducible(table, self.plan, &self.ctx.job.spec, self.unreplicated))
         {
             return Some((cause, "its cascading foreign keys changed".to_owned()));
         }

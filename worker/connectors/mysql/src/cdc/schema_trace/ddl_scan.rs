@@ -22,7 +22,7 @@ use crate::cdc::binlog::server_status::require_binlog_status;
 use crate::cdc::binlog::sql_lexer::StatementTokens;
 use crate::cdc::ddl_parser::changed_parts::ChangedPart;
 use crate::cdc::ddl_parser::{Ddl, DdlParser, TableName, TableOperation, statement_start};
-use crate::cdc::decode::transaction_decoder::table_map_names;
+use crate::cdc::decode::transaction_decoder::{table_id, table_map_names};
 use crate::cdc::prerequisites;
 use crate::cdc::stream::estimate_commit_ms;
 use crate::cdc::stream::event_handlers::{MARIADB_QUERY_COMPRESSED, is_alter_attempt};
@@ -32,6 +32,15 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 const QUERY: u8 = 2;
 const XID: u8 = 16;
 const TABLE_MAP: u8 = 19;
+const UPDATE_ROWS: [u8; 5] = [24, 31, 39, 167, 170];
+const DELETE_ROWS: [u8; 4] = [25, 32, 168, 171];
+
+/// A row change that can trigger a cascade.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+pub enum ParentChange {
+    Update,
+    Delete,
+}
 
 /// The properties of the source that determine the meaning of its DDL.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -122,6 +131,10 @@ pub struct DdlScan {
     end: BinlogCoordinates,
     transaction_start: LogOrder,
     last_rows: HashMap<String, LogOrder>,
+    /// The lower-case names of the current transaction's tables, by table ID.
+    mapped_tables: HashMap<u64, String>,
+    /// The position of a table's last such change before each statement, and before the end.
+    parent_changes: HashMap<(String, ParentChange), Vec<LogOrder>>,
 }
 
 impl DdlScan {
@@ -158,6 +171,20 @@ impl DdlScan {
         }
         self.start = after.order();
         self.statements.retain(|it| it.position > after.order());
+        for positions in self.parent_changes.values_mut() {
+            positions.retain(|it| *it > after.order());
+        }
+    }
+
+    /// Returns whether the range has such a change of the table before `statement`.
+    pub fn has_change_before(
+        &self,
+        table: &str,
+        change: ParentChange,
+        statement: &LoggedDdl,
+    ) -> bool {
+        let positions = self.parent_changes.get(&(table.to_lowercase(), change));
+        positions.is_some_and(|all| all.iter().any(|it| *it < statement.position))
     }
 
     pub fn end(&self) -> LogOrder {
@@ -200,6 +227,7 @@ impl DdlScan {
                     return Ok(false);
                 }
                 self.transaction_start = self.end();
+                self.mapped_tables.clear();
                 transaction = Some(parse_gtid_event(&event)?).filter(|_| !is_alter_attempt(&event));
             }
             bytes += event.data().len();
@@ -218,9 +246,13 @@ impl DdlScan {
                 if let Some((database, table)) = table_map_names(data)
                     && self.source.is_database(database)
                 {
+                    self.mapped_tables
+                        .insert(table_id(data), table.to_lowercase());
                     self.last_rows.insert(table.to_lowercase(), self.end());
                 }
             }
+            kind if UPDATE_ROWS.contains(&kind) => self.record_rows(data, ParentChange::Update),
+            kind if DELETE_ROWS.contains(&kind) => self.record_rows(data, ParentChange::Delete),
             XID => self.record_commit(),
             QUERY if data.ends_with(b"\0COMMIT") => self.record_commit(),
             QUERY if data.ends_with(b"\0BEGIN") => {}
@@ -236,6 +268,18 @@ impl DdlScan {
             _ => {}
         }
         Ok(())
+    }
+
+    fn record_rows(&mut self, data: &[u8], change: ParentChange) {
+        let (end, last_statement) = (self.end(), self.statements.last().map(|it| it.position));
+        if let Some(table) = self.mapped_tables.get(&table_id(data)) {
+            let positions = self
+                .parent_changes
+                .entry((table.clone(), change))
+                .or_default();
+            positions.pop_if(|last| Some(*last) > last_statement);
+            positions.push(end);
+        }
     }
 
     fn record_commit(&mut self) {

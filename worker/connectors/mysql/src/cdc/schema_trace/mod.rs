@@ -10,11 +10,12 @@ pub(crate) mod ddl_log;
 pub(crate) mod ddl_scan;
 mod table_replay;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::base::id::TableNo;
+use common::cdc::foreign_key_cascade::cascading_clause;
 use common::cdc::{LogOrder, Position};
 use common::schema::difference::{Backfill, ColumnOrigin};
 use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory, TableTrace};
@@ -23,11 +24,12 @@ use common::spec::job::JobSpec;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::{Inspection, Result, Role, StreamRequest};
 
-use self::ddl_scan::{DdlScan, SourceSettings};
-use self::table_replay::TableReplay;
+use self::ddl_scan::{DdlScan, ParentChange, SourceSettings};
+use self::table_replay::{REASON_CASCADES, TableReplay};
 use super::binlog::gtid_lookup::generation;
 use super::binlog::position::{BinlogCoordinates, BinlogPosition};
 use super::binlog::server_status::require_binlog_status;
+use super::ddl_parser::TableOperation;
 use super::statement_classifier::TableResolver;
 use super::{confirm_table_dropped, find_position};
 use crate::catalog::inspection::inspect;
@@ -177,8 +179,8 @@ impl TraceRequest<'_> {
         catalog: &'a [TableSchema],
     ) -> Vec<ChangedTable<'a>> {
         let key = |name: &str| self.names.normalize_case(name);
-        let catalog: HashMap<_, _> = catalog.iter().map(|it| (key(&it.name), it)).collect();
-        let listed = |name: &str| catalog.get(&key(name)).copied();
+        let by_name: HashMap<_, _> = catalog.iter().map(|it| (key(&it.name), it)).collect();
+        let listed = |name: &str| by_name.get(&key(name)).copied();
         let (no_history, mut changed) = (TableHistory::default(), Vec::new());
         for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
             let since = self.request.since.get(&no).copied().unwrap_or_default();
@@ -202,6 +204,9 @@ impl TraceRequest<'_> {
             let expected = new_name.or(replay
                 .name
                 .filter(|name| key(name) == key(&plan.source.name)));
+            if current.is_some_and(|it| self.may_cascade_early(scan, &replay, it, catalog)) {
+                replay.unlogged_rows = Some(REASON_CASCADES);
+            }
             if !current.is_some_and(|current| replay.is_unchanged(current)) {
                 let unlisted_name = expected.filter(|_| current.is_none());
                 changed.push(ChangedTable {
@@ -213,6 +218,52 @@ impl TraceRequest<'_> {
             }
         }
         changed
+    }
+
+    /// Returns whether a reader that applies a table's new cascades at once may trigger one with a
+    /// change that precedes the foreign key, or miss one because it skips an ancestor's changes.
+    fn may_cascade_early(
+        &self,
+        scan: &DdlScan,
+        replay: &TableReplay<'_>,
+        current: &TableSchema,
+        catalog: &[TableSchema],
+    ) -> bool {
+        let Some(last) = replay.added_cascades.last() else {
+            return false;
+        };
+        let mut keys = Vec::from_iter(&current.foreign_keys);
+        keys.retain(|it| !replay.planned.foreign_keys.contains(it));
+        let follows_updates = keys
+            .iter()
+            .any(|it| it.on_update == "CASCADE" || it.on_update.starts_with("SET"));
+        let mut ancestors = BTreeSet::new();
+        while let Some(key) = keys.pop() {
+            let parent = key.references_table.as_str();
+            if cascading_clause(key).is_some() && ancestors.insert(parent) {
+                let tables = self
+                    .request
+                    .tables
+                    .iter()
+                    .map(|it| &it.source)
+                    .chain(catalog);
+                let definitions = tables.filter(|it| scan.source.is_same_name(&it.name, parent));
+                keys.extend(definitions.flat_map(|it| &it.foreign_keys));
+            }
+        }
+        let is_unsafe = |name: &str| {
+            let no = self.names.find(&self.host.database, name);
+            let since = no.map(|no| self.request.since.get(&no).copied().unwrap_or_default());
+            let mut operations = scan.statements.iter().flat_map(|it| &it.operations);
+            since.is_none_or(|since| since > self.request.after.order)
+                || operations.any(|it| {
+                    !matches!(it, TableOperation::Alter(..)) && scan.source.affects(it, Some(name))
+                })
+                || scan.has_change_before(name, ParentChange::Delete, last)
+                || (follows_updates && scan.has_change_before(name, ParentChange::Update, last))
+        };
+        // The rows of a prepared XA transaction precede the scan.
+        self.after.from.is_some() || ancestors.into_iter().any(is_unsafe)
     }
 
     async fn finish(&self, tables: Vec<ChangedTable<'_>>, end: LogOrder) -> Result<SchemaTrace> {

@@ -23,7 +23,8 @@ use crate::cdc::statement_classifier::REASON_DROPPED;
 use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
 
 const REASON_MISMATCH: &str = "the statements in the binlog do not explain the table's definition";
-const REASON_CASCADES: &str = "a foreign key changed whose cascades are not written to the binlog";
+pub const REASON_CASCADES: &str =
+    "a foreign key changed whose cascades are not written to the binlog";
 const REASON_UNIQUE_KEY: &str = "a unique key that may identify the rows was dropped";
 /// Stands for every table partition in [`NativeHistory::redefined_partitions`].
 const ALL_PARTITIONS: &str = "";
@@ -50,7 +51,9 @@ pub struct TableReplay<'a> {
     layouts: Vec<Layout>,
     native: NativeHistory,
     dropped_partitions: Vec<(&'a LoggedDdl, &'a String)>,
-    unlogged_rows: Option<&'static str>,
+    /// The statement of each added foreign key whose cascades are not logged.
+    pub added_cascades: Vec<&'a LoggedDdl>,
+    pub unlogged_rows: Option<&'static str>,
     /// Why the identities of the columns are unknown.
     lost_columns: Option<&'static str>,
 }
@@ -74,6 +77,7 @@ impl<'a> TableReplay<'a> {
             layouts: history.layouts.clone(),
             native,
             dropped_partitions: Vec::new(),
+            added_cascades: Vec::new(),
             unlogged_rows: None,
             lost_columns: is_lost.then_some(REASON_FAILOVER),
         }
@@ -132,7 +136,7 @@ impl<'a> TableReplay<'a> {
             match clause {
                 AlterClause::UnloggedRows(why) => self.unlogged_rows = Some(why),
                 AlterClause::AddCascade if !self.source.logs_cascades => {
-                    self.unlogged_rows = Some(REASON_CASCADES);
+                    self.added_cascades.push(statement);
                 }
                 AlterClause::DropKey(name) if is_change_key(self.planned, name) => {
                     self.unlogged_rows = Some(REASON_UNIQUE_KEY);
@@ -239,8 +243,8 @@ impl<'a> TableReplay<'a> {
                 .filter_map(cascading_clause)
                 .count()
         };
-        let has_other_cascades =
-            !self.source.logs_cascades && cascades(self.planned) != cascades(current);
+        let has_other_cascades = !self.source.logs_cascades
+            && cascades(self.planned) + self.added_cascades.len() != cascades(current);
         let why = self
             .unlogged_rows
             .or(has_other_cascades.then_some(REASON_CASCADES));
