@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use common::cdc::LogOrder;
 use common::cdc::foreign_key_cascade::cascading_clause;
 use common::plan::TablePlan;
-use common::schema::difference::{Backfill, origins_by_name};
+use common::schema::difference::{Backfill, TableChange, TableDifference, origins_by_name};
 use common::schema::history::{ColumnId, Layout, TableHistory, TableTrace};
-use common::schema::{TableRef, TableSchema};
+use common::schema::{Engine, TableRef, TableSchema};
 use serde::{Deserialize, Serialize};
 
 use super::column_replay::{ColumnReplay, next_id};
@@ -167,15 +167,17 @@ impl<'a> TableReplay<'a> {
     }
 
     pub fn is_unchanged(&self, current: &TableSchema) -> bool {
-        let planned = self.planned;
+        // Between engines, the plan has ordinary columns in place of generated ones.
+        let is_real = |change: &TableChange| match change {
+            TableChange::Generation(_) | TableChange::Default(_) => {
+                self.planned.native_ddl != current.native_ddl
+            }
+            _ => true,
+        };
         self.statements.is_empty()
             && self.lost_columns.is_none()
             && self.columns.matches(current)
-            && planned.native_ddl == current.native_ddl
-            && planned.native_options == current.native_options
-            && planned.non_transactional == current.non_transactional
-            && planned.indexes == current.indexes
-            && planned.foreign_keys == current.foreign_keys
+            && !TableDifference::by_name(Engine::Mysql, self.planned, current).has(is_real)
     }
 
     /// Builds the trace to the table's `current` definition, which is valid at position `end`.
