@@ -29,6 +29,8 @@ const STRICT_MODES: u64 = (1 << 21) | (1 << 22);
 /// `ORACLE`, `MAXDB`, `PAD_CHAR_TO_FULL_LENGTH`, and MariaDB's `EMPTY_STRING_IS_NULL` and
 /// `TIME_ROUND_FRACTIONAL`.
 const UNUSUAL_MODES: u64 = (1 << 9) | (1 << 12) | (1 << 31) | (1 << 32) | (1 << 34);
+/// MariaDB's session flag for `explicit_defaults_for_timestamp`.
+const EXPLICIT_DEFAULTS_FLAG: u32 = 1 << 24;
 
 /// The state of the session that ran a statement, from the status variables of its query event.
 #[derive(Default)]
@@ -37,6 +39,8 @@ pub(crate) struct SessionContext {
     /// The collation ID that identifies the client's character set.
     collation: Option<u16>,
     has_ddl_xid: bool,
+    /// Whether `explicit_defaults_for_timestamp` was off, as by default in MySQL 5.7 and MariaDB 10.6.
+    pub has_required_timestamps: bool,
     /// Whether the SQL mode may change the meaning of types and defaults.
     pub has_unusual_mode: bool,
     /// Whether literals were neither sent in nor converted to a character set other than UTF-8.
@@ -83,7 +87,7 @@ impl BinlogStatement {
         let (variables, rest) = rest.split_at_checked(variables)?;
         let (schema, rest) = rest.split_at_checked(schema)?;
         let words = rest.get(1..)?;
-        let found = read_variables(variables);
+        let found = read_variables(variables, mariadb);
         let statement = BinlogStatement {
             schema: String::from_utf8_lossy(schema).into_owned(),
             text: decode_sql_text(words, found.collation).into_owned(),
@@ -100,7 +104,7 @@ impl BinlogStatement {
 
 /// Parses the status variables, a sequence of code and value pairs. Parsing stops at an unknown
 /// code, whose length is unknown; servers have always added new codes at the end.
-fn read_variables(mut data: &[u8]) -> SessionContext {
+fn read_variables(mut data: &[u8], mariadb: bool) -> SessionContext {
     let mut found = SessionContext::default();
     while let Some((code, rest)) = data.split_first() {
         let counted = |at: usize| rest.get(at).map(|length| usize::from(*length) + 1);
@@ -122,6 +126,10 @@ fn read_variables(mut data: &[u8]) -> SessionContext {
             break;
         };
         match code {
+            0 if mariadb => {
+                let flags = value.try_into().map_or(0, u32::from_le_bytes);
+                found.has_required_timestamps = flags & EXPLICIT_DEFAULTS_FLAG == 0;
+            }
             1 => found.sql_mode = value.try_into().map_or(0, u64::from_le_bytes),
             4 => {
                 let [client, connection] =
@@ -135,6 +143,7 @@ fn read_variables(mut data: &[u8]) -> SessionContext {
             13 | 128 => {
                 found.microseconds = Some(u32::from_le_bytes([value[0], value[1], value[2], 0]))
             }
+            16 => found.has_required_timestamps = value[0] == 0,
             17 => found.has_ddl_xid = true,
             _ => {}
         }

@@ -178,13 +178,14 @@ impl ColumnReplay {
         Some(())
     }
 
-    /// Returns the defined column with its effective character set.
+    /// Returns the defined column with its effective nullability and character set.
     fn resolve(
         &mut self,
         definition: &ColumnDefinition,
         session: &SessionContext,
     ) -> Option<Column> {
         let mut column = definition.column.clone();
+        column.nullable &= !(definition.is_implicit_timestamp && session.has_required_timestamps);
         if !has_charset(&column) {
             column.charset = None;
         } else if column.charset.is_none() {
