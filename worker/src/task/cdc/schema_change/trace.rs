@@ -188,14 +188,19 @@ impl Observed {
                         event.is_some() || !changes.is_empty()
                     };
                 // The source may have left the table's change to a later trace.
-                let is_postponed = self.trace.unchanged.contains_key(&no)
+                let is_repartitioned = changes.contains(&TableChange::Partitioning);
+                let is_postponed = (self.trace.unchanged.contains_key(&no)
+                    || (is_repartitioned && spool::is_open(buffer.spool_head.as_ref())?))
                     && !trigger.blocks(no)
                     && !stale.contains(&no)
                     && changes.iter().any(|it| it.action() != ChangeAction::Ignore);
                 if !is_relevant || is_postponed {
                     continue;
                 }
-                trace_by_name(table, now)
+                let mut traced = trace_by_name(table, now);
+                traced.unlogged_rows = (is_repartitioned && trigger.blocks(no))
+                    .then(|| "a partition may have been dropped".to_owned());
+                traced
             };
             if let Some(event) = unexplained {
                 traced
