@@ -1,5 +1,5 @@
 //! Recovery from a backup or restore that cannot be resumed because the source schema changed or
-//! its files were removed. Running the same command again starts over.
+//! its files were removed. The same run or the next one starts over.
 
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
@@ -29,11 +29,10 @@ async fn check_backup_after_ddl(kind: Kind, point: &str, statement: &str) {
     first.wait_output("fault point stalls", secs(60)).await;
     source.exec(&[statement]).await;
     hold.release();
-    let lost = first.finish(secs(150)).await;
+    let ended = first.finish(secs(150)).await;
     let is_reported =
-        lost.stderr.contains("begins a new backup") && !lost.stderr.contains("reload");
-    assert!(lost.code == 1 && is_reported, "{lost}");
-    backup().ok().await;
+        ended.stderr.contains("backup cannot be finished") && !ended.stderr.contains("reload");
+    assert!(ended.code == 0 && is_reported, "{ended}");
     lab.copy(&archive, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
     let has_table = target
@@ -45,7 +44,7 @@ async fn check_backup_after_ddl(kind: Kind, point: &str, statement: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rerun_creates_a_new_backup_after_ddl() {
+async fn a_backup_starts_over_after_ddl() {
     let wider = "ALTER TABLE t ADD w int DEFAULT 5";
     check_backup_after_ddl(Kind::Mariadb, "worker-before-begin", "DROP TABLE t").await;
     check_backup_after_ddl(Kind::Postgres, "worker-before-commit", wider).await;

@@ -59,6 +59,9 @@ impl SnapshotDdl {
         let scan = &state.0;
         let operations = scan.statements.iter().flat_map(|it| &it.operations);
         let own = operations.filter(|it| scan.source.affects(it, Some(table)));
+        // A statement that changes only a comment or an option has no operation.
+        let mut parts = scan.statements.iter().flat_map(|it| &it.parts);
+        let is_named = parts.any(|(_, name, _)| scan.source.is_table(name, table));
         own.map(|it| {
             matches!(it, TableOperation::Alter(..))
                 && it
@@ -67,6 +70,7 @@ impl SnapshotDdl {
                     .all(|clause| keeps_values(clause, columns))
         })
         .min()
+        .or(is_named.then_some(true))
     }
 }
 

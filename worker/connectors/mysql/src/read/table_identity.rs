@@ -29,6 +29,8 @@ use crate::error::LOCK_WAIT_TIMEOUT;
 
 /// The number of rows in which an altered table is searched for a replaced column.
 const SAMPLE_ROWS: u32 = 10_000;
+/// Each lookup of an identifier lists all tables, so the binlog is cheaper for more than these.
+const STORAGE_IDS_MAX: usize = 500;
 const STORAGE_TABLES: &str = "information_schema.innodb_sys_tables";
 /// The name of a table partition is that of its table, followed by `#` and its own.
 const STORAGE_NAME: &str = "SUBSTRING_INDEX(name, '#', 1)";
@@ -103,7 +105,10 @@ impl TableIdentities {
             rows = session.query_rows(&query).await?;
         }
         let unix_seconds = read_number(session, "SELECT UNIX_TIMESTAMP()").await?;
-        let storage_ids = read_storage_ids(session, host).await?;
+        let mut storage_ids = read_storage_ids(session, host).await?;
+        if logged.is_some() && storage_ids.len() > STORAGE_IDS_MAX {
+            storage_ids.clear();
+        }
         let mut columns = read_columns(session, &format!("table_schema = {database}")).await?;
         let mut tables = BTreeMap::new();
         for row in rows {
@@ -121,7 +126,7 @@ impl TableIdentities {
         }
         let has_dictionary = has_dictionary(session);
         mark_interchangeable(&mut tables, has_dictionary);
-        if has_dictionary && logged.is_none() {
+        if has_dictionary {
             let query = format!(
                 "SELECT DISTINCT create_time FROM information_schema.tables WHERE table_schema <> {database}"
             );
@@ -176,7 +181,7 @@ impl TableIdentities {
             let created = current.get(position);
             let has_same_time = created.is_none_or(|it| *it == known.created);
             // The counters omit a statement that was already running when the snapshot began.
-            let is_ambiguous = known.hides_rename || known.hides_alter;
+            let is_ambiguous = created.is_none() || known.hides_rename || known.hides_alter;
             if has_same_time && !is_ambiguous && counters == self.baseline.counters {
                 continue;
             }
