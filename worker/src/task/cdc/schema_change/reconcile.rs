@@ -14,12 +14,14 @@ use common::schema::table_hierarchy::{self, TableHierarchy};
 use common::schema::{ObjectStage, SchemaObject, TableRef, TableSchema};
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
+use futures::future::try_join;
 
 use super::hidden_data::{Presence, ensure_hidden};
 use super::planning::{PlannedChange, Planner, old_name};
 use super::resolution::{Resolution, Resolver};
 use super::row_effects::ChangedTable;
 use super::trace::{Observed, Trigger};
+use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 
@@ -50,7 +52,12 @@ impl CdcTask<'_> {
         buffer: &mut ApplyBuffer<'_>,
         trigger: Trigger<'_>,
     ) -> Result<(Progress, Observed)> {
-        let mut observed = Box::pin(self.observe(buffer, trigger)).await?;
+        // All tables wait for both catalogs, and a blocking event nearly always needs the target's.
+        let is_blocked =
+            matches!(trigger, Trigger::Event(it) if it.tables.iter().any(|no| trigger.blocks(*no)));
+        let reading = Box::pin(read_target_if(self.ctx, is_blocked));
+        let (mut observed, stored) =
+            try_join(Box::pin(self.observe(buffer, trigger)), reading).await?;
         let widened = with_altered_relatives(trigger, buffer.job_plan(), &observed.trace)
             .filter(|_| !self.applies_drift());
         let trigger = widened.as_ref().map_or(trigger, Trigger::Event);
@@ -64,7 +71,8 @@ impl CdcTask<'_> {
             return Ok((Progress::Unchanged, observed));
         }
         self.ensure_rules_follow(buffer, &observed.trace)?;
-        let (resolutions, objects) = Box::pin(self.resolve(buffer, trigger, &observed)).await?;
+        let (resolutions, objects) =
+            Box::pin(self.resolve(buffer, trigger, &observed, stored)).await?;
         for table in vanished_tables(buffer.job_plan(), trigger, &observed, &resolutions) {
             self.source.confirm_gone(&table).await?;
         }
@@ -139,6 +147,7 @@ impl CdcTask<'_> {
         buffer: &mut ApplyBuffer<'_>,
         trigger: Trigger<'_>,
         observed: &Observed,
+        stored: Option<TargetTables>,
     ) -> Result<(Resolutions, Vec<SchemaObject>)> {
         let (ctx, trace, log) = (self.ctx, &observed.trace, self.source.followable()?);
         let (plan, unreplicated, state) = (
@@ -160,10 +169,10 @@ impl CdcTask<'_> {
                 .as_ref()
                 .is_ok_and(|it| it.target.changes_layout() || !is_own)
         });
-        let mut stored = None;
-        if depends_on_target && !ctx.job.spec.target.is_archive() {
-            stored = Some(TargetTables::read(&*ctx.target()?, &ctx.job.spec).await?);
-        }
+        let stored = match stored {
+            Some(stored) => depends_on_target.then_some(stored),
+            None => read_target_if(ctx, depends_on_target).await?,
+        };
         let replayed = (!self.strict()).then_some(buffer.keyless.pinned_tables());
         let resolver = Resolver {
             ctx,
@@ -188,6 +197,15 @@ impl CdcTask<'_> {
             .filter(|it| it.stage == ObjectStage::BeforeTables);
         Ok((resolutions, needed.cloned().collect()))
     }
+}
+
+async fn read_target_if(ctx: &TaskContext, is_needed: bool) -> Result<Option<TargetTables>> {
+    if !is_needed || ctx.job.spec.target.is_archive() {
+        return Ok(None);
+    }
+    Ok(Some(
+        TargetTables::read(&*ctx.target()?, &ctx.job.spec).await?,
+    ))
 }
 
 async fn resolve_tables(
