@@ -313,6 +313,8 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow source-publication cutover reload",
         "postgres postgres follow append row-filter target-rows",
         "postgres postgres follow rename-rule add-index",
+        "mariadb postgres apply truncate add-column",
+        "postgres postgres follow truncate add-column",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
     let failures = run_all(stories.into(), |name, story| {

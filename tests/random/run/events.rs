@@ -145,6 +145,8 @@ impl Run<'_> {
                 status = self.job.status(Some(name)).await?;
             }
             let inactive = self.sites.database(self.active.other());
+            let warning = status["follow"]["warning"].as_str().unwrap_or_default();
+            super::job::run_awaited_ddl(inactive, warning).await;
             if !reverse["failure"].is_null() {
                 self.recover_reverse_replication(&reverse["failure"])
                     .await?;

@@ -52,6 +52,20 @@ pub fn error_code(output: &str) -> Option<&str> {
     output.split_once("error[")?.1.split(']').next()
 }
 
+/// Runs the DDL that `message` says the job waits for. If it fails, the job keeps waiting.
+pub async fn run_awaited_ddl(target: &Database, message: &str) {
+    if let Some((_, rest)) = message.rsplit_once("run on the target: ") {
+        let _ = run_script(target, rest.lines().next().unwrap_or_default()).await;
+    }
+}
+
+async fn run_script(database: &Database, script: &str) -> Result<Vec<Vec<i64>>, String> {
+    for statement in script.split("; ") {
+        query(database, statement).await?;
+    }
+    Ok(Vec::new())
+}
+
 /// Runs a command, which must end in time and without a crash.
 pub async fn run_command(command: Sterna) -> Checked<CommandOutput> {
     finish(command.spawn()).await
@@ -318,6 +332,7 @@ impl<'a> Job<'a> {
             self.stops.push(format!("{code} new job"));
             return self.cancel_stopped_job().await;
         }
+        run_awaited_ddl(databases[1], &output).await;
         self.follow_remedy(code, parse_remedies(&output), &output, databases)
             .await
     }
@@ -360,7 +375,7 @@ impl<'a> Job<'a> {
                             query(source, sql).await.or(query(target, sql).await)
                         }
                         RemedyAction::AtSource(sql) => query(source, sql).await,
-                        RemedyAction::AtTarget(sql) => query(target, sql).await,
+                        RemedyAction::AtTarget(sql) => run_script(target, sql).await,
                         _ => continue,
                     };
                     super::log(&self.dir, &format!("  {remedy:?}: {result:?}"));
