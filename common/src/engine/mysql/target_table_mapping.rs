@@ -40,6 +40,9 @@ pub fn finish_tables(
 ) {
     let collation = if is_mariadb(context.version) {
         "utf8mb4_nopad_bin"
+    } else if context.version.starts_with("5.") {
+        // MySQL 5.7 has no NO PAD collation.
+        "utf8mb4_bin"
     } else {
         "utf8mb4_0900_bin"
     };
@@ -88,6 +91,10 @@ pub fn finish_tables(
              case-sensitive. If the application relies on MySQL's case-insensitive default, \
              add a cast with COLLATE or create the target tables yourself"
         ));
+        if collation == "utf8mb4_bin" {
+            let note = "MySQL 5.7 ignores trailing spaces in comparisons, so keys that differ only in those collide";
+            mapping.notes.push(note.to_owned());
+        }
     }
     foreign_key_types::align_foreign_key_types(tables, true);
     indexes_and_keys::map_foreign_keys(tables, Engine::Mysql, mapping);

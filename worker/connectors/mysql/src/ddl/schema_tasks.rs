@@ -12,7 +12,7 @@ use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
-use common::schema::{CellForm, Column, ObjectStage, TableSchema};
+use common::schema::{CellForm, Column, Engine, ObjectStage, TableSchema};
 use common::spec::job::{FollowMode, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
@@ -371,7 +371,9 @@ fn column_difference(column: &Column, found: &Column) -> Option<String> {
             describe_attributes(column)
         ));
     }
-    if column.charset.is_some() && column.charset != found.charset {
+    // MySQL 5.7 has another name for utf8mb3.
+    let charset = |it: &Column| Some(Engine::Mysql.dialect().settled(it.charset.clone()?));
+    if column.charset.is_some() && charset(column) != charset(found) {
         return Some(format!(
             "column {} has character set {}, expected {}",
             column.name,

@@ -103,7 +103,9 @@ impl<'a> TableClauses<'a> {
         } else {
             default_collation(self.existing)
         };
-        if default_collation(table) != effective {
+        let [stated, effective] = [default_collation(table), effective]
+            .map(|it| Engine::Mysql.dialect().settled(it.join(" ")));
+        if stated != effective {
             definition.state_collation(column);
         }
         definition
