@@ -11,5 +11,6 @@ pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
 pub(crate) mod schema_objects;
 pub(crate) mod show_create_object;
+pub(crate) mod table_options;
 pub(crate) mod type_mapping;
 pub(crate) mod value_format;

@@ -232,6 +232,8 @@ async fn partition_is_dropped_exactly_at_its_position() {
         .await;
     let trace = fixture.adopt_trace(&start, &mut history).await;
     assert!(trace.changed[&TableNo(0)].dropped_partitions.is_empty());
+    let options = &fixture.tables[0].source.native_options;
+    assert_eq!(options.matches("LESS THAN").count(), 3, "{options}");
     let (changes, before_drop) = fixture.read_projected(&start, &history).await;
     assert_eq!(changes, ["t+1", "drift"]);
     let trace = fixture.adopt_trace(&before_drop, &mut history).await;

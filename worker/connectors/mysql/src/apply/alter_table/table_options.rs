@@ -1,29 +1,12 @@
 //! Generates the `ALTER TABLE` clauses for table options and table partitions.
 
-use common::engine::top_level_words;
 use common::schema::difference::TableChange;
 use common::schema::{Engine, TableSchema};
 use connector_base::Result;
 use connector_base::api::table_alteration::TableAlteration;
 
+use crate::catalog::table_options::{partition_name, split_options, split_partitions};
 use crate::connection::quote::{quote_idents, quote_string};
-
-/// Splits a table's options from its partitioning clause.
-fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
-    let all = &table.native_options;
-    let start = Engine::Mysql.dialect().partitions_in(all);
-    let (options, partitions) = all.split_at(start.unwrap_or(all.len()));
-    let mut options = top_level_words(Engine::Mysql.syntax(), options);
-    options.retain(|word| {
-        *word != "DEFAULT"
-            && !word.starts_with("COMMENT=")
-            && !word.starts_with("/*")
-            && *word != "*/"
-    });
-    // MySQL encloses the clause in a version comment.
-    let clause = &partitions[partitions.find("PARTITION").unwrap_or(0)..];
-    (options, clause.trim_end().trim_end_matches("*/").trim_end())
-}
 
 fn is_collation(option: &str) -> bool {
     option.starts_with("CHARSET=") || option.starts_with("COLLATE=")
@@ -83,29 +66,6 @@ pub fn option_clauses(change: &TableAlteration) -> Result<Vec<String>> {
         }
     }
     Ok(clauses)
-}
-
-/// A partitioning clause, split into the method and the definition of each table partition.
-fn split_partitions(table: &TableSchema) -> (&str, Vec<&str>) {
-    let (syntax, clause) = (Engine::Mysql.syntax(), split_options(table).1);
-    let (method, list) =
-        clause.split_at(syntax.find(clause, "(PARTITION ").unwrap_or(clause.len()));
-    let list = &list[syntax.parenthesized(list).unwrap_or_default()];
-    let items = syntax
-        .split_top_level(list, &[','])
-        .into_iter()
-        .map(|range| list[range].trim());
-    (method, items.filter(|item| !item.is_empty()).collect())
-}
-
-fn partition_name(definition: &str) -> String {
-    let syntax = Engine::Mysql.syntax();
-    syntax.unquote(
-        top_level_words(syntax, definition)
-            .get(1)
-            .copied()
-            .unwrap_or_default(),
-    )
 }
 
 /// Compares SQL apart from white space and the quoting of names, which differ between servers.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::column_replay::{ColumnReplay, next_id};
 use super::ddl_scan::{LoggedDdl, SourceSettings, equals_ignoring_case};
-use crate::cdc::binlog::sql_lexer::{LexerMode, StatementTokens};
+use crate::catalog::table_options::{partition_name, split_partitions};
 use crate::cdc::ddl_parser::TableOperation;
 use crate::cdc::ddl_parser::alter_table::{AlterClause, REASON_PARTITION};
 use crate::cdc::decode::layouts::{REASON_FAILOVER, is_lost_by_failover};
@@ -198,9 +198,7 @@ impl<'a> TableReplay<'a> {
                 self.statements.retain(|it| it.position < position);
                 trace.history.traced_to = self.statements.last()?.position;
                 self.layouts.last_mut()?.until = position;
-                definition
-                    .native_options
-                    .clone_from(&self.planned.native_options);
+                definition.native_options = self.with_added_partitions(definition);
             }
             _ => self.drop_partitions(&mut trace),
         }
@@ -312,6 +310,30 @@ impl<'a> TableReplay<'a> {
         (statement.last_row > self.after && !changes_layout).then_some(statement.position)
     }
 
+    /// Returns the planned options with those `current` table partitions that the statements have
+    /// appended. No planned one gets other bounds, because a later drop depends on them.
+    fn with_added_partitions(&self, current: &TableSchema) -> String {
+        let (planned, mut added) = (partition_names(self.planned), BTreeSet::new());
+        let operations = self.statements.iter().flat_map(|it| &it.operations);
+        for clause in operations.flat_map(TableOperation::clauses) {
+            if let AlterClause::Repartition(names) = clause {
+                let names = BTreeSet::from_iter(names.iter().map(|it| it.to_lowercase()));
+                if !names.is_disjoint(&planned) {
+                    break;
+                }
+                added.extend(names);
+            }
+        }
+        let options = &self.planned.native_options;
+        let Some(last) = split_partitions(self.planned).1.pop() else {
+            return options.clone();
+        };
+        let mut definitions = split_partitions(current).1;
+        definitions.retain(|it| added.contains(&partition_name(it).to_lowercase()));
+        definitions.insert(0, last);
+        options.replacen(last, &definitions.join(",\n "), 1)
+    }
+
     fn drop_partitions(&mut self, trace: &mut TableTrace) {
         self.native.redefined_partitions.clear();
         let Some((last, _)) = self.dropped_partitions.last() else {
@@ -347,11 +369,8 @@ fn is_change_key(table: &TableSchema, index_name: &str) -> bool {
 
 /// Returns the lower-case names of the table's `RANGE` or `LIST` partitions.
 fn partition_names(table: &TableSchema) -> BTreeSet<String> {
-    let words = StatementTokens::tokenize(&table.native_options, LexerMode::default());
-    let starts = (0..words.len())
-        .filter(|at| words.is_keyword(*at, "PARTITION") && !words.is_keyword(at + 1, "BY"));
-    starts
-        .filter_map(|at| words.identifier(at + 1))
-        .map(str::to_lowercase)
+    let definitions = split_partitions(table).1.into_iter();
+    definitions
+        .map(|it| partition_name(it).to_lowercase())
         .collect()
 }
