@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::base::id::Millis;
 use crate::base::log_position::Position;
 
+/// The [`DdlSubject::Kind`] of a comment, which may belong to a table or a column.
+pub const COMMENT_KIND: &str = "comment";
+
 /// The committed DDL in a range of the change log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -56,6 +59,13 @@ pub enum DdlSubject {
     Object(String),
     /// An unidentified object of this kind.
     Kind(String),
+}
+
+impl DdlSubject {
+    pub fn name(&self) -> &str {
+        let (Self::Table(name) | Self::Object(name) | Self::Kind(name)) = self;
+        name
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::difference::{Backfill, ChangeAction, ColumnOrigins, TableChange};
 use super::{Column, SchemaObject, TableRef, TableSchema};
 use crate::base::id::{Millis, TableNo};
-use crate::base::log_position::{LogOrder, Position};
+use crate::base::log_position::LogOrder;
 
 /// Identifies a column within its table, across renames. It is never reused.
 pub type ColumnId = u32;
@@ -97,19 +97,6 @@ pub struct TableTrace {
     pub changed_at: Vec<(LogOrder, Millis)>,
     /// The statements, or a description of the changes, for messages.
     pub statement: String,
-}
-
-impl TableTrace {
-    /// Returns what a change needs in a copy with the source's types. The definitions alone do not
-    /// tell a renamed type from another one.
-    pub fn action_for(&self, change: &TableChange) -> ChangeAction {
-        match change {
-            TableChange::ChangeType(name) if self.renamed_types.contains(name) => {
-                ChangeAction::Alter
-            }
-            other => other.action(),
-        }
-    }
 }
 
 /// The schema changes up to the end of the change log. It needs no further access to the source, so

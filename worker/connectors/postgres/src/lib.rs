@@ -550,15 +550,26 @@ impl CdcSource for Postgres {
         cdc::schema_trace::identify_tables(&self.host, request, history).await
     }
 
-    async fn date_schema_changes(
+    async fn read_ddl_log(
         &self,
         from: &StartPosition,
-        end: LogOrder,
-        names: &std::collections::BTreeSet<String>,
-    ) -> Result<Option<std::collections::BTreeMap<String, common::schema::history::DdlCommits>>>
-    {
-        let dating = cdc::ddl_times::date_schema_changes(&self.host, from, end.1, names);
-        Box::pin(dating).await.map(Some)
+        end: &Position,
+        tables: &std::collections::BTreeMap<String, common::schema::history::TableHistory>,
+    ) -> Result<common::archive::ddl_log::DdlLog> {
+        Box::pin(cdc::ddl_log::read_ddl_log(
+            &self.host,
+            from,
+            end.order.1,
+            tables,
+        ))
+        .await
+    }
+
+    async fn find_logged_new_tables(
+        &self,
+        from: &StartPosition,
+    ) -> Result<std::collections::BTreeSet<u64>> {
+        Box::pin(cdc::ddl_log::find_logged_new_tables(&self.host, from)).await
     }
 
     fn rewind(&self, position: &Position, order: LogOrder) -> Option<Position> {

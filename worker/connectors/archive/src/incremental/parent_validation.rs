@@ -175,19 +175,19 @@ async fn read_base(
     ))
 }
 
-/// Returns the schema from which the unfinished incremental backup `name` starts, and the timeline at
-/// its checkpoint.
+/// Returns the schema and timeline from which the unfinished incremental backup `name` starts, and the
+/// timeline at its checkpoint.
 pub async fn read_schema_progress(
     endpoint: &Endpoint,
     secrets: &Secrets,
     base: &IncrementalBase,
     name: &str,
-) -> Result<(BackupSchema, SchemaTimeline)> {
+) -> Result<(BackupSchema, SchemaTimeline, SchemaTimeline)> {
     let archive = open_archive(endpoint, secrets)?;
     let (_, schema, inherited) = read_base(&archive, base).await?;
     let committed =
         change_staging_applier::read_timeline(&BackupJobRecords(archive.within(name))).await?;
-    Ok((schema, committed.unwrap_or(inherited)))
+    Ok((schema, inherited.clone(), committed.unwrap_or(inherited)))
 }
 
 /// Returns the source definitions of the tables whose changes the job stores, as of the parent backup.

@@ -3,8 +3,10 @@
 
 pub(crate) mod adapt_table_definitions;
 mod decoded_batch_channel;
+mod definition_at_point;
 mod incremental_merge;
 pub mod integrity_check;
+mod merged_definition;
 mod objects_at_point;
 pub(crate) mod open_backup;
 pub(crate) mod point_in_time;

@@ -7,6 +7,7 @@ use common::schema::{ObjectStage, SchemaObject};
 use crate::store::schema_timeline::mentions;
 
 /// What is known about the recovery point.
+#[derive(Default)]
 pub(super) struct ObjectEvidence {
     /// The names of the tables and titles of the objects with a change before the point, and after it.
     pub passed: BTreeSet<String>,

@@ -19,6 +19,7 @@ use super::integrity_check::{IntegrityLevel, require_intact};
 use super::schema_at_point;
 use super::schema_gaps::SchemaGaps;
 use super::stored_layout::StoredLayout;
+use super::transaction_log::find_later_layouts;
 use crate::backup::backup_catalog::{self, ChainLink, backup_folder};
 use crate::backup::schema_cache::{self, CACHED_BACKUPS_MAX};
 use crate::backup::two_phase_commit_records::BackupJobRecords;
@@ -146,11 +147,13 @@ impl OpenBackup {
                 let (before, earlier) =
                     SchemaTimeline::read(&parent.folder, &parent.manifest).await?;
                 let is_dated = earlier.is_some() && timeline.is_some();
-                let last = (schema, &last.manifest, &timeline.unwrap_or_default());
+                let timeline = timeline.unwrap_or_default();
+                let later_layouts =
+                    find_later_layouts(last, (&schema, &timeline), part.transactions).await?;
                 schema_at_point::within(
                     (before, &parent.manifest),
-                    last,
-                    part.schema_changes,
+                    (schema, &last.manifest, &timeline),
+                    (part.schema_changes, later_layouts),
                     is_dated,
                 )
             }
@@ -217,11 +220,14 @@ impl OpenBackup {
     /// Follows the table `name` back through the chain, across renames.
     fn lineage(&self, name: &str) -> TableLineage {
         let mut lineage = TableLineage::default();
-        let final_name = self.gaps.altered_later.get(name);
-        let mut name = final_name.map_or(name, String::as_str).to_owned();
+        let partial = self.gaps.altered_later.get(name);
+        let mut name = partial.map_or(name, |it| it.final_name.as_str()).to_owned();
         for (link, timeline) in self.timelines.iter().enumerate().rev() {
             let is_last = link + 1 == self.timelines.len();
-            let earlier = timeline.altered.get(&name);
+            let partial = partial.filter(|_| is_last);
+            let earlier = partial
+                .map(|it| &it.earlier)
+                .or(timeline.altered.get(&name));
             let split = earlier.map_or(0, |earlier| earlier.files);
             let run = |files: Range<usize>, alterations: &Arc<[EarlierDefinition]>| ChangeFileRun {
                 link,
@@ -229,16 +235,20 @@ impl OpenBackup {
                 files,
                 alterations: Arc::clone(alterations),
             };
-            if !is_last || final_name.is_none() {
-                lineage
-                    .runs
-                    .push(run(split..usize::MAX, &lineage.alterations));
-                if earlier.is_some() {
-                    lineage.alterations =
-                        lineage.alterations.iter().chain(earlier).cloned().collect();
-                }
-            }
+            let later: Option<Arc<[EarlierDefinition]>> = match partial {
+                Some(partial) => partial.later.clone().map(|it| Arc::from(vec![it])),
+                None => Some(Arc::clone(&lineage.alterations)),
+            };
+            lineage
+                .runs
+                .extend(later.map(|it| run(split..usize::MAX, &it)));
             if let Some(earlier) = earlier {
+                lineage.alterations = lineage
+                    .alterations
+                    .iter()
+                    .chain([earlier])
+                    .cloned()
+                    .collect();
                 lineage.runs.push(run(0..split, &lineage.alterations));
                 name = earlier.table.full_name();
             }

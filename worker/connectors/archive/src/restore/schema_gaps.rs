@@ -10,6 +10,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
 
 use crate::store::schema_file::BackupSchema;
+use crate::store::schema_timeline::EarlierDefinition;
 
 /// The option of an archive URL that accepts table definitions of another moment.
 const NEAREST_OPTION: &str = "definitions=nearest";
@@ -19,6 +20,16 @@ const NEAREST_OPTION: &str = "definitions=nearest";
 pub(super) struct RestorableTimes {
     pub before: Option<ArchiveTimestamp>,
     pub after: Option<ArchiveTimestamp>,
+}
+
+/// The stored layouts of a table that is restored to a point before its last alteration. Their origins
+/// are those of the restored columns.
+#[derive(Debug)]
+pub(super) struct PartialAlteration {
+    pub final_name: String,
+    pub earlier: EarlierDefinition,
+    /// `None` if no row before the point has the later layout.
+    pub later: Option<EarlierDefinition>,
 }
 
 /// The schema changes that limit a restore.
@@ -35,8 +46,13 @@ pub struct SchemaGaps {
     /// The tables that the change log does not cover, and whose copy in the last backup follows the
     /// recovery point. They are restored from the copy before it.
     pub(super) copied_later: BTreeSet<String>,
-    /// The tables that the last backup alters after the recovery point, with their names at its end.
-    pub(super) altered_later: BTreeMap<String, String>,
+    /// The tables that the last backup alters after the recovery point.
+    pub(super) altered_later: BTreeMap<String, PartialAlteration>,
+    /// The other objects that changed both before and after the recovery point.
+    pub(super) undetermined_objects: BTreeMap<String, RestorableTimes>,
+    pub(super) has_other_privileges: bool,
+    /// What else the restore may lack.
+    pub(super) notes: Vec<String>,
 }
 
 impl SchemaGaps {
@@ -60,7 +76,7 @@ impl SchemaGaps {
             Some(name) => chosen.get(name).cloned(),
             None => (!spec.select(&[table]).0.is_empty()).then(|| table.clone()),
         };
-        let [outdated, undetermined] = [&self.outdated, &self.undetermined].map(|tables| {
+        let [outdated, mut undetermined] = [&self.outdated, &self.undetermined].map(|tables| {
             BTreeMap::from_iter(
                 tables
                     .iter()
@@ -68,25 +84,37 @@ impl SchemaGaps {
             )
         });
         if !outdated.is_empty() {
+            // The exclusions must also cover the tables that would be refused next.
+            undetermined.extend(outdated.clone());
             let what = format!(
                 "{backup} lacks the rows of these tables, which were altered or created before that \
                  point and not copied again until later"
             );
-            return Err(Error::refused(refusal(&what, &outdated)));
+            return Err(Error::refused(
+                refusal(&what, &outdated).fix(exclusion(&undetermined)),
+            ));
         }
         let mut options = [&spec.source.url, &spec.target.url]
             .into_iter()
             .flat_map(|url| url.split(['?', '&', '#']));
-        if !undetermined.is_empty() && !options.any(|option| option == NEAREST_OPTION) {
+        let mut unknown = undetermined.clone();
+        if !spec.restores_some() {
+            unknown.extend(self.undetermined_objects.clone());
+        }
+        if !unknown.is_empty() && !options.any(|option| option == NEAREST_OPTION) {
             let what = format!(
-                "{backup} lacks the definitions of these tables, which changed both before and after \
+                "{backup} lacks the definitions of these objects, which changed both before and after \
                  that point, or at a time that the change log does not show"
             );
             let fix = format!(
                 "to accept the definitions of the previous or the next backup, add the option \
                  ?{NEAREST_OPTION} to the archive URL"
             );
-            return Err(Error::refused(refusal(&what, &undetermined).fix(fix)));
+            let mut failure = refusal(&what, &unknown);
+            if unknown.len() == undetermined.len() {
+                failure = failure.fix(exclusion(&undetermined));
+            }
+            return Err(Error::refused(failure.fix(fix)));
         }
         let notes = self.uncertain.iter().filter_map(|change| {
             let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
@@ -99,15 +127,28 @@ impl SchemaGaps {
                 )
             })
         });
-        Ok(notes.chain(self.describe_redefined()).collect())
+        Ok(notes
+            .chain(self.describe_redefined(spec))
+            .chain(self.notes.clone())
+            .collect())
     }
 
-    fn describe_redefined(&self) -> Option<String> {
-        (!self.redefined.is_empty()).then(|| {
+    fn describe_redefined(&self, spec: &JobSpec) -> Option<String> {
+        let mut names = BTreeSet::from_iter(
+            self.redefined
+                .iter()
+                .chain(self.undetermined_objects.keys())
+                .cloned(),
+        );
+        if spec.grants && self.has_other_privileges {
+            names.insert("accounts and privileges".to_owned());
+        }
+        let names = Vec::from_iter(names);
+        (!names.is_empty()).then(|| {
             format!(
                 "these definitions changed between the backups before and after the recovery point, and \
                  may be restored in the other version: {}",
-                format_name_list(&self.redefined)
+                format_name_list(&names)
             )
         })
     }
@@ -124,18 +165,18 @@ fn refusal(what: &str, tables: &BTreeMap<String, RestorableTimes>) -> Failure {
         Some(time) => format!("from {time}"),
         None => "after the new copy".to_owned(),
     };
-    let excluded = Vec::from_iter(
-        names
-            .iter()
-            .map(|name| format!("-x {}", shell_word(&exact_pattern(name)))),
-    );
     let what = format!("{what}: {}; nothing was restored", format_name_list(&names));
-    Failure::new(Code::NoSuchBackup, what)
-        .fix(format!(
-            "choose a time {before} or {after}; `sterna backup log` lists the changes and copies"
-        ))
-        .fix(format!(
-            "to restore the other tables, add {}",
-            excluded.join(" ")
-        ))
+    Failure::new(Code::NoSuchBackup, what).fix(format!(
+        "choose a time {before} or {after}; `sterna backup log` lists the changes and copies"
+    ))
+}
+
+fn exclusion(tables: &BTreeMap<String, RestorableTimes>) -> String {
+    let options = tables
+        .keys()
+        .map(|name| format!("-x {}", shell_word(&exact_pattern(name))));
+    format!(
+        "to restore the other tables, add {}",
+        Vec::from_iter(options).join(" ")
+    )
 }

@@ -1,7 +1,7 @@
 //! Reads the source transactions of an incremental backup, for point-in-time restores and for
 //! `sterna backup log`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use common::archive::{ArchiveTimestamp, DataObject};
@@ -108,6 +108,37 @@ pub async fn read_table_effects(
         }
     }
     Ok(effects)
+}
+
+/// Returns the altered tables that have rows of their later layouts in the first `transactions`.
+pub(super) async fn find_later_layouts(
+    link: &ChainLink,
+    (schema, timeline): (&BackupSchema, &SchemaTimeline),
+    transactions: u64,
+) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for table in &schema.tables {
+        let name = table.schema.full_name();
+        let Some(earlier) = timeline.altered.get(&name) else {
+            continue;
+        };
+        let stored = link.manifest.tables.iter().find(|it| it.name == name);
+        let Some(object) = stored.and_then(|it| it.objects.get(earlier.files)) else {
+            continue;
+        };
+        let layout = Arc::new(ParquetLayout::for_changes(
+            &table.schema,
+            table.form,
+            schema.engine,
+            &schema.objects,
+        )?);
+        let parse: fn(&[&str]) -> Option<u64> = |row| row.first()?.parse().ok();
+        let numbers = read_leading_columns(link, object, &layout, 1, parse).await?;
+        if numbers.first().is_none_or(|first| *first < transactions) {
+            names.insert(name);
+        }
+    }
+    Ok(names)
 }
 
 /// Parses the first `columns` cells of each row of a file. These metadata cells are text in any cell form.

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::archive::ddl_log::DdlLog;
 use common::archive::{IN_PLACE_FORMAT, Manifest, excerpt};
 use common::base::error_code::Code;
 use common::schema::difference::ColumnOrigins;
@@ -29,6 +30,8 @@ pub struct SchemaTimeline {
     pub created: BTreeSet<String>,
     /// The altered tables whose earlier rows remain valid.
     pub altered: BTreeMap<String, EarlierDefinition>,
+    /// The DDL since the parent backup.
+    pub ddl: DdlLog,
 }
 
 /// The definition of a table at the start of the backup that altered it.
@@ -80,6 +83,7 @@ impl SchemaTimeline {
         }
         let mut timeline = Self::read(folder, manifest).await?.1.unwrap_or_default();
         timeline.histories.clear();
+        timeline.ddl = DdlLog::default();
         Ok(timeline)
     }
 

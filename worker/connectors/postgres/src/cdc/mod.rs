@@ -5,7 +5,7 @@
 //! COMMIT PREPARED. Positions always lie between transactions.
 
 pub(crate) mod catalog_lookup;
-pub(crate) mod ddl_times;
+pub(crate) mod ddl_log;
 mod decode;
 mod external_publication;
 pub(crate) mod failover;

@@ -279,7 +279,7 @@ impl AuthenticatedConnection {
 }
 
 /// Receives the next message, including its header. Skips notices.
-async fn receive(wire: &mut BufferedSocket) -> Result<Vec<u8>, ConnectError> {
+pub async fn receive(wire: &mut BufferedSocket) -> Result<Vec<u8>, ConnectError> {
     loop {
         let length = wait_for_message(wire, 1).await?;
         let mut message = wire.buffered()[..length].to_vec();

@@ -4,8 +4,6 @@
 //! dropped columns are stored up to there. That happens at most once per backup, and only to a table that
 //! is archived without transformation.
 
-use std::collections::BTreeSet;
-
 use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::cascading_clause;
@@ -200,25 +198,18 @@ impl CdcTask<'_> {
         if plans.is_empty() {
             return Ok(false);
         }
-        let names = BTreeSet::from_iter(plans.iter().map(|plan| plan.source.full_name()));
         let (job, source) = (&self.ctx.job, std::sync::Arc::clone(&self.source));
         let log = source.followable()?;
         let mut request = self.backup_request(buffer);
         (request.after, request.tables) = (log.log_end().await?, plans);
         request.since.clear();
         let mut histories = log.identify_tables(&request, &SchemaHistory::new()).await?;
-        let dates = log
-            .date_schema_changes(&self.from, request.after.order, &names)
-            .await?
-            .unwrap_or_default();
+        let logged = log.find_logged_new_tables(&self.from).await?;
         let mut has_adopted = false;
         for (no, plan) in (0u32..).map(TableNo).zip(request.tables) {
-            let logged = dates
-                .get(&plan.source.full_name())
-                .and_then(|it| it.logged_table_id);
             let Some(history) = histories
                 .remove(&no)
-                .filter(|it| logged.is_some() && it.table_id == logged)
+                .filter(|it| it.table_id.is_some_and(|id| logged.contains(&id)))
             else {
                 continue;
             };

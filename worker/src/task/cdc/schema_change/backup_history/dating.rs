@@ -1,158 +1,181 @@
-//! Dates the schema changes of an incremental backup that its stream did not report as statements.
+//! Dates the schema changes of an incremental backup from the source's DDL log.
 //!
-//! A table whose changes cannot all be dated keeps an inexact entry at the end of the backup, so that
-//! restores to earlier points do not trust its definition.
+//! Every stored commit has an exact entry at its position, so the number of passed entries tells a
+//! restore which commits have passed. A change that the log does not explain keeps its inexact entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
-use common::base::id::TableNo;
+use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
+use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect as Effect};
 use common::cdc::Checkpoint;
-use common::schema::difference::{TableChange, TableDifference};
-use common::schema::history::DdlCommits;
+use common::plan::naming;
 use connector_base::Result;
 
-use super::{noticed, record};
+use super::{noticed, record, shown};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
 
+/// The number of commits that a backup's schema file can hold.
+const COMMITS_MAX: usize = 20_000;
+
 impl CdcTask<'_> {
-    /// Replaces the inexact entries of the pending checkpoint, and adds those of unreported changes.
-    pub(super) async fn date_changes(&self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
-        let differences = self.differences_from_base(buffer)?;
-        let checkpoint = &mut buffer.checkpoints.pending;
-        let mut names = BTreeSet::from_iter(differences.keys().cloned());
-        let undated = checkpoint
-            .schema_changes
-            .iter()
-            .filter(|change| is_undated(change));
-        names.extend(undated.flat_map(|change| change.tables.clone()));
-        let known = BTreeSet::from_iter(self.backup.base_objects.iter().map(|it| &it.statements));
-        let objects = self.ctx.plan()?.objects.iter();
-        names.extend(
-            objects
-                .filter(|it| !it.is_state() && !known.contains(&it.statements))
-                .map(|it| it.title()),
-        );
-        if names.is_empty() {
-            return Ok(());
+    /// Stores the DDL log in the timeline, and replaces the inexact entries of the pending checkpoint.
+    pub(super) async fn date_changes(&mut self, buffer: &mut ApplyBuffer<'_>) -> Result<()> {
+        let end = buffer.pending().position.clone();
+        let source = self.source.followable()?;
+        let mut log = source
+            .read_ddl_log(&self.from, &end, &self.backup.base_histories)
+            .await?;
+        self.retain_relevant(&mut log.commits, buffer.pending());
+        if log.commits.len() > COMMITS_MAX {
+            log.commits.clear();
+            log.incomplete = Some(format!("there were more than {COMMITS_MAX} schema changes"));
         }
-        let dating = self.source.followable()?.date_schema_changes(
-            &self.from,
-            checkpoint.position.order,
-            &names,
-        );
-        let copy = self
-            .ctx
-            .job
-            .spec
-            .since()
-            .and_then(|base| base.copy.as_ref());
-        for (name, mut dates) in dating.await?.unwrap_or_default() {
-            if let Some(copy) = copy.filter(|copy| copy.tables.values().any(|table| *table == name))
-            {
-                dates
-                    .commits
-                    .retain(|(position, _)| position.order > copy.to.order);
-            }
-            apply_dates(checkpoint, &name, &dates);
-            if !dates.commits.is_empty() && differences.get(&name).is_some_and(has_undated_drop) {
-                let entry = noticed(checkpoint, "an index or a constraint was dropped");
-                record(checkpoint, &entry, [name], SchemaChangeEffect::None);
+        for commit in &mut log.commits {
+            commit.at = buffer.checkpoints.commit_time(commit.at);
+            commit.position = shown(&commit.position);
+        }
+        let checkpoint = &mut buffer.checkpoints.pending;
+        let explained = remove_explained(checkpoint, &log.commits);
+        let exact = checkpoint.schema_changes.iter().filter(|it| it.is_exact);
+        let mut recorded = BTreeMap::<_, Vec<SchemaChange>>::new();
+        for change in exact {
+            recorded
+                .entry(change.position.order)
+                .or_default()
+                .push(change.clone());
+        }
+        for commit in &log.commits {
+            let known = recorded.entry(commit.position.order).or_default();
+            let entry = self.entry_for(commit, &explained);
+            let is_known = known.iter().any(|it| {
+                matches!(commit.subject, DdlSubject::Kind(_))
+                    || (it.tables.is_superset(&entry.tables)
+                        && [it.effect, Effect::None].contains(&entry.effect))
+            });
+            if !is_known {
+                known.push(entry.clone());
+                checkpoint.schema_changes.push(entry);
             }
         }
         for change in checkpoint.schema_changes.clone() {
-            if is_undated(&change) && change.effect == SchemaChangeEffect::None {
+            if !change.is_exact && change.effect == Effect::None {
                 let entry = noticed(checkpoint, &change.statement);
                 record(checkpoint, &entry, change.tables, change.effect);
             }
         }
+        self.backup.timeline.ddl = log;
         Ok(())
     }
 
-    /// Returns the tables whose definitions differ from those at the start of the backup.
-    fn differences_from_base(
-        &self,
-        buffer: &ApplyBuffer<'_>,
-    ) -> Result<BTreeMap<String, TableDifference>> {
-        let (engine, mut differences) = (self.ctx.plan()?.source.engine, BTreeMap::new());
-        for (no, plan) in (0u32..).map(TableNo).zip(buffer.plans()) {
-            let plan = buffer.pending().altered.get(&no).unwrap_or(plan);
-            let name = plan.source.full_name();
-            let difference = match (
-                self.backup.timeline.altered.get(&name),
-                self.backup.base_tables.get(&name),
-            ) {
-                (Some(earlier), _) => {
-                    TableDifference::between(engine, &earlier.table, &plan.target, &earlier.origins)
-                }
-                (None, Some(base)) => TableDifference::by_name(engine, base, &plan.target),
-                (None, None) => continue,
+    /// Removes the commits of tables that the job does not select or has copied since, and those without
+    /// an effect, such as `CREATE TABLE IF NOT EXISTS` for an existing table.
+    fn retain_relevant(&self, commits: &mut Vec<DdlCommit>, checkpoint: &Checkpoint) {
+        let (spec, base) = (&self.ctx.job.spec, &self.backup.base_tables);
+        let copy = spec.since().and_then(|base| base.copy.as_ref());
+        let is_definite =
+            |commit: &DdlCommit| commit.parts.iter().any(|it| *it != Part::Incidental);
+        let definite = commits.iter().filter(|it| is_definite(it));
+        let mut altered = BTreeSet::from_iter(definite.map(|it| it.subject.name().to_owned()));
+        altered.extend(checkpoint.altered.values().map(|it| it.source.full_name()));
+        altered.extend(self.redefined_before_planning());
+        let mut existing = BTreeSet::from_iter(base.keys().cloned());
+        commits.retain(|commit| {
+            let DdlSubject::Table(name) = &commit.subject else {
+                return true;
             };
-            differences.extend((!difference.is_empty()).then_some((name, difference)));
-        }
-        Ok(differences)
-    }
-}
-
-fn is_undated(change: &SchemaChange) -> bool {
-    !change.is_exact && change.effect != SchemaChangeEffect::Dropped
-}
-
-/// Replaces the inexact entries of the table or object `name` by its first and last commit, if those
-/// explain them.
-fn apply_dates(checkpoint: &mut Checkpoint, name: &str, dates: &DdlCommits) {
-    let (Some(first), Some(last)) = (dates.commits.first(), dates.commits.last()) else {
-        return;
-    };
-    let is_own = |change: &SchemaChange| is_undated(change) && change.tables.contains(name);
-    let mut entries = Vec::from_iter(
-        checkpoint
-            .schema_changes
-            .iter()
-            .filter(|change| is_own(change))
-            .cloned(),
-    );
-    // The stream can show a change whose catalog entry was overwritten later. New storage alone does not
-    // tell since when rows are missing from the log.
-    let is_explained = |change: &SchemaChange| {
-        (first.0.order <= change.position.order || first.1 <= change.at.0)
-            && (dates.alters_columns || change.effect == SchemaChangeEffect::None)
-    };
-    if !entries.iter().all(is_explained) {
-        return;
-    }
-    checkpoint.schema_changes.retain(|change| !is_own(change));
-    if entries.is_empty() {
-        entries.push(SchemaChange {
-            tables: BTreeSet::from([name.to_owned()]),
-            ..noticed(checkpoint, "the definition changed")
+            let is_copied = copy.is_some_and(|copy| {
+                commit.position.order <= copy.to.order && copy.tables.values().any(|it| it == name)
+            });
+            let is_selected =
+                base.contains_key(name) || !spec.select(&[name.as_str()]).0.is_empty();
+            if is_copied || !is_selected || !altered.contains(name) {
+                return false;
+            }
+            let drops = commit.parts.contains(&Part::Dropped) && existing.remove(name);
+            if commit.parts.contains(&Part::Created) {
+                existing.insert(name.clone())
+            } else {
+                drops || existing.contains(name)
+            }
         });
     }
-    for mut entry in entries {
-        for (position, at) in [first, last] {
-            (entry.position, entry.at, entry.is_exact) =
-                (position.clone(), ArchiveTimestamp(*at), true);
-            record(checkpoint, &entry, entry.tables.clone(), entry.effect);
+
+    /// Returns the tables that the job planned with other options than they have in the parent backup.
+    fn redefined_before_planning(&self) -> Vec<String> {
+        let tables = self.ctx.plan().into_iter().flat_map(|plan| &plan.tables);
+        Vec::from_iter(tables.filter_map(|table| {
+            let name = table.source.full_name();
+            (self.backup.base_tables.get(&name)?.native_ddl != table.target.native_ddl)
+                .then_some(name)
+        }))
+    }
+
+    /// `explained` has the inexact entries that the commits replace.
+    fn entry_for(&self, commit: &DdlCommit, explained: &[SchemaChange]) -> SchemaChange {
+        let (name, timeline) = (commit.subject.name(), &self.backup.timeline);
+        let is_known = |name: &str| self.backup.base_tables.contains_key(name);
+        let is_unfollowed = matches!(commit.subject, DdlSubject::Table(_))
+            && !timeline.altered.contains_key(name)
+            && !timeline.created.contains(name)
+            && (is_known(name) || !naming::is_shadow_table(name, is_known));
+        let is_renamed = || {
+            timeline
+                .altered
+                .values()
+                .any(|it| it.table.full_name() == name)
+        };
+        let replaced = |effect: Effect| {
+            explained
+                .iter()
+                .find(|it| it.effect == effect && it.tables.contains(name))
+        };
+        let (creates, drops) = (
+            commit.parts.contains(&Part::Created),
+            commit.parts.contains(&Part::Dropped),
+        );
+        let outdating = replaced(Effect::Outdated).filter(|_| may_change_rows(commit));
+        let (effect, statement) = if creates && is_unfollowed {
+            (Effect::Outdated, "the table was created")
+        } else if drops && (replaced(Effect::Dropped).is_some() || (is_unfollowed && !is_renamed()))
+        {
+            (Effect::Dropped, "the table was dropped or renamed")
+        } else if let Some(change) = outdating.or(replaced(Effect::None)) {
+            (change.effect, change.statement.as_str())
+        } else {
+            (Effect::None, "the definition changed")
+        };
+        SchemaChange {
+            tables: BTreeSet::from([name.to_owned()]),
+            effect,
+            statement: statement.to_owned(),
+            position: commit.position.clone(),
+            at: ArchiveTimestamp(commit.at),
+            is_exact: true,
         }
     }
 }
 
-/// Returns whether an index or constraint was dropped, and neither replaced nor removed with a column.
-fn has_undated_drop(difference: &TableDifference) -> bool {
-    use TableChange as C;
-    let changes = &difference.changes;
-    let drops = |change: &&C| {
-        matches!(
-            change,
-            C::DropIndex(_) | C::DropCheck(_) | C::DropForeignKey(_)
-        )
+fn may_change_rows(commit: &DdlCommit) -> bool {
+    commit
+        .parts
+        .iter()
+        .any(|part| !matches!(part, Part::Other | Part::Incidental))
+}
+
+/// Removes and returns the inexact entries that follow a commit which can have caused them.
+fn remove_explained(checkpoint: &mut Checkpoint, commits: &[DdlCommit]) -> Vec<SchemaChange> {
+    let explains = |commit: &DdlCommit, change: &SchemaChange| {
+        // A change that a transaction revealed has the position before that transaction.
+        let precedes = commit.position.order <= change.position.order || commit.at <= change.at.0;
+        matches!(&commit.subject, DdlSubject::Table(name) if change.tables.contains(name))
+            && precedes
+            && match change.effect {
+                Effect::Dropped => commit.parts.contains(&Part::Dropped),
+                Effect::Outdated => may_change_rows(commit),
+                Effect::None | Effect::Copied => true,
+            }
     };
-    changes.iter().filter(drops).any(|dropped| {
-        !changes.iter().any(|other| match (dropped, other) {
-            (C::DropIndex(old), C::AddIndex(new)) => old == new,
-            (C::DropCheck(old), C::AddCheck(new)) => old.name == new.name,
-            (C::DropForeignKey(old), C::AddForeignKey(new)) => old.name == new.name,
-            (_, other) => matches!(other, C::DropColumn(_)),
-        })
-    })
+    Vec::from_iter(checkpoint.schema_changes.extract_if(.., |change| {
+        !change.is_exact && commits.iter().any(|commit| explains(commit, change))
+    }))
 }

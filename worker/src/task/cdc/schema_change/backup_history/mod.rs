@@ -12,9 +12,9 @@ use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
 use common::base::id::{Millis, TableNo};
 use common::cdc::{Checkpoint, Position, TableSuspension};
 use common::plan::{TablePlan, naming};
-use common::schema::history::SchemaHistory;
+use common::schema::history::{SchemaHistory, TableHistory};
 use common::schema::table_index::TableIndex;
-use common::schema::{SchemaObject, TableRef, TableSchema};
+use common::schema::{TableRef, TableSchema};
 use connector_archive::incremental::parent_validation::read_schema_progress;
 use connector_archive::store::schema_file::source_definition;
 use connector_archive::store::schema_timeline::SchemaTimeline;
@@ -36,7 +36,7 @@ pub struct BackupHistory {
     pub source_tables: Option<Vec<TableSchema>>,
     /// The archived definitions from which the backup starts, by source name.
     base_tables: BTreeMap<String, TableSchema>,
-    base_objects: Vec<SchemaObject>,
+    base_histories: BTreeMap<String, TableHistory>,
     /// The timeline of the pending checkpoint. Each stream reads it from the archive again.
     timeline: SchemaTimeline,
 }
@@ -48,7 +48,7 @@ impl CdcTask<'_> {
         let (Some(base), Some(name)) = (spec.since(), &ctx.plan()?.target.archive) else {
             return Ok(false);
         };
-        let (schema, timeline) = Box::pin(read_schema_progress(
+        let (schema, inherited, timeline) = Box::pin(read_schema_progress(
             &spec.target,
             &ctx.shared.secrets,
             base,
@@ -59,7 +59,7 @@ impl CdcTask<'_> {
         self.backup.base_tables = tables
             .map(|table| (table.source().full_name(), table.schema))
             .collect();
-        (self.backup.base_objects, self.backup.timeline) = (schema.objects, timeline);
+        (self.backup.base_histories, self.backup.timeline) = (inherited.histories, timeline);
         buffer.checkpoints.schema_mut().history = self.archived_history(buffer);
         Box::pin(self.adopt_new_partitions(buffer)).await
     }
@@ -84,7 +84,8 @@ impl CdcTask<'_> {
         let mut altered = event.tables.clone();
         altered.retain(|no| {
             let has_no_key = buffer.plans()[no.0 as usize].source.primary_key.is_empty();
-            event.effect != DdlEffect::Beside || (has_no_key && changed.contains_key(no))
+            (event.effect != DdlEffect::Beside || (has_no_key && changed.contains_key(no)))
+                && (changed.contains_key(no) || !self.stays_empty(buffer, *no, event))
         });
         let entry = reported(buffer, event);
         if Box::pin(self.adopt_altered(buffer, &altered, &entry)).await?
@@ -127,6 +128,31 @@ impl CdcTask<'_> {
         Box::pin(buffer.commit_ddl(&event.position)).await?;
         self.progress.record_applied(buffer.checkpoint());
         Ok(true)
+    }
+
+    /// Returns whether `event` alters a new table before its first row. Such a table already has its final
+    /// definition. A partition or tablespace can bring rows, and a foreign key can cascade.
+    fn stays_empty(
+        &self,
+        buffer: &ApplyBuffer<'_>,
+        no: TableNo,
+        event: &SchemaChangeEvent,
+    ) -> bool {
+        let name = buffer.plans()[no.0 as usize].source.full_name();
+        let statement = event.statement.trim_start().to_ascii_uppercase();
+        self.backup.timeline.created.contains(&name)
+            && !buffer.pending().touched.contains(&no)
+            && matches!(
+                event.evidence,
+                DdlEvidence::Statement {
+                    removes_tables: false,
+                    ..
+                }
+            )
+            && statement.starts_with("ALTER")
+            && !["PARTITION", "TABLESPACE", "REFERENCES"]
+                .iter()
+                .any(|word| statement.contains(*word))
     }
 
     /// Skips the logged rows of an unplanned table, and returns whether that is new. If the catalog does not

@@ -1,0 +1,119 @@
+//! Dates views, routines and other objects from the DDL log.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::archive::ArchiveTimestamp;
+use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
+use common::schema::{SchemaObject, TableSchema};
+
+use super::{RecoveryPoint, shifted};
+use crate::restore::merged_definition::Version;
+use crate::restore::objects_at_point::ObjectEvidence;
+use crate::restore::schema_gaps::{RestorableTimes, SchemaGaps};
+
+impl RecoveryPoint<'_> {
+    /// Dates the other objects of the two backups, and records those whose version is unknown.
+    pub(super) fn date_objects(
+        &self,
+        objects: [&Vec<SchemaObject>; 2],
+        gaps: &mut SchemaGaps,
+    ) -> ObjectEvidence {
+        let [passed, pending] = [self.passed, self.pending].map(|changes| {
+            BTreeSet::from_iter(changes.iter().flat_map(|change| change.tables.clone()))
+        });
+        let mut evidence = ObjectEvidence {
+            passed,
+            pending,
+            ..ObjectEvidence::default()
+        };
+        let [earlier, later] = objects.map(|all| {
+            BTreeMap::from_iter(
+                all.iter()
+                    .filter(|it| !it.is_state())
+                    .map(|it| (it.title(), it)),
+            )
+        });
+        let added = later.iter().filter(|it| !earlier.contains_key(it.0));
+        let added = Vec::from_iter(added.map(|it| *it.1));
+        let mut refuse = |title: &str, commits: &[&DdlCommit]| {
+            let times = commits.iter().map(|it| ArchiveTimestamp(it.at));
+            let (before, after) = (times.clone().min().map(|it| shifted(it, -1)), times.max());
+            gaps.undetermined_objects
+                .insert(title.to_owned(), RestorableTimes { before, after });
+        };
+        for (title, object) in earlier.iter().chain(&later) {
+            let mut commits = self.commits_of(DdlSubject::Object(title.clone())).to_vec();
+            let is_removed = !later.contains_key(title)
+                || commits.iter().any(|it| it.parts.contains(&Part::Created));
+            if is_removed && earlier.contains_key(title) {
+                commits.extend(self.possible_removals(object, &added));
+            }
+            match self.parts_of(&commits).version(false, |_| true) {
+                Some(Version::Later) => evidence.passed.extend([title.clone()]),
+                Some(Version::Earlier) => evidence.pending.extend([title.clone()]),
+                Some(Version::Either) => {}
+                None => refuse(title, &commits),
+            }
+        }
+        for (subject, commits) in &self.commits {
+            let parts = self.parts_of(commits);
+            match subject {
+                DdlSubject::Object(title)
+                    if self.exists(commits) && parts.pending.contains(&Part::Dropped) =>
+                {
+                    refuse(title, commits)
+                }
+                DdlSubject::Kind(kind)
+                    if parts
+                        .passed
+                        .intersection(&parts.pending)
+                        .any(|it| *it != Part::Dropped) =>
+                {
+                    refuse(&format!("a dropped {kind}"), commits);
+                }
+                _ => {}
+            }
+        }
+        evidence
+    }
+
+    /// Returns the commits that may have removed `object` without naming it: drops of its kind or its
+    /// tables, and renames to one of the `added` objects.
+    fn possible_removals(&self, object: &SchemaObject, added: &[&SchemaObject]) -> Vec<&DdlCommit> {
+        let drops = |subject: DdlSubject| {
+            let commits = self.commits_of(subject).iter().copied();
+            Vec::from_iter(commits.filter(|it| it.parts.contains(&Part::Dropped)))
+        };
+        if !drops(DdlSubject::Object(object.title())).is_empty() {
+            return Vec::new();
+        }
+        let ownership = format!("SEQUENCE {} OWNED BY", object.name);
+        let mut tables = self.parent_tables.values().map(|it| it.source());
+        let owner = tables.find(|it| it.native_ddl.iter().any(|sql| sql.contains(&ownership)));
+        let tables = object
+            .needs
+            .iter()
+            .cloned()
+            .chain(owner.map(TableSchema::full_name));
+        let of_tables = Vec::from_iter(tables.flat_map(|name| drops(DdlSubject::Table(name))));
+        let mut commits = drops(DdlSubject::Kind(object.kind.clone()));
+        let certain = of_tables.iter().find(|table| {
+            (owner.is_some() || self.is_passed(table))
+                && commits.iter().any(|it| it.position == table.position)
+        });
+        if let Some(commit) = certain {
+            return vec![*commit];
+        }
+        // A view or sequence keeps its title when its table is renamed.
+        if owner.is_none() && !object.kind.ends_with("view") {
+            commits.extend(of_tables);
+        }
+        for other in added.iter().filter(|it| it.kind == object.kind) {
+            let own = self.commits_of(DdlSubject::Object(other.title()));
+            if own.iter().all(|it| !it.parts.contains(&Part::Created)) {
+                commits.extend_from_slice(own);
+            }
+        }
+        commits
+    }
+}
