@@ -153,8 +153,7 @@ async fn hold(ctx: &TaskContext, sync: &SyncContext, from: &StartPosition) -> Re
     let source = ctx.source()?;
     let stale = sync.stale_tables(&checkpoint);
     if !stale.is_empty() {
-        suspend_changed_tables(ctx, &*source, &stale, &mut checkpoint).await?;
-        capture(ctx, &*source, &plan.tables, sync, &checkpoint).await?;
+        Box::pin(capture_unchanged(ctx, &plan.tables, sync, &mut checkpoint)).await?;
     }
     let waiting = source.followable()?.visible_end();
     let visible = ctx.meter.timed(WaitOn::Source, waiting).await?.order;
@@ -250,6 +249,27 @@ async fn suspend_changed_tables(
             .insert(no, TableSuspension { why, gone });
     }
     Ok(())
+}
+
+/// Captures the stale tables that the source has not altered. An error is transient if one of them was
+/// altered meanwhile.
+async fn capture_unchanged(
+    ctx: &TaskContext,
+    tables: &[TablePlan],
+    sync: &SyncContext,
+    checkpoint: &mut Checkpoint,
+) -> Result<()> {
+    let (source, stale) = (ctx.source()?, sync.stale_tables(checkpoint));
+    suspend_changed_tables(ctx, &*source, &stale, checkpoint).await?;
+    let Err(mut error) = capture(ctx, &*source, tables, sync, checkpoint).await else {
+        return Ok(());
+    };
+    let captured = sync.stale_tables(checkpoint);
+    suspend_changed_tables(ctx, &*source, &captured, checkpoint).await?;
+    if error.class == ErrorClass::Permanent && sync.stale_tables(checkpoint) != captured {
+        error.class = ErrorClass::Transient;
+    }
+    Err(error)
 }
 
 /// Has the source log the changes of the stale tables, which it need not while they are suspended.
