@@ -200,7 +200,7 @@ async fn unknown_definition_is_restored_only_on_request() {
     chain
         .source
         .exec(&[
-            "CREATE INDEX ON doc (n)",
+            "ALTER TABLE doc ALTER content SET DEFAULT ''",
             "ALTER TYPE state RENAME VALUE 'open' TO 'new'",
         ])
         .await;

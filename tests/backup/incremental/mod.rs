@@ -1,6 +1,7 @@
 //! Creating, continuing and restoring incremental backup chains.
 
 mod creation;
+mod deployments;
 mod fixture;
 mod migrations;
 mod point_in_time_restore;

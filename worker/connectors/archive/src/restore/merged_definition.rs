@@ -127,6 +127,15 @@ impl<'a> NativeDdl<'a> {
         }
         Some(ddl)
     }
+
+    fn join(&self, parts: &[&Fragments<'_>]) -> String {
+        let items = Vec::from_iter(parts.iter().flat_map(|it| it.items.clone())).join(",\n  ");
+        let mut script = format!("{}\n  {items}\n{}", self.head, self.tail);
+        for statement in parts.iter().flat_map(|it| &it.statements) {
+            script.extend([";\n", *statement]);
+        }
+        script
+    }
 }
 
 impl Selection {
@@ -232,17 +241,7 @@ impl Selection {
         for check in &table.checks {
             parts.extend(ddl[sides.get(&check.name)?.0].checks.get(&check.name));
         }
-        let items = Vec::from_iter(parts.iter().flat_map(|it| it.items.clone()));
-        let mut script = format!(
-            "{}\n  {}\n{}",
-            ddl[frame].head,
-            items.join(",\n  "),
-            ddl[frame].tail
-        );
-        for statement in parts.iter().flat_map(|it| &it.statements) {
-            script.extend([";\n", *statement]);
-        }
-        table.native_ddl = Some(script);
+        table.native_ddl = Some(ddl[frame].join(&parts));
         Some((table, pairs))
     }
 }

@@ -94,6 +94,30 @@ impl SchemaGaps {
                 refusal(&what, &outdated).fix(exclusion(&undetermined)),
             ));
         }
+        self.check_definitions(undetermined, spec, backup)?;
+        let notes = self.uncertain.iter().filter_map(|change| {
+            let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
+            (!tables.is_empty()).then(|| {
+                format!(
+                    "{} is restored without this schema change, whose time is not in the change log \
+                     and may precede the recovery point: {}",
+                    format_name_list(&tables),
+                    change.statement
+                )
+            })
+        });
+        Ok(notes
+            .chain(self.describe_redefined(spec))
+            .chain(self.notes.clone())
+            .collect())
+    }
+
+    fn check_definitions(
+        &self,
+        undetermined: BTreeMap<String, RestorableTimes>,
+        spec: &JobSpec,
+        backup: &str,
+    ) -> Result<()> {
         let mut options = [&spec.source.url, &spec.target.url]
             .into_iter()
             .flat_map(|url| url.split(['?', '&', '#']));
@@ -116,21 +140,7 @@ impl SchemaGaps {
             }
             return Err(Error::refused(failure.fix(fix)));
         }
-        let notes = self.uncertain.iter().filter_map(|change| {
-            let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
-            (!tables.is_empty()).then(|| {
-                format!(
-                    "{} is restored without this schema change, whose time is not in the change log \
-                     and may precede the recovery point: {}",
-                    format_name_list(&tables),
-                    change.statement
-                )
-            })
-        });
-        Ok(notes
-            .chain(self.describe_redefined(spec))
-            .chain(self.notes.clone())
-            .collect())
+        Ok(())
     }
 
     fn describe_redefined(&self, spec: &JobSpec) -> Option<String> {

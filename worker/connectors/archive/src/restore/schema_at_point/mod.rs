@@ -328,12 +328,7 @@ impl RecoveryPoint<'_> {
                 version => version.map(|_| Definition::Later),
             },
         };
-        // An incomplete log lacks the changes that later ones have overwritten.
-        let is_known = known.is_some()
-            && self.changes_of(&names)[1].iter().all(|it| it.is_exact)
-            && (self.timeline.ddl.incomplete.is_none()
-                || is_created
-                || !parts.pending.iter().any(is_definite));
+        let is_known = known.is_some() && self.changes_of(&names)[1].iter().all(|it| it.is_exact);
         let is_reshaped = earlier.is_some() || is_created;
         let nearest = || self.nearest_definition(before, &table.schema, &parts, gaps);
         let (exists, counter) = (before.is_some() || !is_created, table.schema.auto_increment);
@@ -499,7 +494,7 @@ impl RecoveryPoint<'_> {
     fn describe_omissions(&self, schema: &BackupSchema, gaps: &SchemaGaps) -> Vec<String> {
         let mut notes = Vec::from_iter(self.timeline.ddl.incomplete.iter().map(|why| {
             format!(
-                "a table or definition that existed only between the backups before and after the \
+                "an empty table or a definition that existed only between the backups before and after the \
                  recovery point would be missing, because the backup could not list all DDL: {why}"
             )
         }));

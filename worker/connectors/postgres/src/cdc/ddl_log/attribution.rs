@@ -263,7 +263,9 @@ impl Attribution<'_> {
         let history = self.history;
         let (writer, dropper) = (&history.commits[&first], &history.commits[&last]);
         let period = self.new_period(last);
-        if catalog == Catalog::Class
+        // A renamed table has a name that the row's creation does not show.
+        let may_be_renamed = catalog == Catalog::Type && row.commits.len() > 2;
+        if (catalog == Catalog::Class || may_be_renamed)
             && row.is_new
             && let Some(name) = self.short_lived_table(row, first, last)
         {

@@ -12,6 +12,9 @@ use crate::cdc::unix_time;
 const RM_STORAGE: u8 = 2;
 const RM_HEAP2: u8 = 9;
 const RM_HEAP: u8 = 10;
+/// Flags of a block reference.
+const HAS_IMAGE: u8 = 0x10;
+const SAME_FILE: u8 = 0x80;
 /// The type of a relation cache invalidation message.
 const RELATION_MESSAGE: u8 = 0xfe;
 /// The number of commits and rows at which the history is abandoned.
@@ -128,7 +131,7 @@ impl HistoryBuilder {
         let (xid, info) = (u32_at(record, 4)?, record[16]);
         match (record[17], info & 0x70) {
             // NEW_CID
-            (RM_HEAP2, 0x70) => self.add_write(xid, lsn, main_data(record)?)?,
+            (RM_HEAP2, 0x70) => self.add_write(xid, lsn, payload(record)?)?,
             // INSERT, DELETE, UPDATE and HOT_UPDATE
             (RM_HEAP, 0x00 | 0x10 | 0x20 | 0x40) => {
                 let last = self.uncommitted.get_mut(&xid).and_then(|it| it.last_mut());
@@ -141,14 +144,14 @@ impl HistoryBuilder {
             }
             // CREATE
             (RM_STORAGE, 0x10) => {
-                let data = main_data(record)?;
+                let data = payload(record)?;
                 if u32_at(data, 4)? == self.database {
                     self.history.created_files.insert(u32_at(data, 8)?);
                 }
             }
             // COMMIT and COMMIT_PREPARED
             (RM_XACT, 0x00 | 0x30) if !self.uncommitted.is_empty() => {
-                let (xids, commit) = parse_commit(xid, info, main_data(record)?, self.version)?;
+                let (xids, commit) = parse_commit(xid, info, payload(record)?, self.version)?;
                 let writes = xids.iter().filter_map(|xid| self.uncommitted.remove(xid));
                 let writes = Vec::from_iter(writes.flatten());
                 if !writes.is_empty() && lsn > self.start {
@@ -220,15 +223,19 @@ impl HistoryBuilder {
     }
 }
 
-/// Returns the payload of a record without block references.
-fn main_data(record: &[u8]) -> Option<&[u8]> {
-    after_headers(record.get(RECORD_HEADER_BYTES..)?)
-}
-
-/// Skips the headers for the top-level transaction, the origin, and the length of the main data.
-fn after_headers(mut bytes: &[u8]) -> Option<&[u8]> {
+/// Returns what follows the headers of a record: the image or data of its first block, or without
+/// blocks, its main data.
+fn payload(record: &[u8]) -> Option<&[u8]> {
+    let mut bytes = record.get(RECORD_HEADER_BYTES..)?;
     loop {
         bytes = match *bytes.first()? {
+            0..=32 => {
+                let flags = *bytes.get(1)?;
+                let image: usize = if flags & HAS_IMAGE == 0 { 0 } else { 5 };
+                let file: usize = if flags & SAME_FILE == 0 { 12 } else { 0 };
+                bytes.get(8 + image + file..)?
+            }
+            // The top-level transaction, the origin, and the length of the main data.
             252 => bytes.get(5..)?,
             253 => bytes.get(3..)?,
             254 => return bytes.get(5..),
@@ -276,15 +283,14 @@ fn parse_commit(xid: u32, info: u8, data: &[u8], version: u32) -> Option<(Vec<u3
 
 /// Reads the `pg_class` row at `offset` from its INSERT record, which holds the row or its page.
 fn parse_relation(record: &[u8], offset: u16, version: u32) -> Option<NewRelation> {
-    const HAS_IMAGE: u8 = 0x10;
     /// Before PostgreSQL 12, the OID is in the row's header.
     const HAS_OID: u16 = 0x8;
     let block = record.get(RECORD_HEADER_BYTES..)?;
     // The row from its `t_infomask2` on, which is at byte 18.
     let row = if *block.get(1)? & HAS_IMAGE == 0 {
-        after_headers(block.get(20..)?)?
+        payload(record)?
     } else {
-        let page = after_headers(block.get(25..)?)?;
+        let page = payload(record)?;
         let (lower, upper) = (u16_at(page, 12)?, u16_at(page, 14)?);
         let hole = upper.checked_sub(lower)?;
         // A compressed image does not have these lengths.

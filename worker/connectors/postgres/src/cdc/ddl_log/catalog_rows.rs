@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use common::cdc::Position;
 use connector_base::Result;
 use serde::Deserialize;
 
 use super::catalog_history::{Catalog, RowVersion};
 use crate::catalog::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension};
+use crate::cdc::position::{XidSnapshot, parse_catalog_state};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
@@ -56,6 +58,8 @@ pub struct CurrentCatalog {
     pub tables: BTreeMap<u32, String>,
     pub other_relations: BTreeMap<u32, String>,
     pub schema_prefixes: BTreeMap<u32, String>,
+    /// The full names of all relations with rows, including those of extensions.
+    pub all_names: BTreeMap<u32, String>,
 }
 
 #[derive(Deserialize)]
@@ -65,6 +69,17 @@ struct NamedOid {
 }
 
 impl CurrentCatalog {
+    /// Returns the rows of user objects that the catalog snapshot of `position` does not include.
+    pub fn written_since(&self, position: &Position) -> Vec<&CatalogRow> {
+        let snapshot = XidSnapshot::parse(&parse_catalog_state(&position.text).snapshot);
+        Vec::from_iter(self.rows.iter().filter(|row| {
+            let is_listed = self.tables.contains_key(&row.relation)
+                || self.other_relations.contains_key(&row.relation);
+            (is_listed || row.role == RowRole::Object)
+                && !snapshot.as_ref().is_ok_and(|it| it.is_visible(row.xid))
+        }))
+    }
+
     /// Reads the rows that were written since the horizon of the quoted `slot`.
     pub async fn read(session: &mut PgSession, default_schema: &str, slot: &str) -> Result<Self> {
         let prefix = format!(
@@ -86,6 +101,10 @@ impl CurrentCatalog {
                  AND c.relkind IN ('S', 'v', 'm', 'c')"
             ),
             format!("SELECT n.oid::int8, concat({prefix}) AS name FROM pg_namespace n"),
+            format!(
+                "SELECT c.oid::int8, concat({prefix}, c.relname) AS name FROM pg_class c JOIN \
+                 pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'm')"
+            ),
         ]);
         let by_oid =
             |rows: Vec<NamedOid>| BTreeMap::from_iter(rows.into_iter().map(|it| (it.oid, it.name)));
@@ -94,6 +113,7 @@ impl CurrentCatalog {
             tables: by_oid(queries.next_as(session).await?),
             other_relations: by_oid(queries.next_as(session).await?),
             schema_prefixes: by_oid(queries.next_as(session).await?),
+            all_names: by_oid(queries.next_as(session).await?),
         })
     }
 }
@@ -148,7 +168,7 @@ const OBJECT_SOURCES: &str = "\
     contype = 'c' AND conrelid <> 0;\
     'object', 0, (pg_identify_object(tableoid, oid, 0)).type || ' ' || oid::regprocedure, 0 FROM \
     pg_proc r WHERE oid >= 16384;\
-    'object', 0, 'schema ' || quote_ident(nspname), 0 FROM pg_namespace r;\
+    'object', 0, 'schema ' || quote_ident(nspname), 0 FROM pg_namespace r WHERE nspname !~ '^pg_';\
     'object', 0, 'extension ' || extname, 0 FROM pg_extension r;\
     'object', 0, 'statistics ' || quote_ident(stxname), 0 FROM pg_statistic_ext r;\
     'object', 0, format('policy %I on %s', polname, polrelid::regclass), 0 FROM pg_policy r;\

@@ -1,178 +1,296 @@
-//! Dates the current catalog rows on a server that does not send its WAL. The `xmin` of a row names the
-//! transaction that wrote it, and logical decoding gives the position and time of its commit.
+//! Bounds the times of schema changes on a server that does not send its WAL.
 //!
-//! From PostgreSQL 15 on, `pgoutput` omits transactions without published rows, so a temporary copy of
-//! the slot is decoded with `test_decoding`. Where that fails, `pgoutput` is the fallback. Neither
-//! reports subtransactions, whose changes stay undated.
+//! The `xmin` of a catalog row dates its last write. A drop or an overwritten change belongs to one of the
+//! *possible* transactions: all but those whose commit record is too short for cache invalidations.
+//! `pgoutput` gives that length. From PostgreSQL 15 on it omits transactions without published rows, so
+//! a temporary copy of the slot is also decoded with `test_decoding`. Neither reports subtransactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
 use common::base::id::Millis;
-use common::base::limits;
 use common::cdc::StartPosition;
+use common::schema::history::TableHistory;
 use connector_base::Result;
 use pgwire_replication::client::ReplicationEvent;
+use serde::Deserialize;
 
+use super::attribution;
 use super::catalog_history::{CatalogHistory, RowHistory};
-use super::catalog_rows::{CurrentCatalog, RowRole};
+use super::catalog_rows::{CatalogRow, CurrentCatalog, RowRole};
+use crate::catalog::table_queries::query_as;
 use crate::cdc::catalog_lookup::open_catalog_session;
-use crate::cdc::position::{self, SlotIdentity, XidSnapshot};
+use crate::cdc::position::{SlotIdentity, format_lsn, lsn_position};
 use crate::cdc::slot_receiver::{ReplicationStart, SlotReceiver};
 use crate::cdc::unix_time;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::error::PgError;
 
 /// Number of changes after which a decoding call returns. The server buffers the output of each call.
 const CHANGES_PER_CALL: u32 = 200_000;
-/// Time without a message after which the remaining transactions stay undated.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// The size of a plain commit record that a page header interrupts. DDL adds at least 36 bytes to 46.
+const PLAIN_COMMIT_BYTES_MAX: u64 = 80;
 
 #[derive(Default)]
-struct DecodedCommits {
-    /// The end LSN and the time of each transaction.
-    commits: BTreeMap<u32, (u64, Millis)>,
+pub struct DecodedCommits {
+    start: u64,
+    end: u64,
+    /// The end LSNs of the transactions without DDL, in order.
+    plain: Vec<u64>,
+    /// The end LSN and the time of each other transaction.
+    possible: BTreeMap<u64, Millis>,
+    /// The end LSN of each requested transaction, once it is found.
+    requested: BTreeMap<u32, Option<u64>>,
     truncating: BTreeSet<u32>,
+    /// By table OID, the first and last transaction of each run of rows without a new Relation message.
+    /// No DDL on the table lies between them.
+    runs: BTreeMap<u32, Vec<(u64, u64)>>,
+    /// The schemas and names of the tables with rows, whether published or not.
+    written_tables: BTreeSet<(String, String)>,
 }
 
-/// Returns the last write of each row. A relation with a write of unknown time is omitted.
-pub async fn date_rows(
+#[derive(Deserialize)]
+struct DecodedTransaction {
+    xid: u32,
+    lsn: u64,
+    at: Option<Millis>,
+    tables: Option<Vec<(String, String)>>,
+}
+
+/// Finds the possible transactions between `from` and `end`, and those that have `written` rows.
+pub async fn decode(
     host: &PgEndpoint,
     from: &StartPosition,
     end: u64,
-    catalog: &CurrentCatalog,
-) -> Result<CatalogHistory> {
-    let mut history = CatalogHistory::default();
-    let text = position::parse_catalog_state(&from.position.text).snapshot;
-    let Ok(snapshot) = XidSnapshot::parse(&text) else {
-        return Ok(history);
+    written: &[&CatalogRow],
+) -> Result<DecodedCommits> {
+    let identity = SlotIdentity::parse(&from.identity)?;
+    let mut decoded = DecodedCommits {
+        start: from.position.order.1,
+        end,
+        requested: written.iter().map(|row| (row.xid, None)).collect(),
+        ..DecodedCommits::default()
     };
-    let rows = Vec::from_iter(
-        catalog
-            .rows
-            .iter()
-            .filter(|row| !snapshot.is_visible(row.xid)),
-    );
-    let xids = BTreeSet::from_iter(rows.iter().map(|row| row.xid));
-    if xids.is_empty() {
-        return Ok(history);
-    }
-    let (identity, start) = (SlotIdentity::parse(&from.identity)?, from.position.order.1);
     let mut session = open_catalog_session(host).await?;
-    let decoded = match decode_copy(&mut session, &identity.slot, end, &xids).await {
-        Ok(decoded) => decoded,
-        Err(error) => {
-            tracing::info!(%error, "cannot date schema changes with test_decoding");
-            drop(session);
-            Box::pin(decode_slot(host, &identity, (start, end), &xids)).await?
-        }
-    };
-    let date = |xid: u32| decoded.commits.get(&xid).filter(|it| it.0 <= end).copied();
-    let undated = rows.iter().filter(|row| date(row.xid).is_none());
-    let undated = BTreeSet::from_iter(undated.map(|row| row.relation));
-    for row in rows.iter().filter(|row| !undated.contains(&row.relation)) {
-        if let Some((lsn, at)) = date(row.xid).filter(|it| it.0 > start) {
-            let commit = history.commits.entry(lsn).or_default();
-            (commit.at, commit.drops_files) = (at, decoded.truncating.contains(&row.xid));
-            commit.catalogs.insert(row.catalog);
-            let written = RowHistory {
-                commits: vec![lsn],
-                is_new: row.role == RowRole::Creation,
-                relation: None,
-            };
-            history.current.insert(row.version(), written);
-        }
+    Box::pin(decoded.read_slot(host, &mut session, &identity)).await?;
+    let copied = decoded.read_copy(&mut session, &identity.slot).await;
+    if session.server.version_num.0 >= 150_000 {
+        copied?;
     }
-    Ok(history)
+    Ok(decoded)
 }
 
-/// Finds `xids` in a temporary copy of `slot`, which the server drops after an error or with the
-/// session. No row leaves the server.
-async fn decode_copy(
-    session: &mut PgSession,
-    slot: &str,
-    end: u64,
-    xids: &BTreeSet<u32>,
-) -> Result<DecodedCommits> {
-    let copy = format!("'ddl_times_sterna_{}'", session.server.pid);
-    let create = format!(
-        "SELECT pg_copy_logical_replication_slot({}, {copy}, true, 'test_decoding')::text",
-        quote_literal(slot)
-    );
-    session.scalar(&create).await?;
-    // All other changes collapse into one row, so the result is empty only at the end.
-    let sql = format!(
-        "SELECT CASE WHEN xid::text::int8 IN ({}) THEN xid::text END, max(lsn - '0/0')::text, \
-         floor(1000 * extract(epoch FROM max(CASE WHEN data LIKE 'COMMIT %' THEN \
-         rtrim(split_part(data, '(at ', 2), ')') END)::timestamptz))::int8::text, bool_or(data LIKE \
-         'table %: TRUNCATE: %')::text FROM pg_logical_slot_get_changes({copy}, '{}', \
-         {CHANGES_PER_CALL}, 'include-timestamp', 'on') GROUP BY 1",
-        Vec::from_iter(xids.iter().map(u32::to_string)).join(", "),
-        position::format_lsn(end)
-    );
-    let mut decoded = DecodedCommits::default();
-    while decoded.commits.len() < xids.len() {
-        let rows = session
-            .rows_within(&sql, limits::CATALOG_DEADLINE_MS)
+impl DecodedCommits {
+    fn add(&mut self, xid: u32, lsn: u64, at: Millis) {
+        let requested = self.requested.get_mut(&xid).map(|it| it.replace(lsn));
+        if (self.start + 1..=self.end).contains(&lsn)
+            && (requested.is_some() || self.plain.binary_search(&lsn).is_err())
+        {
+            self.possible.insert(lsn, at);
+        }
+    }
+
+    /// `lsn` is the start of the transaction's commit record.
+    fn add_message(&mut self, (xid, lsn): (u32, u64), message: &[u8]) {
+        let Some(&[kind, ref oid @ ..]) = message.first_chunk::<5>() else {
+            return;
+        };
+        let oid = u32::from_be_bytes(*oid);
+        match kind {
+            b'T' => self.truncating.extend([xid]),
+            b'R' => self.runs.entry(oid).or_default().push((lsn, lsn)),
+            b'I' | b'U' | b'D' => {
+                if let Some(run) = self.runs.get_mut(&oid).and_then(|it| it.last_mut()) {
+                    run.1 = lsn;
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the first transaction that may have altered the table, or if it `is_dropped`, dropped it.
+    fn first_possible(&self, oid: u32, is_dropped: bool) -> Option<u64> {
+        let runs = self.runs.get(&oid).map(Vec::as_slice).unwrap_or_default();
+        self.possible.keys().copied().find(|lsn| {
+            !runs
+                .iter()
+                .any(|run| (is_dropped || run.0 < *lsn) && *lsn <= run.1)
+        })
+    }
+
+    /// Reads the job's own slot, without advancing it.
+    async fn read_slot(
+        &mut self,
+        host: &PgEndpoint,
+        session: &mut PgSession,
+        identity: &SlotIdentity,
+    ) -> Result<()> {
+        let start = ReplicationStart {
+            host,
+            identity,
+            publication: identity.publication_name(),
+            from: self.start,
+            retain_from: Some(self.start),
+        };
+        let mut receiver = SlotReceiver::open(start, session).await?;
+        let (mut open, mut reached) = (None::<(u32, u64)>, self.start);
+        while reached < self.end {
+            match receiver.next(SILENCE_MAX).await? {
+                Some(ReplicationEvent::Begin { xid, final_lsn, .. }) => {
+                    open = Some((xid, final_lsn.as_u64()))
+                }
+                Some(ReplicationEvent::XLogData { data, .. }) => {
+                    self.add_message(open.unwrap_or_default(), &data)
+                }
+                Some(ReplicationEvent::Commit {
+                    lsn,
+                    end_lsn,
+                    commit_time_micros,
+                    ..
+                }) => {
+                    reached = end_lsn.as_u64();
+                    if reached <= lsn.as_u64() + PLAIN_COMMIT_BYTES_MAX {
+                        self.plain.push(reached);
+                    }
+                    self.add(
+                        open.take().unwrap_or_default().0,
+                        reached,
+                        unix_time(commit_time_micros),
+                    );
+                }
+                Some(ReplicationEvent::KeepAlive { wal_end, .. }) if open.is_none() => {
+                    reached = wal_end.as_u64()
+                }
+                Some(_) => {}
+                None => return Err(PgError::timed_out(&host.name, "logical decoding").error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a temporary copy of `slot`, which the server drops after an error or with the session. No
+    /// row leaves the server.
+    async fn read_copy(&mut self, session: &mut PgSession, slot: &str) -> Result<()> {
+        let copy = format!("'ddl_times_sterna_{}'", session.server.pid);
+        let create = format!(
+            "SELECT pg_copy_logical_replication_slot({}, {copy}, true, 'test_decoding')::text",
+            quote_literal(slot)
+        );
+        session.scalar(&create).await?;
+        let sql = format!(
+            "SELECT xid::text::int8, max(lsn - '0/0') AS lsn, floor(1000 * extract(epoch FROM max(CASE \
+             WHEN data LIKE 'COMMIT %' THEN rtrim(split_part(data, '(at ', 2), ')') \
+             END)::timestamptz))::int8 AS at, json_agg(DISTINCT parse_ident(substr(data, 7, 300), \
+             false)) FILTER (WHERE data LIKE 'table %') AS tables FROM \
+             pg_logical_slot_get_changes({copy}, '{}', {CHANGES_PER_CALL}, 'include-timestamp', 'on') \
+             GROUP BY 1 ORDER BY 2",
+            format_lsn(self.end)
+        );
+        loop {
+            let rows: Vec<DecodedTransaction> = query_as(session, &sql).await?;
+            if rows.is_empty() {
+                break;
+            }
+            for row in rows {
+                if let Some(at) = row.at {
+                    self.add(row.xid, row.lsn, at);
+                }
+                if row.lsn > self.start {
+                    self.written_tables.extend(row.tables.unwrap_or_default());
+                }
+            }
+        }
+        session
+            .scalar(&format!("SELECT pg_drop_replication_slot({copy})::text"))
             .await?;
-        if rows.is_empty() {
-            break;
-        }
-        for row in rows {
-            if let [Some(xid), Some(lsn), Some(at), Some(truncates)] = &row[..]
-                && let (Ok(xid), Ok(lsn), Ok(at)) = (xid.parse::<u32>(), lsn.parse(), at.parse())
-            {
-                decoded.commits.insert(xid, (lsn, Millis(at)));
-                decoded
-                    .truncating
-                    .extend((truncates == "true").then_some(xid));
-            }
-        }
+        Ok(())
     }
-    session
-        .scalar(&format!("SELECT pg_drop_replication_slot({copy})::text"))
-        .await?;
-    Ok(decoded)
-}
 
-/// Finds `xids` in the job's own slot, without advancing it past `from`.
-async fn decode_slot(
-    host: &PgEndpoint,
-    identity: &SlotIdentity,
-    (from, end): (u64, u64),
-    xids: &BTreeSet<u32>,
-) -> Result<DecodedCommits> {
-    let mut session = open_catalog_session(host).await?;
-    let start = ReplicationStart {
-        host,
-        identity,
-        publication: identity.publication_name(),
-        from,
-        retain_from: Some(from),
-    };
-    let mut receiver = SlotReceiver::open(start, &mut session).await?;
-    let (mut decoded, mut open, mut reached) = (DecodedCommits::default(), None, from);
-    while reached < end && decoded.commits.len() < xids.len() {
-        match receiver.next(SILENCE_MAX).await? {
-            Some(ReplicationEvent::Begin { xid, .. }) => open = xids.get(&xid).copied(),
-            Some(ReplicationEvent::XLogData { data, .. }) if data.first() == Some(&b'T') => {
-                decoded.truncating.extend(open);
+    /// Returns the last write of each row. A relation with a write of unknown time is omitted.
+    fn last_writes(&self, written: &[&CatalogRow]) -> CatalogHistory {
+        let mut history = CatalogHistory::default();
+        let date = |row: &CatalogRow| self.requested[&row.xid].filter(|lsn| *lsn <= self.end);
+        let undated = written.iter().filter(|row| date(row).is_none());
+        let undated = BTreeSet::from_iter(undated.map(|row| row.relation));
+        for row in written.iter().filter(|it| !undated.contains(&it.relation)) {
+            if let Some((&lsn, &at)) = date(row).and_then(|it| self.possible.get_key_value(&it)) {
+                let commit = history.commits.entry(lsn).or_default();
+                (commit.at, commit.drops_files) = (at, self.truncating.contains(&row.xid));
+                commit.catalogs.insert(row.catalog);
+                let row_history = RowHistory {
+                    commits: vec![lsn],
+                    is_new: row.role == RowRole::Creation,
+                    relation: None,
+                };
+                history.current.insert(row.version(), row_history);
             }
-            Some(ReplicationEvent::Commit {
-                end_lsn,
-                commit_time_micros,
-                ..
-            }) => {
-                reached = end_lsn.as_u64();
-                let commit = (reached, unix_time(commit_time_micros));
-                decoded.commits.extend(open.take().map(|xid| (xid, commit)));
-            }
-            Some(ReplicationEvent::KeepAlive { wal_end, .. }) if open.is_none() => {
-                reached = wal_end.as_u64()
-            }
-            Some(_) => {}
-            None => break,
         }
+        history
     }
-    Ok(decoded)
+
+    /// Returns the dated commits, and marks the periods in which a table may have another definition.
+    pub fn attribute(
+        &self,
+        catalog: &CurrentCatalog,
+        written: &[&CatalogRow],
+        tables: &BTreeMap<String, TableHistory>,
+        default_schema: &str,
+    ) -> Vec<DdlCommit> {
+        let mut commits =
+            attribution::attribute(catalog, &self.last_writes(written), tables, self.end);
+        let mut possible = self.possible.keys().copied();
+        let Some(first) = possible.next() else {
+            return commits;
+        };
+        let last = possible.next_back().unwrap_or(first);
+        let (mut marks, period) = (Vec::<(u64, String, Part)>::new(), Part::Overwritten(0));
+        let definite = commits
+            .iter()
+            .filter(|it| it.parts.iter().any(|part| *part != Part::Incidental));
+        let last_changes = BTreeMap::from_iter(
+            definite.map(|it| (it.subject.name().to_owned(), it.position.order.1)),
+        );
+        for (name, history) in tables {
+            let Some(oid) = history.table_id.map(|it| it as u32) else {
+                continue;
+            };
+            let current = catalog.tables.get(&oid);
+            let Some(earliest) = self.first_possible(oid, current.is_none()) else {
+                continue;
+            };
+            let end = match (last_changes.get(current.unwrap_or(name)), current) {
+                (Some(lsn), _) => (*lsn, current.unwrap_or(name).clone(), period.clone()),
+                (None, None) => (last, name.clone(), Part::Dropped),
+                (None, Some(_)) => continue,
+            };
+            marks.extend([(earliest.min(end.0), name.clone(), period.clone()), end]);
+        }
+        let mut vanished = BTreeSet::from_iter(self.written_tables.iter().map(|(schema, name)| {
+            let prefix = (schema != default_schema).then(|| format!("{schema}."));
+            prefix.unwrap_or_default() + name.as_str()
+        }));
+        for name in catalog.all_names.values().chain(tables.keys()) {
+            vanished.remove(name);
+        }
+        for name in vanished {
+            marks.extend([
+                (first, name.clone(), Part::Created),
+                (last, name, Part::Dropped),
+            ]);
+        }
+        let marks = marks.into_iter().map(|(lsn, name, part)| {
+            DdlCommit::new(
+                lsn_position(lsn),
+                self.possible[&lsn],
+                DdlSubject::Table(name),
+                [part],
+            )
+        });
+        commits = marks.chain(commits).collect();
+        commits.sort_by_key(|commit| commit.position.order);
+        commits
+    }
 }

@@ -1,13 +1,14 @@
 //! Dates schema changes for incremental backups.
 //!
 //! Logical decoding omits DDL, but the WAL that the slot retains shows every write of a catalog row. If
-//! the server does not send that WAL, only the `xmin` of each current row is dated, and the result is
+//! the server does not send that WAL, logical decoding bounds the time of each change, and the result is
 //! marked as incomplete.
 
 mod attribution;
 mod catalog_history;
 mod catalog_rows;
 mod decoded_commits;
+mod deleted_rows;
 mod wal_reader;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,9 @@ use crate::catalog::table_queries::query_as;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
 
+/// The latest major version whose WAL format is known.
+const VERSION_MAX: u32 = 18;
+
 #[derive(Deserialize)]
 struct WalSource {
     #[serde(flatten)]
@@ -47,9 +51,17 @@ pub async fn read_ddl_log(
 ) -> Result<DdlLog> {
     let slot = quote_literal(&SlotIdentity::parse(&from.identity)?.slot);
     let mut session = open_catalog_session(host).await?;
+    session.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     let catalog = CurrentCatalog::read(&mut session, &host.schema, &slot).await?;
+    let (written, mut log) = (catalog.written_since(&from.position), DdlLog::default());
+    let has_no_ddl =
+        written.is_empty() && deleted_rows::has_none(&mut session).await.unwrap_or(false);
+    let _ = session.run("ROLLBACK").await;
     drop(session);
-    let (start, mut log) = (from.position.order.1, DdlLog::default());
+    if has_no_ddl {
+        return Ok(log);
+    }
+    let start = from.position.order.1;
     let mut history = Box::pin(read_history(host, &slot, start, &catalog)).await;
     if history
         .as_ref()
@@ -57,15 +69,19 @@ pub async fn read_ddl_log(
     {
         history = Box::pin(read_history(host, &slot, start, &catalog)).await;
     }
-    let history = match history {
-        Ok(history) => history,
+    match history {
+        Ok(history) => log.commits = attribution::attribute(&catalog, &history, tables, end),
         Err(error) => {
-            tracing::warn!(%error, "cannot read the WAL, so some schema changes stay undated");
+            tracing::info!(%error, "cannot read the WAL; dating schema changes by logical decoding");
             log.incomplete = Some(format!("cannot read the WAL: {}", error.failure.what));
-            Box::pin(decoded_commits::date_rows(host, from, end, &catalog)).await?
+            match Box::pin(decoded_commits::decode(host, from, end, &written)).await {
+                Ok(decoded) => {
+                    log.commits = decoded.attribute(&catalog, &written, tables, &host.schema)
+                }
+                Err(error) => tracing::warn!(%error, "cannot date the schema changes"),
+            }
         }
-    };
-    log.commits = attribution::attribute(&catalog, &history, tables, end);
+    }
     Ok(log)
 }
 
@@ -79,6 +95,9 @@ async fn read_history(
     // The server sends only flushed WAL, and this flushes asynchronous commits.
     Box::pin(current_wal_end(host)).await?;
     let source = locate_wal(open_catalog_session(host).await?, slot).await?;
+    if source.version > VERSION_MAX {
+        return Err(Error::permanent(Code::Internal, "its format is unknown"));
+    }
     let mut builder = HistoryBuilder::new(source.database, source.version, &source.files, start);
     for row in &catalog.rows {
         builder

@@ -16,6 +16,8 @@ use crate::task::cdc::{ApplyBuffer, CdcTask};
 
 /// The number of commits that a backup's schema file can hold.
 const COMMITS_MAX: usize = 20_000;
+/// Starts the name that a source gives to a table whose real name is lost. Any pattern may match it.
+const UNKNOWN_NAME_PREFIX: &str = "oid_";
 
 impl CdcTask<'_> {
     /// Stores the DDL log in the timeline, and replaces the inexact entries of the pending checkpoint.
@@ -86,8 +88,9 @@ impl CdcTask<'_> {
             let is_copied = copy.is_some_and(|copy| {
                 commit.position.order <= copy.to.order && copy.tables.values().any(|it| it == name)
             });
-            let is_selected =
-                base.contains_key(name) || !spec.select(&[name.as_str()]).0.is_empty();
+            let is_selected = base.contains_key(name)
+                || name.starts_with(UNKNOWN_NAME_PREFIX)
+                || !spec.select(&[name.as_str()]).0.is_empty();
             if is_copied || !is_selected || !altered.contains(name) {
                 return false;
             }
