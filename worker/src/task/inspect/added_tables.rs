@@ -10,13 +10,14 @@ use common::base::id::TableNo;
 use common::plan::{Plan, TablePlan, naming};
 use common::schema::table_index::TableIndex;
 use common::schema::{TableRef, TableSchema};
-use common::spec::job::{ReloadSpec, TargetMode};
+use common::spec::job::{JobSpec, ReloadSpec, TargetMode};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, TargetTableState};
 
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::{ensure_hidden_by_name, ensure_target_fits};
+use crate::task::verify::schema_check::load_checkpoint;
 
 /// Fails if the job is a reload, and one of its `tables` is new to the parent job but has rows on
 /// the target, unless the target mode permits deleting them. If the job can adopt an existing
@@ -32,13 +33,7 @@ pub async fn ensure_absent_from_target(
     };
     let (parent_ctx, suspended) = Box::pin(parent_context(ctx, target, reload)).await?;
     let (parent, plan) = (&parent_ctx.job, parent_ctx.plan()?);
-    if plan.tables.iter().any(TablePlan::hides_data) {
-        let (source, mut selection) = (ctx.source()?, spec.clone());
-        selection.include.clone_from(&reload.within);
-        selection.reverse.clone_from(&parent.spec.reverse);
-        let listed = source.source_tables(&parent.spec).await?;
-        ensure_hidden_by_name(&selection, &plan.tables, &listed, &Vec::from_iter(tables))?;
-    }
+    Box::pin(ensure_rules_apply(spec, reload, &parent_ctx, tables)).await?;
     let keeps_rows = !parent.spec.is_destructive();
     let known: BTreeSet<String> = plan.tables.iter().map(|it| it.source.full_name()).collect();
     if spec.staging().is_none() {
@@ -90,6 +85,24 @@ pub async fn ensure_absent_from_target(
         .filter(|_| adopts && copies.is_empty())
         .cloned();
     Err(error)
+}
+
+/// Fails if one of the reload's `tables` may hold data that the `parent` job hides under another name.
+async fn ensure_rules_apply(
+    spec: &JobSpec,
+    reload: &ReloadSpec,
+    parent: &TaskContext,
+    tables: &[TableSchema],
+) -> Result<()> {
+    let plans = &parent.plan()?.tables;
+    if parent.job.spec.reverse.is_some() || !plans.iter().any(TablePlan::hides_data) {
+        return Ok(());
+    }
+    let (source, mut selection) = (parent.source()?, spec.clone());
+    selection.include.clone_from(&reload.within);
+    let listed = source.source_tables(&parent.job.spec).await?;
+    let apart = load_checkpoint(parent).await?.apart;
+    ensure_hidden_by_name(&selection, plans, &apart, &listed, &Vec::from_iter(tables))
 }
 
 /// Returns the task's context with the current plan of the reload's parent, and the tables that the

@@ -6,16 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Remedy, StepKind};
+use common::cdc::UnreplicatedTables;
 use common::plan::{TablePlan, naming};
 use common::schema::{Column, PartitionRole, TableSchema};
 use common::spec::job::{JobSpec, exact_pattern};
 use connector_base::{Error, Result};
 
+/// Starts the stored reason of a table that hides data, if a trace has shown its drop.
+pub const TRACED_DROP: &str = "traced drop: ";
+
 /// What is known about the source table of a plan that hides data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
     Listed,
-    /// A table has its name, but may have replaced it.
+    /// It may have been replaced, or copied before a known drop.
     Doubtful,
     Gone,
 }
@@ -24,6 +28,7 @@ pub enum Presence {
 pub fn ensure_hidden_by_name(
     spec: &JobSpec,
     plans: &[TablePlan],
+    unreplicated: &UnreplicatedTables,
     listed: &[TableSchema],
     read: &[&TableSchema],
 ) -> Result<()> {
@@ -32,6 +37,14 @@ pub fn ensure_hidden_by_name(
         Some(
             match names.contains(&plans[no.0 as usize].source.full_name()) {
                 true => Presence::Listed,
+                false
+                    if unreplicated
+                        .aside
+                        .get(&no)
+                        .is_some_and(|it| it.why.starts_with(TRACED_DROP)) =>
+                {
+                    Presence::Doubtful
+                }
                 false => Presence::Gone,
             },
         )
@@ -137,7 +150,7 @@ fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_ne
     match (presence, is_new) {
         (Presence::Gone, true) => true,
         (Presence::Gone, false) | (Presence::Doubtful, true) => has_hidden_name || is_alike,
-        (Presence::Listed, true) => has_hidden_name && is_alike,
+        (Presence::Listed, true) => is_alike && (has_hidden_name || plan.has_filter()),
         (_, false) => false,
     }
 }

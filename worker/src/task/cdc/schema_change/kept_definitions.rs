@@ -7,6 +7,7 @@ use common::base::id::TableNo;
 use common::base::remedy::Remedy;
 use common::cdc::DriftMode;
 use common::schema::TableSchema;
+use common::schema::difference::TableChange;
 use common::schema::history::SchemaTrace;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 use connector_base::{Error, Result};
@@ -64,9 +65,18 @@ pub async fn ensure_target_fits(
         "a reload keeps the target's own definition of {}, which lacks a change of the source",
         names.join(", ")
     );
+    // By name, a renamed column looks like one that is dropped, together with the user's indexes.
+    let may_rename = request.tables.iter().any(|table| {
+        table
+            .difference
+            .has(|it| matches!(it, TableChange::DropColumn(_)))
+            && table
+                .difference
+                .has(|it| matches!(it, TableChange::AddColumn { .. }))
+    });
     let mut session = spool_session(ctx).await?;
     let step = match session.alteration_sql(&request).await {
-        Ok(statements) if !statements.is_empty() => statements.join("; "),
+        Ok(statements) if !statements.is_empty() && !may_rename => statements.join("; "),
         _ => "make the same change".to_owned(),
     };
     let failure = Failure::new(Code::TargetDiffers, what)

@@ -16,7 +16,7 @@ use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 use futures::future::try_join;
 
-use super::hidden_data::{Presence, ensure_hidden};
+use super::hidden_data::{Presence, TRACED_DROP, ensure_hidden};
 use super::planning::{PlannedChange, Planner, old_name};
 use super::resolution::{Resolution, Resolver};
 use super::row_effects::ChangedTable;
@@ -136,7 +136,11 @@ impl CdcTask<'_> {
             |no| match trace.changed.get(&no) {
                 Some(traced) if traced.definition.is_some() => Some(Presence::Listed),
                 Some(_) => Some(Presence::Gone),
-                None => suspended.get(&no)?.gone.then_some(Presence::Gone),
+                None => suspended
+                    .get(&no)
+                    .filter(|it| !it.why.starts_with(TRACED_DROP))?
+                    .gone
+                    .then_some(Presence::Gone),
             },
         )
     }

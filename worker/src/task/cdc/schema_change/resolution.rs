@@ -17,6 +17,7 @@ use connector_base::{Connector, ReadRequest, Result};
 
 use super::ddl_events::abbreviate;
 use super::decision::{Decision, Situation, TargetState, Urgency, decide};
+use super::hidden_data::TRACED_DROP;
 use super::new_cascades::are_reproducible;
 use super::planning::{Planner, new_name};
 use super::row_effects::ChangedTable;
@@ -107,7 +108,13 @@ impl Resolver<'_> {
             self.plan.may_rebuild(spec, no) || (gone && !before.is_exempt_from_mirroring(spec));
         if self.applies_drift && is_allowed && !self.hides_renamed_data(no, traced) {
             let statement = abbreviate(&traced.statement);
-            let why = if gone {
+            let is_traced = !traced.changed_at.is_empty()
+                || self.state.history.get(&no).is_some_and(|it| {
+                    it.table_id.is_some() && !matches!(self.trigger, Trigger::Unexplained(_))
+                });
+            let why = if is_traced && traced.definition.is_none() && before.hides_data() {
+                format!("{TRACED_DROP}{statement}")
+            } else if gone {
                 statement
             } else {
                 format!("{statement}; {why}")
