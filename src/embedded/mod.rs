@@ -196,7 +196,7 @@ enum WatchOutcome {
     },
 }
 
-/// Runs the job, and then each [`restart::replacement`].
+/// Runs the job, and a new one for each [`restart::reason`].
 async fn run_with_restarts(
     embedded: &EmbeddedCluster,
     dir: &mut StateDir,
@@ -212,14 +212,13 @@ async fn run_with_restarts(
         };
         progress.finish();
         let is_resumed = earlier.as_ref() == Some(&status.uid);
-        let next = restart::replacement(status, is_resumed, options.spec, &options.secrets);
-        let Some((spec, reason)) = Box::pin(next).await else {
+        let next = restart::reason(status, is_resumed, options.spec, &options.secrets);
+        let Some(reason) = Box::pin(next).await else {
             break;
         };
         *progress = ProgressDisplay::new(options.progress, global);
         progress.print_message(&reason);
         let options = RunOptions {
-            spec: &spec,
             yes: true,
             ..options.clone()
         };

@@ -83,7 +83,13 @@ async fn a_dropped_column_or_table_starts_the_job_again() {
         assert_balanced(&restore(&lab, &archive).await).await;
 
         let copy = lab.database(Kind::Sqlite, "replanned").await;
-        let clone = |url: &str| bank.command(&lab, &["clone", "--drift", "apply"], url);
+        let clone = |url: &str| {
+            bank.command(
+                &lab,
+                &["clone", "--drift=apply", "--target-mode=recreate"],
+                url,
+            )
+        };
         change_midway(&bank, clone(&copy.url), &["ALTER TABLE entry DROP one"]).await;
         row_diff::assert_same(&bank.db, &copy, &[]).await;
 

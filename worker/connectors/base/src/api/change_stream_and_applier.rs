@@ -516,15 +516,7 @@ pub trait TargetApplier: Send {
 
 /// Returns the indexes of `before` that were dropped or redefined in `table`.
 pub fn obsolete_indexes<'a>(before: &'a TablePlan, table: &TablePlan) -> Vec<&'a Index> {
-    let difference = TableDifference::for_any_engine(&before.target, &table.target);
-    let is_lost = |index: &&Index| {
-        difference.has(|change| match change {
-            TableChange::DropIndex(name) | TableChange::RenameIndex { from: name, .. } => {
-                *name == index.name
-            }
-            _ => false,
-        })
-    };
+    let is_lost = |index: &&Index| !table.target.indexes.contains(index);
     before.target.indexes.iter().filter(is_lost).collect()
 }
 

@@ -100,7 +100,7 @@ pub async fn check_snapshot_ddl(
         .means(effect);
     if lacks_ids && !has_dictionary(&ctx.session) {
         check = check.fix(format!(
-            "GRANT PROCESS ON *.* TO {account}; -- limits this to the altered tables"
+            "GRANT PROCESS ON *.* TO {account}; -- limits this to the altered tables, if the server has at most 2,000"
         ));
     }
     Some(check.fix(format!(

@@ -29,8 +29,8 @@ use crate::error::LOCK_WAIT_TIMEOUT;
 
 /// The number of rows in which an altered table is searched for a replaced column.
 const SAMPLE_ROWS: u32 = 10_000;
-/// Each lookup of an identifier lists all tables, so the binlog is cheaper for more than these.
-const STORAGE_IDS_MAX: usize = 500;
+/// Each lookup of an identifier lists all tables of the server, so larger servers do without.
+const STORAGE_TABLES_MAX: u32 = 2_000;
 const STORAGE_TABLES: &str = "information_schema.innodb_sys_tables";
 /// The name of a table partition is that of its table, followed by `#` and its own.
 const STORAGE_NAME: &str = "SUBSTRING_INDEX(name, '#', 1)";
@@ -105,10 +105,7 @@ impl TableIdentities {
             rows = session.query_rows(&query).await?;
         }
         let unix_seconds = read_number(session, "SELECT UNIX_TIMESTAMP()").await?;
-        let mut storage_ids = read_storage_ids(session, host).await?;
-        if logged.is_some() && storage_ids.len() > STORAGE_IDS_MAX {
-            storage_ids.clear();
-        }
+        let storage_ids = read_storage_ids(session, host).await?;
         let mut columns = read_columns(session, &format!("table_schema = {database}")).await?;
         let mut tables = BTreeMap::new();
         for row in rows {
@@ -385,6 +382,7 @@ pub async fn read_storage_ids(
     }
     let query = format!(
         "SELECT MIN({STORAGE_NAME}), {STORAGE_ID} FROM {STORAGE_TABLES} WHERE INSTR(name, {}) = 1 \
+         AND (SELECT COUNT(*) FROM {STORAGE_TABLES}) <= {STORAGE_TABLES_MAX} \
          GROUP BY CAST({STORAGE_NAME} AS BINARY)",
         text_literal(&storage_name(host, ""))
     );
