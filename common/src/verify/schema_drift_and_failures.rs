@@ -18,6 +18,8 @@ use crate::schema::difference::{TableChange, TableDifference};
 use crate::schema::{Catalog, ExistingObjects, TableSchema};
 use crate::spec::job::JobSpec;
 
+/// Precedes the kind of an object that only the target has ever had.
+const TARGET_ONLY_PREFIX: &str = "target_only_";
 /// Maximum number of objects or rows listed in an error.
 const NAMED_MAX: usize = 5;
 /// The explanation of a reload command that includes dropped tables.
@@ -164,10 +166,20 @@ pub fn altered_table_differences(
     found
 }
 
-/// Returns whether the user may have added the object to the target, rather than dropped it on the
-/// source.
-fn may_be_target_only(diff: &SchemaDifference) -> bool {
-    diff.expected.is_none() && ["index", "foreign_key", "check"].contains(&diff.kind.as_str())
+/// Marks an index or foreign key of the target that none of the job's plans has had, so that it is not
+/// reported as dropped on the source.
+pub fn mark_target_only(mut diff: SchemaDifference, plan: &Plan) -> SchemaDifference {
+    let was_planned = |table: &TableSchema| {
+        table.indexes.iter().any(|it| it.name == diff.name)
+            || table.foreign_keys.iter().any(|it| it.name == diff.name)
+    };
+    if diff.expected.is_none()
+        && ["index", "foreign_key"].contains(&diff.kind.as_str())
+        && !plan.strategy.retired_items.values().any(was_planned)
+    {
+        diff.kind.insert_str(0, TARGET_ONLY_PREFIX);
+    }
+    diff
 }
 
 /// Describes a schema difference in one line.
@@ -175,6 +187,9 @@ fn describe_difference(diff: &SchemaDifference) -> String {
     let SchemaDifference {
         object, kind, name, ..
     } = diff;
+    if let Some(kind) = kind.strip_prefix(TARGET_ONLY_PREFIX) {
+        return format!("{kind} {name} of {object} exists only on the target");
+    }
     let what = if object == name || name.is_empty() || kind == "table" {
         format!("{kind} {object}")
     } else {
@@ -182,7 +197,6 @@ fn describe_difference(diff: &SchemaDifference) -> String {
     };
     match (&diff.expected, &diff.found) {
         (Some(_), None) => format!("{what} now exists on the source but is missing on the target"),
-        _ if may_be_target_only(diff) => format!("{what} exists only on the target"),
         (None, _) => format!("{what} was dropped on the source but still exists on the target"),
         (Some(source), Some(target)) => {
             let [source, target] = [source, target].map(|lines| lines.replace('\n', "; "));
@@ -193,7 +207,7 @@ fn describe_difference(diff: &SchemaDifference) -> String {
 
 /// Builds the report note for a schema change that was not migrated.
 pub fn drift_note(diff: &SchemaDifference) -> String {
-    if may_be_target_only(diff) {
+    if diff.kind.starts_with(TARGET_ONLY_PREFIX) {
         return format!(
             "{}: drop it there, unless you added it",
             describe_difference(diff)

@@ -79,8 +79,8 @@ async fn unapplied_schema_changes_are_reported() {
     source.exec(&alter).await;
     let ended = lab.follow(&source, &target, &["--complete"]).ok().await;
     for expected in [
-        "index i of t exists only on the target",
-        "foreign_key t_p of t exists only on the target",
+        "index i of t was dropped on the source",
+        "foreign_key t_p of t was dropped on the source",
         "default n of t is",
         "check u is",
     ] {

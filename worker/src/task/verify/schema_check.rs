@@ -373,7 +373,7 @@ async fn changed_since(
         schema_drift_and_failures::altered_table_differences(&altered, now, same_dialect, &existing)
     {
         if !found.contains(&diff) {
-            found.push(diff);
+            found.push(schema_drift_and_failures::mark_target_only(diff, plan));
         }
     }
     Ok(found)
