@@ -353,7 +353,7 @@ impl CutoverOperation {
     }
 
     /// Returns whether the action is needed for applications to resume writing. Such an action
-    /// contacts only its own server, because the other one may be down.
+    /// needs only its own server, because the other one may be down.
     pub fn lets_go(&self) -> bool {
         match self {
             CutoverOperation::Hook { hook, .. } => *hook != HookKind::Hold,

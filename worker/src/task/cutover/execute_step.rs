@@ -1,6 +1,8 @@
 //! Executes one step of a cutover on one or both databases. The replicated state machine determines
 //! the order of steps, and each connector implements the write block.
 
+use std::time::Duration;
+
 use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
 use common::cdc::Position;
@@ -12,8 +14,8 @@ use common::cutover::{
 use common::plan::naming;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
-use connector_base::Result;
 use connector_base::shared::fault_injection;
+use connector_base::{Error, Result};
 
 use super::endpoint::{CutoverEndpoint, call_hook, plan_without_dropped};
 use super::{definitions, prechecks, probe, recovery};
@@ -22,6 +24,9 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_objects;
 use crate::task::verify::schema_check;
+
+/// How long lifting a write block waits for the other server, which may be down.
+const ACTIVE_SIDE_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
     let done = fault_point_after(&step.act).filter(|_| !step.drops_only_triggers());
@@ -197,11 +202,19 @@ async fn catch_up_sequences(
         return Ok(());
     }
     let active = CutoverEndpoint::open(ctx, step, inactive.side.other())?;
-    let step = CutoverTask {
-        mirrored: false,
-        ..step.clone()
+    let reading = active.connector.guardable()?.numbers(&active.work);
+    let Ok(numbers) = tokio::time::timeout(ACTIVE_SIDE_WAIT, reading).await else {
+        return Err(Error::transient(
+            Code::SourceFailed,
+            "the active side does not answer",
+        ));
     };
-    sync_sequences(ctx, &step, &active, inactive).await
+    let numbers = map_sequence_values(&plan_without_dropped(ctx, step)?, inactive.side, numbers?);
+    inactive
+        .connector
+        .guardable()?
+        .raise(&inactive.work, &numbers)
+        .await
 }
 
 /// With writes blocked on both sides, synchronizes sequences and checks for late schema changes.
