@@ -18,12 +18,18 @@ use crate::stored_tables::{TargetTables, unwritten_columns};
 
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live
-        && (spec.has_filters() || keeps_tables(spec) || spec.drift == DriftMode::Apply);
+        && (spec.has_filters() || keeps_tables(spec) || may_expect_reverse_ddl(spec));
     spec.purpose.is_migration()
         && spec.staging().is_none()
         && spec.reverse.is_none()
         && !spec.target.is_archive()
         && (spec.shares_tables() || is_exposed)
+}
+
+/// Within one engine, reverse replication applies DDL without `--drift apply`, unless an option
+/// prevents it.
+fn may_expect_reverse_ddl(spec: &JobSpec) -> bool {
+    spec.drift == DriftMode::Apply || spec.has_filters() || !spec.schema_map.is_empty()
 }
 
 fn keeps_tables(spec: &JobSpec) -> bool {
@@ -48,7 +54,7 @@ pub async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
-        if spec.drift == DriftMode::Apply {
+        if may_expect_reverse_ddl(spec) {
             checks.extend(check_reverse_ddl(&plan, spec));
         }
         if keeps_tables(spec)
