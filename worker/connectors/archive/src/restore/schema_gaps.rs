@@ -94,7 +94,7 @@ impl SchemaGaps {
                 refusal(&what, &outdated).fix(exclusion(&undetermined)),
             ));
         }
-        self.check_definitions(undetermined, spec, backup)?;
+        self.check_definitions(undetermined, schema, spec, backup)?;
         let notes = self.uncertain.iter().filter_map(|change| {
             let tables = Vec::from_iter(change.tables.iter().filter_map(selected));
             (!tables.is_empty()).then(|| {
@@ -115,16 +115,19 @@ impl SchemaGaps {
     fn check_definitions(
         &self,
         undetermined: BTreeMap<String, RestorableTimes>,
+        schema: &BackupSchema,
         spec: &JobSpec,
         backup: &str,
     ) -> Result<()> {
         let mut options = [&spec.source.url, &spec.target.url]
             .into_iter()
             .flat_map(|url| url.split(['?', '&', '#']));
-        let mut unknown = undetermined.clone();
-        if !spec.restores_some() {
-            unknown.extend(self.undetermined_objects.clone());
+        let mut unknown = self.undetermined_objects.clone();
+        if spec.restores_some() {
+            let selected = schema.objects_for(spec, &mut Vec::new());
+            unknown.retain(|title, _| selected.iter().any(|it| it.title() == *title));
         }
+        unknown.extend(undetermined.clone());
         if !unknown.is_empty() && !options.any(|option| option == NEAREST_OPTION) {
             let what = format!(
                 "{backup} lacks the definitions of these objects, which changed both before and after \

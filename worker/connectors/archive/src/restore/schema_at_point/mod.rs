@@ -107,6 +107,7 @@ pub fn within(
     });
     evidence.table_ddl = [&parent, &schema].map(table_ddl);
     let (objects, undated) = evidence.select(&parent.objects, &schema.objects);
+    point.refuse_undated([&parent.objects, &schema.objects], &undated, &mut gaps);
     schema.objects = objects;
     gaps.redefined.extend(undated);
     gaps.notes = point.describe_omissions(&schema, &gaps);

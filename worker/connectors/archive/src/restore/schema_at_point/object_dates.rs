@@ -77,6 +77,33 @@ impl RecoveryPoint<'_> {
         evidence
     }
 
+    /// Records the `undated` objects as unknown, except those that follow their tables: a rename rewrites
+    /// them, a drop removes them, and a backup omits those of an outdated table.
+    pub(super) fn refuse_undated(
+        &self,
+        objects: [&Vec<SchemaObject>; 2],
+        undated: &[String],
+        gaps: &mut SchemaGaps,
+    ) {
+        let is_reshaped = |name: &String| {
+            let parts = self.parts_of(self.commits_of(DdlSubject::Table(name.clone())));
+            parts.has(|it| matches!(it, Part::Created | Part::Dropped))
+                || self.timeline.altered.contains_key(name)
+                || self.copied.contains(name)
+                || !self.manifest.table_changes.continues(name)
+        };
+        let mut unknown = BTreeSet::from_iter(undated.iter().filter(|_| self.is_dated).cloned());
+        for object in objects.into_iter().flatten() {
+            if object.kind == "sequence" || object.needs.iter().any(is_reshaped) {
+                unknown.remove(&object.title());
+            }
+        }
+        for title in unknown {
+            let times = self.restorable_times(&BTreeSet::new());
+            gaps.undetermined_objects.entry(title).or_insert(times);
+        }
+    }
+
     /// Returns the commits that may have removed `object` without naming it: drops of its kind or its
     /// tables, and renames to one of the `added` objects.
     fn possible_removals(&self, object: &SchemaObject, added: &[&SchemaObject]) -> Vec<&DdlCommit> {

@@ -12,6 +12,25 @@ use super::catalog_history::{Catalog, CatalogHistory, NewRelation, RowHistory};
 use super::catalog_rows::{CatalogRow, CurrentCatalog, RowRole};
 use crate::cdc::position::lsn_position;
 
+/// The kinds of objects whose drop deletes a row of each catalog.
+pub const OBJECT_KINDS: &[(Catalog, &[&str])] = &[
+    (Catalog::Type, &["type", "domain"]),
+    (Catalog::Enum, &["type"]),
+    (Catalog::Constraint, &["check"]),
+    (
+        Catalog::Description,
+        &[COMMENT_KIND, "comment on index", "comment on constraint"],
+    ),
+    (Catalog::Sequence, &["sequence"]),
+    (Catalog::Rewrite, &["view", "materialized view", "rule"]),
+    (Catalog::Proc, &["function", "procedure", "aggregate"]),
+    (Catalog::Trigger, &["trigger"]),
+    (Catalog::Policy, &["policy"]),
+    (Catalog::Namespace, &["schema"]),
+    (Catalog::Extension, &["extension"]),
+    (Catalog::StatisticExt, &["statistics"]),
+];
+
 struct Attribution<'a> {
     catalog: &'a CurrentCatalog,
     history: &'a CatalogHistory,
@@ -293,7 +312,8 @@ impl Attribution<'_> {
             _ => false,
         };
         let is_transient = first < last && !is_dependent && !writer.creates_temporary;
-        for (no, kind) in object_kinds(catalog).iter().enumerate() {
+        let kinds = OBJECT_KINDS.iter().filter(|it| it.0 == catalog);
+        for (no, kind) in kinds.flat_map(|it| it.1).enumerate() {
             let subject = DdlSubject::Kind((*kind).to_owned());
             if !row.is_new {
                 self.add(last, subject.clone(), Part::Dropped);
@@ -325,24 +345,5 @@ impl Attribution<'_> {
                 self.history.created_files.contains(*oid) && !self.catalog.tables.contains_key(*oid)
             })?;
         has_row_type.then(|| format!("oid_{oid}"))
-    }
-}
-
-/// Returns the kinds of objects whose drop deletes a row of `catalog`.
-fn object_kinds(catalog: Catalog) -> &'static [&'static str] {
-    match catalog {
-        Catalog::Type => &["type", "domain"],
-        Catalog::Enum => &["type"],
-        Catalog::Constraint => &["check"],
-        Catalog::Description => &[COMMENT_KIND, "comment on index", "comment on constraint"],
-        Catalog::Sequence => &["sequence"],
-        Catalog::Rewrite => &["view", "materialized view", "rule"],
-        Catalog::Proc => &["function", "procedure", "aggregate"],
-        Catalog::Trigger => &["trigger"],
-        Catalog::Policy => &["policy"],
-        Catalog::Namespace => &["schema"],
-        Catalog::Extension => &["extension"],
-        Catalog::StatisticExt => &["statistics"],
-        Catalog::Class | Catalog::Attribute | Catalog::Index => &[],
     }
 }

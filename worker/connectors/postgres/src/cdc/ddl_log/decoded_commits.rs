@@ -16,7 +16,7 @@ use connector_base::Result;
 use pgwire_replication::client::ReplicationEvent;
 use serde::Deserialize;
 
-use super::attribution;
+use super::attribution::{self, OBJECT_KINDS};
 use super::catalog_history::{CatalogHistory, RowHistory};
 use super::catalog_rows::{CatalogRow, CurrentCatalog, RowRole};
 use crate::catalog::table_queries::query_as;
@@ -231,6 +231,24 @@ impl DecodedCommits {
         history
     }
 
+    /// Any possible transaction may have changed an object that has `commits`, or dropped another.
+    fn object_marks(&self, commits: &[DdlCommit], first: u64, last: u64) -> Vec<DdlCommit> {
+        let changed = commits
+            .iter()
+            .filter(|it| matches!(it.subject, DdlSubject::Object(_)));
+        let mut marks = Vec::from_iter(changed.map(|it| (first, it.subject.clone(), Part::Other)));
+        for kind in OBJECT_KINDS.iter().flat_map(|it| it.1) {
+            marks.extend(
+                [first, last].map(|lsn| (lsn, DdlSubject::Kind((*kind).to_owned()), Part::Dropped)),
+            );
+        }
+        Vec::from_iter(marks.into_iter().map(|it| self.mark(it.0, it.1, it.2)))
+    }
+
+    fn mark(&self, lsn: u64, subject: DdlSubject, part: Part) -> DdlCommit {
+        DdlCommit::new(lsn_position(lsn), self.possible[&lsn], subject, [part])
+    }
+
     /// Returns the dated commits, and marks the periods in which a table may have another definition.
     pub fn attribute(
         &self,
@@ -281,15 +299,11 @@ impl DecodedCommits {
                 (last, name, Part::Dropped),
             ]);
         }
-        let marks = marks.into_iter().map(|(lsn, name, part)| {
-            DdlCommit::new(
-                lsn_position(lsn),
-                self.possible[&lsn],
-                DdlSubject::Table(name),
-                [part],
-            )
-        });
-        commits = marks.chain(commits).collect();
+        let marks = marks
+            .into_iter()
+            .map(|(lsn, name, part)| self.mark(lsn, DdlSubject::Table(name), part));
+        let objects = self.object_marks(&commits, first, last);
+        commits = marks.chain(objects).chain(commits).collect();
         commits.sort_by_key(|commit| commit.position.order);
         commits
     }

@@ -9,6 +9,7 @@ use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
 use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect as Effect};
 use common::cdc::Checkpoint;
 use common::plan::naming;
+use common::schema::difference::TableDifference;
 use connector_base::Result;
 
 use super::{noticed, record, shown};
@@ -105,10 +106,13 @@ impl CdcTask<'_> {
 
     /// Returns the tables that the job planned with other options than they have in the parent backup.
     fn redefined_before_planning(&self) -> Vec<String> {
-        let tables = self.ctx.plan().into_iter().flat_map(|plan| &plan.tables);
-        Vec::from_iter(tables.filter_map(|table| {
+        let Ok(plan) = self.ctx.plan() else {
+            return Vec::new();
+        };
+        Vec::from_iter(plan.tables.iter().filter_map(|table| {
             let name = table.source.full_name();
-            (self.backup.base_tables.get(&name)?.native_ddl != table.target.native_ddl)
+            let base = self.backup.base_tables.get(&name)?;
+            (!TableDifference::by_name(plan.source.engine, base, &table.target).is_empty())
                 .then_some(name)
         }))
     }

@@ -150,9 +150,14 @@ impl CdcTask<'_> {
                 }
             )
             && statement.starts_with("ALTER")
+            && statement.len() < STATEMENT_CHARS_MAX
             && !["PARTITION", "TABLESPACE", "REFERENCES"]
                 .iter()
-                .any(|word| statement.contains(*word))
+                .any(|word| {
+                    statement
+                        .split(|c: char| !c.is_alphabetic())
+                        .any(|it| it == *word)
+                })
     }
 
     /// Skips the logged rows of an unplanned table, and returns whether that is new. If the catalog does not
