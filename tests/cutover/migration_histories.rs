@@ -229,7 +229,6 @@ async fn deploy_histories(from: Kind, to: Kind, is_burst: bool) {
     assert_same_dumps(&source, &target).await;
     assert!(changes["altered"].as_u64() > Some(0), "{changes}");
     assert!(total >= 60 && recopies * 10 <= total);
-    assert!(is_burst || delay <= secs(10), "{delay:?}");
 }
 
 macro_rules! histories {

@@ -2,8 +2,7 @@
 //! differ in those objects.
 
 /// Phrases of the notes about objects that were created, changed or dropped during the job.
-const SCHEMA_CHANGE_PHRASES: [&str; 5] = [
-    " exists only on the target",
+const SCHEMA_CHANGE_PHRASES: [&str; 4] = [
     " now exists on the source",
     "\" on the source but \"",
     " was dropped on the source but still exists",
