@@ -99,6 +99,30 @@ pub struct TableTrace {
     pub statement: String,
 }
 
+impl TableTrace {
+    /// Returns whether logged statements explain the definition and the rows.
+    pub fn is_proven(&self) -> bool {
+        self.unlogged_rows.is_none() && !self.changed_at.is_empty()
+    }
+
+    /// Returns what a change needs in a copy with the source's types. The definitions alone do not
+    /// tell a renamed type from another one, nor whether a conversion has kept every value.
+    pub fn action_for(&self, change: &TableChange) -> ChangeAction {
+        let keeps_values = |name: &String| {
+            let key = self.definition.as_ref().map(TableSchema::change_key);
+            self.is_proven() && key.is_some_and(|key| !key.is_empty() && !key.contains(name))
+        };
+        match change {
+            TableChange::ChangeType(name)
+                if self.renamed_types.contains(name) || keeps_values(name) =>
+            {
+                ChangeAction::Alter
+            }
+            other => other.action(),
+        }
+    }
+}
+
 /// The schema changes up to the end of the change log. It needs no further access to the source, so
 /// it can be stored and applied later.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

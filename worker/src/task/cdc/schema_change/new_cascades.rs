@@ -49,8 +49,7 @@ pub fn are_reproducible(
             })
     };
     let changes = table.change.source.changes.iter();
-    table.traced.unlogged_rows.is_none()
-        && !table.traced.changed_at.is_empty()
+    table.traced.is_proven()
         && table.change.after.rule.is_none()
         && plan.strategy.untraced_children.is_some()
         && plan.may_rebuild(spec, table.no)

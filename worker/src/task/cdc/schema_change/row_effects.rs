@@ -85,19 +85,10 @@ impl ChangedTable<'_> {
             source,
             target,
         } = &self.change;
-        // Logged statements can prove that a conversion has kept every value. A target with the same
-        // native types converts alike, but a rule may depend on the text.
-        let is_proven = after.rule.is_none()
-            && self.traced.unlogged_rows.is_none()
-            && !self.traced.changed_at.is_empty();
-        let key = after.source.change_key();
+        // A target with the same native types converts alike, but a rule may depend on the text.
         let sides = [(source, true), (target, after.form == CellForm::Native)];
         let actions = sides.into_iter().flat_map(|(side, is_native)| {
-            let (key, keeps_values) = (&key, is_proven && is_native && !key.is_empty());
             side.changes.iter().map(move |change| match change {
-                TableChange::ChangeType(name) if keeps_values && !key.contains(name) => {
-                    ChangeAction::Alter
-                }
                 TableChange::ChangeType(name) if !is_native && self.stays_integer(name) => {
                     ChangeAction::Alter
                 }

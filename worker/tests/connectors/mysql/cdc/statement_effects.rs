@@ -8,7 +8,7 @@ use common::base::id::TableNo;
 use common::cdc::Position;
 use common::plan::TablePlan;
 use common::schema::Engine;
-use common::schema::difference::{ChangeAction, TableChange, TableDifference};
+use common::schema::difference::{ChangeAction, TableDifference};
 use common::schema::history::{SchemaHistory, TableTrace};
 use connector_base::api::change_stream_and_applier::{ChangeEvent, DdlEffect, StreamRequest};
 use connector_base::{CdcSource, Connector, Role};
@@ -138,13 +138,9 @@ fn outcome(plan: &TablePlan, trace: Option<&TableTrace>, effect: &str) -> &'stat
     let Some(current) = &trace.definition else {
         return ": dropped";
     };
-    let mut difference =
-        TableDifference::between(Engine::Mysql, &plan.source, current, &trace.origins);
-    // Outside the key, the trace tells whether a new type keeps the values.
-    difference
-        .changes
-        .retain(|it| !matches!(it, TableChange::ChangeType(_)));
-    match difference.action() {
+    let difference = TableDifference::between(Engine::Mysql, &plan.source, current, &trace.origins);
+    let actions = difference.changes.iter().map(|it| trace.action_for(it));
+    match actions.max().unwrap_or(ChangeAction::Ignore) {
         ChangeAction::Rebuild => ": rebuild",
         ChangeAction::Ignore | ChangeAction::Alter if trace.unlogged_rows.is_none() => ": in place",
         _ => ": sync",
