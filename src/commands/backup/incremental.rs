@@ -169,6 +169,7 @@ fn report_from_manifest(manifest: &Manifest, since: &str) -> IncrementalReport {
     };
     lines.push(sum);
     lines.extend(describe_table_changes(manifest));
+    lines.extend(manifest.notes.iter().map(|note| format!("warning: {note}")));
     lines.push(format!("since     {since}"));
     if let Some(to) = &manifest.to {
         lines.push(format!("position  the source as of {to}"));

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use test_support::servers::postgres::PgServer;
 use test_support::test_env::Kind;
 
 use super::fixture::{ChainFixture, dump};
@@ -57,9 +58,17 @@ const CONTRACT: &str = "\
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Source {
     Postgres,
-    /// A rewritten system catalog has the same effect as a server that refuses to send its WAL.
+    /// `pg_hba.conf` does not allow physical replication.
     PostgresWithoutWal,
     Mariadb,
+}
+
+fn start_without_physical_replication() -> PgServer {
+    let server = PgServer::start(&["autovacuum=off"]);
+    let path = server.sql("postgres", "SHOW hba_file");
+    std::fs::write(path, "host all all 127.0.0.1/32 trust\n").expect("writable");
+    server.sql("postgres", "SELECT pg_reload_conf()");
+    server
 }
 
 async fn write(chain: &ChainFixture, id: usize) {
@@ -77,14 +86,16 @@ async fn deploy(source: Source, steps: &str) -> Vec<String> {
     } else {
         Kind::Postgres
     };
-    let chain = ChainFixture::new(kind, &SETUP).await;
-    write(&chain, 1).await;
-    chain.create(&["--keep-log"]).ok().await;
-    write(&chain, 2).await;
+    let mut chain = ChainFixture::new(kind, &[]).await;
     let lacks_wal = source == Source::PostgresWithoutWal;
-    if lacks_wal {
-        chain.source.exec(&["VACUUM FULL pg_extension"]).await;
+    let server = lacks_wal.then(start_without_physical_replication);
+    if let Some(server) = &server {
+        chain.source.url = server.url(&chain.source.name);
+        server.create(&chain.source.name);
     }
+    chain.source.exec(&SETUP).await;
+    write(&chain, 2).await;
+    chain.create(&["--keep-log"]).ok().await;
     write(&chain, 3).await;
     let mut moments = Vec::new();
     for (no, step) in steps.lines().map(str::trim).enumerate() {

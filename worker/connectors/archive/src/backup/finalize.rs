@@ -284,24 +284,35 @@ fn covered_until(kind: BackupKind, checkpoint: &Checkpoint) -> Option<ArchiveTim
     }))
 }
 
-/// Writes the schema file. Also returns the manifest format that its timeline requires, if any.
+/// Writes the schema file. Also returns the manifest format that its timeline requires, if any, and the
+/// notes for the manifest.
 async fn write_schema(
     records: &BackupJobRecords,
     work: &ResolveRequest,
     schema: &mut BackupSchema,
-) -> Result<(StoredObject, Option<u32>)> {
+) -> Result<(StoredObject, Option<u32>, Vec<String>)> {
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
     let path = match work.epoch.0 {
         0 | 1 => SCHEMA_FILE.to_owned(),
         epoch => format!("schema-{epoch}.json"),
     };
+    let mut notes = Vec::new();
     let (text, format) = match change_staging_applier::read_timeline(records).await? {
         Some(mut timeline) => {
             let names =
                 Vec::from_iter(schema.tables.iter().map(|table| table.source().full_name()));
             change_staging_applier::count_earlier_files(records, &names, &mut timeline).await?;
             timeline.add_dependencies(schema);
+            // The manifest is not encrypted, so it omits the server's message.
+            let why = timeline
+                .ddl
+                .incomplete
+                .iter()
+                .filter_map(|it| it.split(": ").next());
+            notes.extend(
+                why.map(|why| format!("times near schema changes may not be restorable: {why}")),
+            );
             (
                 timeline.to_schema_file(schema)?,
                 timeline.affects_rows().then_some(archive::IN_PLACE_FORMAT),
@@ -309,7 +320,7 @@ async fn write_schema(
         }
         None => (schema.to_json()?, None),
     };
-    Ok((records.0.write(&path, text.into()).await?, format))
+    Ok((records.0.write(&path, text.into()).await?, format, notes))
 }
 
 async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
@@ -327,7 +338,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
-    let (stored, format) = Box::pin(write_schema(records, work, &mut schema)).await?;
+    let (stored, format, notes) = Box::pin(write_schema(records, work, &mut schema)).await?;
     let tables = schema.tables.iter().zip(objects);
     let tables = tables.map(|(table, objects)| archive::ManifestTable {
         name: table.schema.full_name(),
@@ -363,7 +374,7 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
         transactions,
         table_changes,
         superseded_by: start.superseded_by,
-        notes: Vec::new(),
+        notes,
     };
     manifest.format = manifest.required_format();
     parent_validation::link_to_parent(&records.0, manifest).await

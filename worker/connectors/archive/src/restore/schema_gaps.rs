@@ -50,6 +50,8 @@ pub struct SchemaGaps {
     pub(super) altered_later: BTreeMap<String, PartialAlteration>,
     /// The other objects that changed both before and after the recovery point.
     pub(super) undetermined_objects: BTreeMap<String, RestorableTimes>,
+    /// Why the backup could only bound the times of schema changes.
+    pub(super) incomplete: Option<String>,
     pub(super) has_other_privileges: bool,
     /// What else the restore may lack.
     pub(super) notes: Vec<String>,
@@ -123,7 +125,7 @@ impl SchemaGaps {
             .into_iter()
             .flat_map(|url| url.split(['?', '&', '#']));
         let mut unknown = self.undetermined_objects.clone();
-        if spec.restores_some() {
+        if spec.restores_some() && self.incomplete.is_none() {
             let selected = schema.objects_for(spec, &mut Vec::new());
             unknown.retain(|title, _| selected.iter().any(|it| it.title() == *title));
         }
@@ -141,7 +143,13 @@ impl SchemaGaps {
             if unknown.len() == undetermined.len() {
                 failure = failure.fix(exclusion(&undetermined));
             }
-            return Err(Error::refused(failure.fix(fix)));
+            failure = failure.fix(fix);
+            if let Some(why) = &self.incomplete {
+                failure = failure.fix(format!(
+                    "for exact times in later backups, correct this: {why}"
+                ));
+            }
+            return Err(Error::refused(failure));
         }
         Ok(())
     }

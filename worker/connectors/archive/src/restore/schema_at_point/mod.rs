@@ -122,7 +122,17 @@ pub fn within(
 impl RecoveryPoint<'_> {
     /// Returns the gaps that do not depend on definitions, given the tables `outdated` at the start.
     fn find_gaps(&self, outdated: BTreeSet<String>) -> SchemaGaps {
-        let mut gaps = SchemaGaps::default();
+        let ddl = &self.timeline.ddl;
+        let mut gaps = SchemaGaps {
+            incomplete: ddl.incomplete.clone(),
+            ..SchemaGaps::default()
+        };
+        if ddl.incomplete.is_some() && ddl.commits.is_empty() {
+            gaps.undetermined_objects.insert(
+                "any table".to_owned(),
+                self.restorable_times(&BTreeSet::new()),
+            );
+        }
         for name in outdated_after(outdated, self.passed) {
             let times = self.restorable_times(&BTreeSet::from([name.clone()]));
             let copy = self.manifest.table_changes.copy.as_ref();
@@ -493,12 +503,7 @@ impl RecoveryPoint<'_> {
     }
 
     fn describe_omissions(&self, schema: &BackupSchema, gaps: &SchemaGaps) -> Vec<String> {
-        let mut notes = Vec::from_iter(self.timeline.ddl.incomplete.iter().map(|why| {
-            format!(
-                "an empty table or a definition that existed only between the backups before and after the \
-                 recovery point would be missing, because the backup could not list all DDL: {why}"
-            )
-        }));
+        let mut notes = Vec::new();
         let restored = BTreeSet::from_iter(schema.tables.iter().map(|it| it.source().full_name()));
         for (subject, commits) in &self.commits {
             if let DdlSubject::Table(name) = subject

@@ -69,7 +69,7 @@ impl RecoveryPoint<'_> {
                         .intersection(&parts.pending)
                         .any(|it| *it != Part::Dropped) =>
                 {
-                    refuse(&format!("a dropped {kind}"), commits);
+                    refuse(&format!("any dropped {kind}"), commits);
                 }
                 _ => {}
             }

@@ -40,6 +40,8 @@ struct Attribution<'a> {
     renamed: BTreeMap<u32, (String, u64)>,
     /// The commits that wrote a current row outside `pg_class`.
     defining: BTreeSet<u64>,
+    /// The catalog and the first and last commit of each deleted row.
+    lifetimes: BTreeSet<(Catalog, u64, u64)>,
     end: u64,
     periods: u64,
     parts: BTreeMap<(u64, DdlSubject), BTreeSet<Part>>,
@@ -67,6 +69,13 @@ pub fn attribute(
         renamed: BTreeMap::new(),
         defining: defining.flat_map(|(_, it)| it.commits.clone()).collect(),
         end,
+        lifetimes: history
+            .deleted
+            .iter()
+            .filter_map(|(catalog, row)| {
+                Some((*catalog, *row.commits.first()?, *row.commits.last()?))
+            })
+            .collect(),
         periods: 0,
         parts: BTreeMap::new(),
     };
@@ -302,27 +311,25 @@ impl Attribution<'_> {
                 }
             }
         }
-        // Such rows also belong to foreign keys and to tables, which have their own entries.
+        // Such rows also belong to foreign keys and to relations, which have their own entries.
+        let lives_with = |owner: Catalog| self.lifetimes.contains(&(owner, first, last));
         let is_dependent = match catalog {
-            Catalog::Trigger => dropper.catalogs.contains(&Catalog::Constraint),
-            Catalog::Type | Catalog::Description | Catalog::Sequence => {
-                dropper.drops_files && dropper.catalogs.contains(&Catalog::Type)
-            }
+            Catalog::Trigger => lives_with(Catalog::Constraint),
+            Catalog::Type => lives_with(Catalog::Class) || !row.is_new,
+            Catalog::Description | Catalog::Sequence => lives_with(Catalog::Type),
             Catalog::Constraint => true,
             _ => false,
         };
-        let is_transient = first < last && !is_dependent && !writer.creates_temporary;
+        let is_temporary =
+            writer.creates_temporary && lives_with(Catalog::Class) && !dropper.drops_files;
+        let is_transient = first < last && !is_dependent && !is_temporary;
         let kinds = OBJECT_KINDS.iter().filter(|it| it.0 == catalog);
         for (no, kind) in kinds.flat_map(|it| it.1).enumerate() {
             let subject = DdlSubject::Kind((*kind).to_owned());
             if !row.is_new {
                 self.add(last, subject.clone(), Part::Dropped);
             }
-            // Every relation has a row type.
-            if no == 0
-                && is_transient
-                && !(catalog == Catalog::Type && writer.catalogs.contains(&Catalog::Class))
-            {
+            if no == 0 && is_transient {
                 self.add(first, subject.clone(), period.clone());
                 self.add(last, subject, period.clone());
             }

@@ -71,12 +71,16 @@ struct NamedOid {
 impl CurrentCatalog {
     /// Returns the rows of user objects that the catalog snapshot of `position` does not include.
     pub fn written_since(&self, position: &Position) -> Vec<&CatalogRow> {
-        let snapshot = XidSnapshot::parse(&parse_catalog_state(&position.text).snapshot);
+        let state = parse_catalog_state(&position.text);
+        // A catalog poll can be ahead of the stream.
+        let snapshot = XidSnapshot::parse(&state.snapshot)
+            .ok()
+            .filter(|_| state.lsn <= position.order.1);
         Vec::from_iter(self.rows.iter().filter(|row| {
             let is_listed = self.tables.contains_key(&row.relation)
                 || self.other_relations.contains_key(&row.relation);
             (is_listed || row.role == RowRole::Object)
-                && !snapshot.as_ref().is_ok_and(|it| it.is_visible(row.xid))
+                && !snapshot.as_ref().is_some_and(|it| it.is_visible(row.xid))
         }))
     }
 

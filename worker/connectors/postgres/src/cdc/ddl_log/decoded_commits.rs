@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
+use common::base::error_code::Code;
 use common::base::id::Millis;
 use common::cdc::StartPosition;
 use common::schema::history::TableHistory;
-use connector_base::Result;
+use connector_base::{Error, Result};
 use pgwire_replication::client::ReplicationEvent;
 use serde::Deserialize;
 
@@ -26,16 +27,23 @@ use crate::cdc::slot_receiver::{ReplicationStart, SlotReceiver};
 use crate::cdc::unix_time;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::connection::version::Feature;
 use crate::error::PgError;
 
 /// Number of changes after which a decoding call returns. The server buffers the output of each call.
 const CHANGES_PER_CALL: u32 = 200_000;
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The size of a plain commit record that a page header interrupts. DDL adds at least 36 bytes to 46.
-const PLAIN_COMMIT_BYTES_MAX: u64 = 80;
+/// A plain commit record has 46 bytes, to which DDL adds at least 20.
+const PLAIN_COMMIT_BYTES_MAX: u64 = 64;
+const PAGE_BYTES: u64 = 8192;
+const PAGE_HEADER_BYTES: u64 = 24;
+/// The number of transactions at which decoding is abandoned.
+const TRANSACTIONS_MAX: usize = 20_000_000;
 
 #[derive(Default)]
 pub struct DecodedCommits {
+    /// Whether the catalog has deleted rows, which may have defined anything.
+    pub may_have_drops: bool,
     start: u64,
     end: u64,
     /// The end LSNs of the transactions without DDL, in order.
@@ -77,20 +85,24 @@ pub async fn decode(
     let mut session = open_catalog_session(host).await?;
     Box::pin(decoded.read_slot(host, &mut session, &identity)).await?;
     let copied = decoded.read_copy(&mut session, &identity.slot).await;
-    if session.server.version_num.0 >= 150_000 {
+    if session.server.version_num.has(Feature::PgoutputSkipsEmpty) {
         copied?;
     }
     Ok(decoded)
 }
 
 impl DecodedCommits {
-    fn add(&mut self, xid: u32, lsn: u64, at: Millis) {
+    fn add(&mut self, xid: u32, lsn: u64, at: Millis) -> Result<()> {
+        if self.plain.len() + self.possible.len() > TRANSACTIONS_MAX {
+            return Err(Error::permanent(Code::Internal, "too many transactions"));
+        }
         let requested = self.requested.get_mut(&xid).map(|it| it.replace(lsn));
         if (self.start + 1..=self.end).contains(&lsn)
             && (requested.is_some() || self.plain.binary_search(&lsn).is_err())
         {
             self.possible.insert(lsn, at);
         }
+        Ok(())
     }
 
     /// `lsn` is the start of the transaction's commit record.
@@ -111,14 +123,13 @@ impl DecodedCommits {
         }
     }
 
-    /// Returns the first transaction that may have altered the table, or if it `is_dropped`, dropped it.
-    fn first_possible(&self, oid: u32, is_dropped: bool) -> Option<u64> {
+    /// Returns the first transaction that may have altered the table.
+    fn first_possible(&self, oid: u32) -> Option<u64> {
         let runs = self.runs.get(&oid).map(Vec::as_slice).unwrap_or_default();
-        self.possible.keys().copied().find(|lsn| {
-            !runs
-                .iter()
-                .any(|run| (is_dropped || run.0 < *lsn) && *lsn <= run.1)
-        })
+        self.possible
+            .keys()
+            .copied()
+            .find(|lsn| !runs.iter().any(|run| run.0 < *lsn && *lsn <= run.1))
     }
 
     /// Reads the job's own slot, without advancing it.
@@ -152,14 +163,17 @@ impl DecodedCommits {
                     ..
                 }) => {
                     reached = end_lsn.as_u64();
-                    if reached <= lsn.as_u64() + PLAIN_COMMIT_BYTES_MAX {
+                    let headers = (reached - 1) / PAGE_BYTES - lsn.as_u64() / PAGE_BYTES;
+                    if reached
+                        <= lsn.as_u64() + headers * PAGE_HEADER_BYTES + PLAIN_COMMIT_BYTES_MAX
+                    {
                         self.plain.push(reached);
                     }
                     self.add(
                         open.take().unwrap_or_default().0,
                         reached,
                         unix_time(commit_time_micros),
-                    );
+                    )?;
                 }
                 Some(ReplicationEvent::KeepAlive { wal_end, .. }) if open.is_none() => {
                     reached = wal_end.as_u64()
@@ -196,7 +210,7 @@ impl DecodedCommits {
             }
             for row in rows {
                 if let Some(at) = row.at {
-                    self.add(row.xid, row.lsn, at);
+                    self.add(row.xid, row.lsn, at)?;
                 }
                 if row.lsn > self.start {
                     self.written_tables.extend(row.tables.unwrap_or_default());
@@ -237,7 +251,15 @@ impl DecodedCommits {
             .iter()
             .filter(|it| matches!(it.subject, DdlSubject::Object(_)));
         let mut marks = Vec::from_iter(changed.map(|it| (first, it.subject.clone(), Part::Other)));
-        for kind in OBJECT_KINDS.iter().flat_map(|it| it.1) {
+        if self.may_have_drops || self.requested.values().any(Option::is_none) {
+            let subject = DdlSubject::Kind("table, key or other object".to_owned());
+            marks.extend([first, last].map(|lsn| (lsn, subject.clone(), Part::Overwritten(0))));
+        }
+        for kind in OBJECT_KINDS
+            .iter()
+            .filter(|_| self.may_have_drops)
+            .flat_map(|it| it.1)
+        {
             marks.extend(
                 [first, last].map(|lsn| (lsn, DdlSubject::Kind((*kind).to_owned()), Part::Dropped)),
             );
@@ -257,17 +279,18 @@ impl DecodedCommits {
         tables: &BTreeMap<String, TableHistory>,
         default_schema: &str,
     ) -> Vec<DdlCommit> {
-        let mut commits =
-            attribution::attribute(catalog, &self.last_writes(written), tables, self.end);
+        let writes = self.last_writes(written);
+        let mut commits = attribution::attribute(catalog, &writes, tables, self.end);
         let mut possible = self.possible.keys().copied();
         let Some(first) = possible.next() else {
             return commits;
         };
         let last = possible.next_back().unwrap_or(first);
         let (mut marks, period) = (Vec::<(u64, String, Part)>::new(), Part::Overwritten(0));
-        let definite = commits
-            .iter()
-            .filter(|it| it.parts.iter().any(|part| *part != Part::Incidental));
+        let definite = commits.iter().filter(|it| {
+            !writes.commits[&it.position.order.1].drops_files
+                || it.parts.iter().any(|part| *part != Part::Incidental)
+        });
         let last_changes = BTreeMap::from_iter(
             definite.map(|it| (it.subject.name().to_owned(), it.position.order.1)),
         );
@@ -276,7 +299,7 @@ impl DecodedCommits {
                 continue;
             };
             let current = catalog.tables.get(&oid);
-            let Some(earliest) = self.first_possible(oid, current.is_none()) else {
+            let Some(earliest) = self.first_possible(oid) else {
                 continue;
             };
             let end = match (last_changes.get(current.unwrap_or(name)), current) {

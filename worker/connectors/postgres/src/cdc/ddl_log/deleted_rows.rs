@@ -7,9 +7,12 @@ use serde_json::Value;
 use crate::connection::session::PgSession;
 
 /// An indexed condition for each catalog. `SCHEMAS` leaves out temporary objects; a dropped schema
-/// shows in `pg_namespace`.
-const SCANS: [&str; 11] = [
+/// shows in `pg_namespace`. Updates also leave dead entries in `pg_class`, so the next two scans can
+/// stand in for the first.
+const SCANS: [&str; 13] = [
     "pg_class WHERE relnamespace = SCHEMAS",
+    "pg_index WHERE indexrelid >= 16384",
+    "pg_sequence WHERE seqrelid >= 16384",
     "pg_type WHERE typnamespace = SCHEMAS",
     "pg_proc WHERE pronamespace = SCHEMAS",
     "pg_constraint WHERE connamespace = SCHEMAS",
@@ -45,12 +48,15 @@ pub async fn has_none(session: &mut PgSession) -> Result<bool> {
         .await?;
     let plan = session.scalar(&sql).await?.unwrap_or_default();
     let plan: Value = serde_json::from_str(&plan).unwrap_or_default();
-    let exact = children(&plan[0]["Plan"]).filter(|heap| {
+    let exact = children(&plan[0]["Plan"]).map(|heap| {
         children(heap).any(|index| {
             index["Node Type"] == "Bitmap Index Scan" && index["Actual Rows"] == heap["Actual Rows"]
         })
     });
-    Ok(exact.count() == SCANS.len())
+    let exact: Vec<bool> = exact.collect();
+    Ok(exact.len() == SCANS.len()
+        && (exact[0] || (exact[1] && exact[2]))
+        && !exact[3..].contains(&false))
 }
 
 fn children(node: &Value) -> impl Iterator<Item = &Value> {

@@ -54,11 +54,10 @@ pub async fn read_ddl_log(
     session.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
     let catalog = CurrentCatalog::read(&mut session, &host.schema, &slot).await?;
     let (written, mut log) = (catalog.written_since(&from.position), DdlLog::default());
-    let has_no_ddl =
-        written.is_empty() && deleted_rows::has_none(&mut session).await.unwrap_or(false);
+    let may_have_drops = !deleted_rows::has_none(&mut session).await.unwrap_or(false);
     let _ = session.run("ROLLBACK").await;
     drop(session);
-    if has_no_ddl {
+    if written.is_empty() && !may_have_drops {
         return Ok(log);
     }
     let start = from.position.order.1;
@@ -72,14 +71,24 @@ pub async fn read_ddl_log(
     match history {
         Ok(history) => log.commits = attribution::attribute(&catalog, &history, tables, end),
         Err(error) => {
-            tracing::info!(%error, "cannot read the WAL; dating schema changes by logical decoding");
-            log.incomplete = Some(format!("cannot read the WAL: {}", error.failure.what));
+            let mut why = format!(
+                "cannot read the WAL, which needs the line `host replication USER ADDRESS METHOD` in \
+                 pg_hba.conf: {}",
+                error.failure.what
+            );
             match Box::pin(decoded_commits::decode(host, from, end, &written)).await {
-                Ok(decoded) => {
-                    log.commits = decoded.attribute(&catalog, &written, tables, &host.schema)
+                Ok(mut decoded) => {
+                    decoded.may_have_drops = may_have_drops;
+                    log.commits = decoded.attribute(&catalog, &written, tables, &host.schema);
+                    if log.commits.is_empty() {
+                        return Ok(log);
+                    }
                 }
-                Err(error) => tracing::warn!(%error, "cannot date the schema changes"),
+                Err(error) => {
+                    why = format!("{why}; cannot decode it either: {}", error.failure.what)
+                }
             }
+            log.incomplete = Some(why);
         }
     }
     Ok(log)

@@ -1,4 +1,5 @@
-//! Streams undecoded WAL records through a replication connection. The server must be 64-bit and
+//! Streams undecoded WAL records through a physical replication connection. They include other
+//! databases, so `pg_hba.conf` must allow that connection. The server must be 64-bit and
 //! little-endian; any other page format is an error.
 //!
 //! The connection uses no slot and reports no position, so it never counts as a synchronous standby.
@@ -57,7 +58,7 @@ pub async fn read_records(
     let failed = |error: ConnectError| error.classify(&host.name, Role::Source).error;
     let broken = |error: std::io::Error| failed(error.into());
     let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-    let connecting = Box::pin(host.options.connect(Protocol::Replication));
+    let connecting = Box::pin(host.options.connect(Protocol::PhysicalReplication));
     let Ok(connection) = tokio::time::timeout(deadline, connecting).await else {
         return Err(PgError::timed_out(&host.name, "the connection attempt").error);
     };

@@ -52,11 +52,14 @@ pub struct PostgresConnectOptions {
     pub options: String,
 }
 
-/// The kind of commands that a connection accepts: SQL or logical replication.
+/// The kind of commands that a connection accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     Sql,
+    /// Logical replication.
     Replication,
+    /// Needs a `replication` line in `pg_hba.conf`.
+    PhysicalReplication,
 }
 
 /// The cause of a failed connection attempt.
@@ -228,8 +231,9 @@ impl PostgresConnectOptions {
             ("TimeZone", "UTC"),
         ];
         let mut options = self.options.clone();
-        if protocol == Protocol::Replication {
-            parameters.push(("replication", "database"));
+        if protocol != Protocol::Sql {
+            let is_logical = protocol == Protocol::Replication;
+            parameters.push(("replication", if is_logical { "database" } else { "true" }));
             // A timeout configured for the role or database would end an idle replication stream.
             options.push_str(" -c statement_timeout=0");
         }

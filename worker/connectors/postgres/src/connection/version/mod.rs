@@ -58,6 +58,8 @@ pub enum Feature {
     DatabaseCollationVersion,
     /// Row filters, column lists and FOR TABLES IN SCHEMA.
     PublicationFilters,
+    /// `pgoutput` omits transactions without published rows.
+    PgoutputSkipsEmpty,
     /// Logical decoding during recovery.
     StandbyDecoding,
     /// The SET option of role memberships.
@@ -93,6 +95,7 @@ impl Feature {
             | Self::ParameterPrivileges
             | Self::StatisticsFlush
             | Self::DatabaseCollationVersion
+            | Self::PgoutputSkipsEmpty
             | Self::PublicationFilters => 150_000,
             Self::StandbyDecoding | Self::MembershipOptions => 160_000,
             Self::FailoverSlots | Self::InheritedIdentity => 170_000,

@@ -28,7 +28,12 @@ impl CdcTask<'_> {
         let mut log = source
             .read_ddl_log(&self.from, &end, &self.backup.base_histories)
             .await?;
+        let has_evidence = !log.commits.is_empty();
         self.retain_relevant(&mut log.commits, buffer.pending());
+        // An incomplete log without commits makes the whole period unknown.
+        if has_evidence && log.commits.is_empty() {
+            log.incomplete = None;
+        }
         if log.commits.len() > COMMITS_MAX {
             log.commits.clear();
             log.incomplete = Some(format!("there were more than {COMMITS_MAX} schema changes"));
@@ -90,7 +95,9 @@ impl CdcTask<'_> {
                 commit.position.order <= copy.to.order && copy.tables.values().any(|it| it == name)
             });
             let is_selected = base.contains_key(name)
-                || name.starts_with(UNKNOWN_NAME_PREFIX)
+                || name
+                    .strip_prefix(UNKNOWN_NAME_PREFIX)
+                    .is_some_and(|it| it.starts_with(char::is_numeric))
                 || !spec.select(&[name.as_str()]).0.is_empty();
             if is_copied || !is_selected || !altered.contains(name) {
                 return false;
