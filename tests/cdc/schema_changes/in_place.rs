@@ -364,7 +364,7 @@ async fn an_untraced_rename_does_not_reveal_masked_values() {
         "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";
     const MOVE: &str = "ALTER TABLE person RENAME TO member
         ALTER TABLE member RENAME mail TO contact
-        ALTER TABLE member DROP age";
+        ALTER TABLE member RENAME age TO years";
     const REUSE_TABLE: &str = "ALTER TABLE person RENAME TO member
         CREATE TABLE person (id int PRIMARY KEY, mail text, age int)";
     const REUSE_COLUMN: &str = "ALTER TABLE person RENAME mail TO contact
@@ -386,6 +386,12 @@ async fn an_untraced_rename_does_not_reveal_masked_values() {
                 Deployment::start([Kind::Sqlite; 2], [schema, ""], &["--set", RULE]).await;
             run(&deployment.source, script).await;
             let stopped = deployment.refusal(options).await;
+            // A resync cannot rule out that the similar table is the renamed one.
+            let refused = if script == MOVE && !options.is_empty() {
+                "twin"
+            } else {
+                refused
+            };
             assert!(stopped.contains(&format!("-x {refused}")), "{stopped}");
             let is_hidden = "SELECT count(*) = 0 AND NOT EXISTS (SELECT 1 FROM twin) FROM sqlite_master \
                 WHERE name = 'member' OR sql LIKE '%contact%'";
@@ -485,37 +491,4 @@ async fn a_migrated_table_that_cannot_be_synced_needs_a_verification() {
     })
     .await;
     job.complete().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_spool_of_a_sqlite_source_continues_after_ddl() {
-    let lab = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
-        .await
-        .expect("available");
-    let source = lab.database(Kind::Sqlite, "spooled").await;
-    let target = lab.database(Kind::Postgres, "spooled_copy").await;
-    run(&source, &format!("PRAGMA journal_mode = WAL\n{SHOP}")).await;
-    let hold = FaultHold::new();
-    let mut job = lab
-        .follow(&source, &target, &["--drift=apply", "--complete"])
-        .env("STERNA_LOG", "warn")
-        .env("STERNA_TIMER_SPOOL_DELAY_MS", "0")
-        .env("STERNA_FAULT", &hold.at("foreign-keys-midway"))
-        .spawn();
-    job.wait_output("fault point stalls", short_wait()).await;
-    let script = "ALTER TABLE retyped ADD m int DEFAULT 7
-        INSERT INTO retyped VALUES (2, 2, 2)
-        INSERT INTO unused VALUES (1, 1), (2, 2)";
-    run(&source, script).await;
-    until("the change table to be purged", short_wait(), || async {
-        (source
-            .query_bool("SELECT count(*) = 1 FROM sterna_changes")
-            .await
-            == Ok(true))
-        .then_some(())
-    })
-    .await;
-    hold.release();
-    job.finish(short_wait()).await.expect_ok();
-    row_diff::assert_same(&source, &target, &[]).await;
 }

@@ -611,6 +611,11 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
     }
 
     async fn alteration_sql(&mut self, alteration: &SchemaAlteration) -> Result<Vec<String>> {
+        if self.state == ApplierState::Fresh {
+            // A preview writes nothing, so it needs no fence.
+            let (session, _) = self.engine.connect().await?;
+            return Ok(self.engine.alter_tables(session, alteration, true).await?.1);
+        }
         self.run_alteration(alteration, true).await
     }
 
