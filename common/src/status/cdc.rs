@@ -236,14 +236,6 @@ pub(super) fn suspended_table_notes(job: &Job) -> Vec<String> {
         return Vec::new();
     };
     let mut notes = Vec::new();
-    let mut tasks = job.tasks().map(|(_, task)| &task.kind);
-    if !job.spec.makes_tables() && tasks.any(|kind| matches!(kind, TaskKind::Join(_))) {
-        notes.push(
-            "in any table that a reload replaced, the columns and indexes that existed only \
-             on the target were dropped"
-                .to_owned(),
-        );
-    }
     let to_drop = job.to_drop();
     let (spec, engine) = (&job.spec, plan.target.engine);
     let detached =
