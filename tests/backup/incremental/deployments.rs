@@ -34,10 +34,10 @@ const ACCIDENT: &str = "\
 
 const EXPAND: &str = "\
     == UPDATE account SET age = id, mail = 'a'
+    =! ALTER TABLE account ALTER mail TYPE varchar(90) | ALTER TABLE account MODIFY mail varchar(90)
     =! ALTER TABLE account ADD tier int NOT NULL DEFAULT 7; UPDATE account SET tier = id
     =! CREATE INDEX by_tier ON account (tier)
     =! ALTER TABLE account RENAME COLUMN age TO years
-    =! ALTER TABLE account ALTER mail TYPE varchar(90) | ALTER TABLE account MODIFY mail varchar(90)
     =! ALTER TABLE account ADD CONSTRAINT positive CHECK (tier > 0)
     == ALTER TABLE account ALTER n SET DEFAULT 2
     =! ALTER TABLE post ADD CONSTRAINT by_author FOREIGN KEY (author) REFERENCES account (id)

@@ -48,6 +48,13 @@ impl RecoveryPoint<'_> {
             if is_removed && earlier.contains_key(title) {
                 commits.extend(self.possible_removals(object, &added));
             }
+            // A setting such as "row level security of" a table is stored with that table.
+            let [old, new] = [&earlier, &later].map(|all| all.get(title).map(|it| &it.statements));
+            if object.kind.ends_with(" of") && old != new {
+                for table in &object.needs {
+                    commits.extend_from_slice(self.commits_of(DdlSubject::Table(table.clone())));
+                }
+            }
             match self.parts_of(&commits).version(false, |_| true) {
                 Some(Version::Later) => evidence.passed.extend([title.clone()]),
                 Some(Version::Earlier) => evidence.pending.extend([title.clone()]),

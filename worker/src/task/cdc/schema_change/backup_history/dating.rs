@@ -86,6 +86,12 @@ impl CdcTask<'_> {
         let mut altered = BTreeSet::from_iter(definite.map(|it| it.subject.name().to_owned()));
         altered.extend(checkpoint.altered.values().map(|it| it.source.full_name()));
         altered.extend(self.redefined_before_planning());
+        let objects = self.ctx.plan().into_iter().flat_map(|plan| &plan.objects);
+        altered.extend(
+            objects
+                .filter(|it| it.kind.ends_with(" of"))
+                .flat_map(|it| it.needs.clone()),
+        );
         let mut existing = BTreeSet::from_iter(base.keys().cloned());
         commits.retain(|commit| {
             let DdlSubject::Table(name) = &commit.subject else {
