@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::TableNo;
 use common::cdc::{DriftMode, UnreplicatedTables};
-use common::plan::Plan;
+use common::plan::{Plan, TablePlan};
 use common::protocol::task::CdcStopPoint;
 use common::schema::difference::{TableChange, TableDifference};
-use common::schema::history::SchemaTrace;
+use common::schema::history::{SchemaTrace, TableTrace};
 use common::schema::table_hierarchy::{self, TableHierarchy};
 use common::schema::{ObjectStage, SchemaObject, TableRef, TableSchema};
 use connector_base::Result;
@@ -221,6 +221,10 @@ async fn resolve_tables(
     let (mut resolutions, adopted) = (Resolutions::new(), children_of_new_tables(plan, observed));
     for (&no, traced) in &observed.trace.changed {
         let resolution = match changes.remove(&no) {
+            Some(_) if filters_by_renamed_label(plan.table(no), traced) => Resolution::Stop(
+                "the table's filter names a renamed enum value".to_owned(),
+                None,
+            ),
             Some(Ok(change))
                 if change.target.changes.contains(&TableChange::Partitioning)
                     && adopted.contains(&change.after.source.full_name()) =>
@@ -242,6 +246,13 @@ async fn resolve_tables(
         resolutions.insert(no, resolution);
     }
     Ok(resolutions)
+}
+
+/// Returns whether a filter would select other rows, because a value that it names was renamed.
+fn filters_by_renamed_label(table: &TablePlan, traced: &TableTrace) -> bool {
+    let filter = table.rule.as_ref().and_then(|it| it.filter.as_deref());
+    let mut literals = filter.unwrap_or_default().split(['\'', '"']).skip(1);
+    literals.any(|literal| traced.renamed_labels.iter().any(|it| it.from == literal))
 }
 
 /// Returns a blocking event together with the tables of the same hierarchy whose columns have changed.

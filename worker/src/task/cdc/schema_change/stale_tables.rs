@@ -7,8 +7,8 @@ use common::cdc::foreign_key_cascade::cascading_clause;
 use common::cdc::{DriftMode, Position, StaleCause, TableSuspension, refresh_planned_objects};
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::TaskKind;
-use common::schema::SchemaObject;
 use common::schema::difference::TableDifference;
+use common::schema::{CanonicalType, SchemaObject};
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 use connector_base::{Error, Result};
@@ -141,6 +141,9 @@ impl CdcTask<'_> {
         let sync = ctx.job.extension.sync.as_ref();
         let is_rewritten = !self.strict() && sync.is_none_or(|it| it.cause(no).is_some());
         let is_untraced = ctx.plan()?.final_sync_tables().contains(&no);
+        // The row may be older than the table's definition.
+        let is_older = buffer.checkpoints.schema().is_ahead(no, position.order)
+            || (self.applies_drift() && may_have_former_label(ctx.plan()?, &table, &error));
         let cause = match failure.code {
             Code::ReplayMismatch if is_untraced => StaleCause::CascadeConflict,
             Code::TargetRejected if is_untraced && is_conflict => StaleCause::CascadeConflict,
@@ -163,10 +166,7 @@ impl CdcTask<'_> {
             {
                 StaleCause::SchemaChange
             }
-            // The row may be older than the table's definition.
-            _ if buffer.checkpoints.schema().is_ahead(no, position.order) => {
-                StaleCause::SchemaChange
-            }
+            _ if is_older => StaleCause::SchemaChange,
             _ => return Err(error),
         };
         if cause == StaleCause::FailedReread && is_altered(ctx, &table).await {
@@ -221,6 +221,17 @@ async fn drop_violated_keys(
         buffer.table_editor().alter_tables(ctx, &request).await?;
     }
     Ok(())
+}
+
+/// Returns whether a rejected row may have an enum value that was renamed and then renamed back, which
+/// no catalog shows.
+fn may_have_former_label(plan: &Plan, table: &TablePlan, error: &Error) -> bool {
+    error.failure.names_a_value()
+        && plan.source.engine == plan.target.engine
+        && plan.source.engine.facts().objects.get_labels_unseen
+        && table
+            .written()
+            .any(|it| matches!(it.canonical, CanonicalType::Enum { .. }))
 }
 
 fn may_miss_cascades(plan: &Plan, buffer: &ApplyBuffer<'_>, no: TableNo) -> bool {

@@ -211,6 +211,18 @@ pub fn find_early_change(table: &TablePlan, stored: &TargetTables) -> Option<Str
     {
         return Some(format!("column {} was dropped or renamed", missing.name));
     }
+    for planned in table.written() {
+        let found = find_column(actual, &planned.name).map(|it| &it.canonical);
+        if let (CanonicalType::Enum { values }, Some(CanonicalType::Enum { values: known })) =
+            (&planned.canonical, found)
+            && let Some(label) = values.iter().find(|it| !known.contains(it))
+        {
+            return Some(format!(
+                "value '{label}' of column {} was dropped or renamed",
+                planned.name
+            ));
+        }
+    }
     let required = unwritten_columns(table, actual)
         .into_iter()
         .find(|it| !is_optional(it))?;
