@@ -55,6 +55,12 @@ const CONTRACT: &str = "\
     !! ALTER TABLE account ADD remark text; UPDATE account SET note = 'n', remark = 'r'
     =! ALTER TABLE account DROP note";
 
+const OBJECTS: &str = "\
+    =. ALTER TABLE account ADD tier int
+    =. ALTER TABLE post ENABLE ROW LEVEL SECURITY
+    !. CREATE VIEW olds AS SELECT id FROM old
+    =. ALTER TABLE old RENAME TO older";
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Source {
     Postgres,
@@ -159,7 +165,7 @@ async fn drop_is_bounded_without_the_wal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_deployments() {
-    check(Source::Postgres, &[ACCIDENT, EXPAND, CONTRACT]).await;
+    check(Source::Postgres, &[ACCIDENT, EXPAND, CONTRACT, OBJECTS]).await;
     check(Source::Mariadb, &[ACCIDENT, EXPAND, CONTRACT]).await;
     check(Source::PostgresWithoutWal, &[SHORT, EXPAND, CONTRACT]).await;
 }

@@ -4,12 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::ArchiveTimestamp;
 use common::archive::ddl_log::{DdlCommit, DdlSubject, DefinitionPart as Part};
+use common::schema::difference::ColumnOrigin;
 use common::schema::{SchemaObject, TableSchema};
 
 use super::{RecoveryPoint, shifted};
+use crate::restore::definition_at_point::is_same_name;
 use crate::restore::merged_definition::Version;
 use crate::restore::objects_at_point::ObjectEvidence;
 use crate::restore::schema_gaps::{RestorableTimes, SchemaGaps};
+use crate::store::schema_timeline::mentions;
 
 impl RecoveryPoint<'_> {
     /// Dates the other objects of the two backups, and records those whose version is unknown.
@@ -48,13 +51,8 @@ impl RecoveryPoint<'_> {
             if is_removed && earlier.contains_key(title) {
                 commits.extend(self.possible_removals(object, &added));
             }
-            // A setting such as "row level security of" a table is stored with that table.
-            let [old, new] = [&earlier, &later].map(|all| all.get(title).map(|it| &it.statements));
-            if object.kind.ends_with(" of") && old != new {
-                for table in &object.needs {
-                    commits.extend_from_slice(self.commits_of(DdlSubject::Table(table.clone())));
-                }
-            }
+            let versions = [&earlier, &later].map(|all| all.get(title).copied());
+            self.add_table_changes(versions, &mut commits);
             match self.parts_of(&commits).version(false, |_| true) {
                 Some(Version::Later) => evidence.passed.extend([title.clone()]),
                 Some(Version::Earlier) => evidence.pending.extend([title.clone()]),
@@ -84,6 +82,56 @@ impl RecoveryPoint<'_> {
         evidence
     }
 
+    /// Adds to an object's own `commits` those of its tables that invalidate one of its `versions`.
+    fn add_table_changes<'a>(
+        &'a self,
+        versions: [Option<&SchemaObject>; 2],
+        commits: &mut Vec<&'a DdlCommit>,
+    ) {
+        let [old, new] = versions.map(|version| version.map(|it| &it.statements));
+        let has_side =
+            [false, true].map(|side| commits.iter().any(|it| self.is_passed(it) == side));
+        for (side, object) in versions.into_iter().enumerate() {
+            let Some(object) = object.filter(|_| old != new) else {
+                continue;
+            };
+            for table in &object.needs {
+                let is_renamed = |column: &str| {
+                    self.renamed_columns(table)
+                        .iter()
+                        .any(|it| is_same_name(it, column))
+                        && object.statements.iter().any(|sql| mentions(sql, column))
+                };
+                for &commit in self.commits_of(DdlSubject::Table(table.clone())) {
+                    let renames = commit.parts.iter().any(|part| match part {
+                        Part::Column(column) => is_renamed(column),
+                        _ => matches!(part, Part::Created | Part::Dropped),
+                    });
+                    // A setting such as "row level security of" a table is stored with that table.
+                    if object.kind.ends_with(" of")
+                        || (renames && has_side[side] && self.is_passed(commit) == (side == 0))
+                    {
+                        commits.push(commit);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the old and new names of the columns of `table` that the backup renamed.
+    fn renamed_columns(&self, table: &str) -> Vec<String> {
+        let origins = self
+            .timeline
+            .altered
+            .get(table)
+            .into_iter()
+            .flat_map(|it| &it.origins);
+        Vec::from_iter(origins.flat_map(|(new, origin)| match origin {
+            ColumnOrigin::Kept(old) if old != new => vec![old.clone(), new.clone()],
+            _ => Vec::new(),
+        }))
+    }
+
     /// Records the `undated` objects as unknown, except those that follow their tables: a rename rewrites
     /// them, a drop removes them, and a backup omits those of an outdated table.
     pub(super) fn refuse_undated(
@@ -95,7 +143,7 @@ impl RecoveryPoint<'_> {
         let is_reshaped = |name: &String| {
             let parts = self.parts_of(self.commits_of(DdlSubject::Table(name.clone())));
             parts.has(|it| matches!(it, Part::Created | Part::Dropped))
-                || self.timeline.altered.contains_key(name)
+                || !self.renamed_columns(name).is_empty()
                 || self.copied.contains(name)
                 || !self.manifest.table_changes.continues(name)
         };
