@@ -2,8 +2,9 @@
 
 use serde_json::Value;
 use test_support::oracle::schema_dumps;
-use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::Database;
+use test_support::wait::until;
 
 use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked, has_index};
 use super::fixture::CutoverFixture;
@@ -260,4 +261,35 @@ async fn mariadb_sequences_are_altered_in_both_directions() {
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn enum_values_from_mariadb_extend_the_original_type() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared, Engine::Mariadb], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&[
+            "CREATE TYPE mood AS ENUM ('sad')",
+            "CREATE TABLE tag (id int PRIMARY KEY, m mood)",
+        ])
+        .await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &["--drift=apply"]).await;
+    fixture.switch("cutover").await;
+    let deployment = [
+        "ALTER TABLE tag MODIFY m enum('bad', 'sad', 'glad')",
+        "INSERT INTO tag VALUES (1, 'glad')",
+    ];
+    target.exec(&deployment).await;
+    until("the new row", short_wait(), || async {
+        query_strings(source, "SELECT m::text FROM tag").await.pop()
+    })
+    .await;
+    deploy_and_switch(&fixture, target, &[], "reverse").await;
+    let values = "SELECT concat(m, enum_range(m)) FROM tag";
+    assert_eq!(query_strings(source, values).await, ["glad{bad,sad,glad}"]);
+    fixture.complete().await;
 }

@@ -1,7 +1,7 @@
 //! Applies a schema change to a target table whose definition is not the job's own mapping.
 
 use crate::schema::difference::{ColumnOrigin, ColumnOrigins, widens};
-use crate::schema::{Column, Engine, ForeignKey, Index, TableSchema};
+use crate::schema::{CanonicalType, Column, Engine, ForeignKey, Index, TableSchema};
 
 /// Returns `own` with the changes between `old` and `new`, which are the mapped definitions of its
 /// source table. The result has the columns of `new`, in their order.
@@ -60,9 +60,25 @@ fn patch<T: Clone + PartialEq>(own: &mut T, old: &T, new: &T) {
     }
 }
 
+/// Returns whether an enum only gains values that its type name does not list, so that the column can
+/// keep its `own` type.
+fn extends_enum_type(own: &Column, old: &Column, new: &Column) -> bool {
+    use CanonicalType::Enum;
+    let (Enum { .. }, Enum { values: before }, Enum { values: after }) =
+        (&own.canonical, &old.canonical, &new.canonical)
+    else {
+        return false;
+    };
+    old.native_type == new.native_type
+        && before.len() < after.len()
+        && before.iter().all(|it| after.contains(it))
+}
+
 fn patched_column(engine: Engine, own: &Column, old: &Column, new: &Column) -> Column {
     let mut column = own.clone();
-    if (&old.native_type, &old.canonical) != (&new.native_type, &new.canonical) {
+    if extends_enum_type(own, old, new) {
+        column.canonical.clone_from(&new.canonical);
+    } else if (&old.native_type, &old.canonical) != (&new.native_type, &new.canonical) {
         column.native_type.clone_from(&new.native_type);
         column.canonical.clone_from(&new.canonical);
         if old.charset.is_some() != new.charset.is_some()

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::schema::difference::TableChange;
-use common::schema::{Column, ColumnDefault, SchemaObject};
+use common::schema::{CanonicalType, Column, ColumnDefault, SchemaObject};
 use common::sql::lexer::{Syntax, TokenKind};
 use connector_base::Result;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
@@ -123,6 +123,38 @@ fn former_type<'a>(alteration: &'a SchemaAlteration, name: &str) -> Option<&'a s
     })
 }
 
+/// Returns the statements that add the new values of another engine's enums to the target's own types.
+fn translated_enum_statements(alteration: &SchemaAlteration) -> Vec<String> {
+    let mut statements = Vec::new();
+    for table in &alteration.tables {
+        for column in &table.after.target.columns {
+            let name = &column.native_type;
+            let old = table
+                .old_column(&column.name)
+                .filter(|old| old.native_type == *name && name != "text");
+            let (Some(CanonicalType::Enum { values: known }), CanonicalType::Enum { values }) =
+                (old.map(|old| &old.canonical), &column.canonical)
+            else {
+                continue;
+            };
+            for (at, value) in values
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| !known.contains(*it))
+            {
+                let next = values[at..].iter().find(|it| known.contains(*it));
+                let place =
+                    next.map_or(String::new(), |it| format!(" BEFORE {}", quote_literal(it)));
+                statements.push(format!(
+                    "ALTER TYPE {name} ADD VALUE IF NOT EXISTS {}{place}",
+                    quote_literal(value)
+                ));
+            }
+        }
+    }
+    statements
+}
+
 impl<'a> RequiredObjects<'a> {
     pub async fn read(session: &mut PgSession, alteration: &'a SchemaAlteration) -> Result<Self> {
         let mut required = Self::default();
@@ -137,6 +169,7 @@ impl<'a> RequiredObjects<'a> {
         }
         let referenced = referenced_objects(alteration);
         if referenced.is_empty() {
+            required.statements = translated_enum_statements(alteration);
             return Ok(required);
         }
         let mut existing = Box::pin(read_existing_objects(session, &alteration.objects)).await?;
