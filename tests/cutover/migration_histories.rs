@@ -56,7 +56,8 @@ async fn normalized_dump(database: &Database) -> schema_dumps::SchemaDump {
 }
 
 async fn assert_same_dumps(source: &Database, target: &Database) {
-    row_diff::assert_same(source, target, &[]).await;
+    // The first side's types interpret the values, and only PostgreSQL has booleans and JSON.
+    row_diff::assert_same(target, source, &[]).await;
     if source.kind == target.kind {
         let mut left = normalized_dump(source).await;
         let mut right = normalized_dump(target).await;
