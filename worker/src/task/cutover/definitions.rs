@@ -62,7 +62,16 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     if plan.surveyed {
         let found = check_schema_changes(ctx, step).await;
         checks = found.unwrap_or_else(|error| {
-            vec![schema_changes::unreadable_catalog_warning(error.failure)]
+            // A rule does not fit a renamed or dropped column until CDC has applied that change.
+            let is_outdated = error.failure.code == Code::RuleInvalid;
+            let mut check = schema_changes::unreadable_catalog_warning(error.failure);
+            if is_outdated {
+                check.grade = CheckOutcome::Failed;
+                check = check.fix(
+                    "-- first wait for the job to apply the schema change; see `sterna status`",
+                );
+            }
+            vec![check]
         });
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
