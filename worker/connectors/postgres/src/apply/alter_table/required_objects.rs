@@ -155,6 +155,16 @@ fn translated_enum_statements(alteration: &SchemaAlteration) -> Vec<String> {
     statements
 }
 
+/// Returns whether nothing depends on a type or its array type, so that its values may change.
+async fn is_unused(session: &mut PgSession, name: &str) -> Result<bool> {
+    let sql = format!(
+        "SELECT 1::text FROM pg_catalog.pg_type t JOIN pg_catalog.pg_depend d ON d.refclassid = t.tableoid \
+         AND d.refobjid IN (t.oid, t.typarray) WHERE d.deptype = 'n' AND t.oid = {}::regtype LIMIT 1",
+        quote_literal(name)
+    );
+    Ok(session.scalar(&sql).await?.is_none())
+}
+
 impl<'a> RequiredObjects<'a> {
     pub async fn read(session: &mut PgSession, alteration: &'a SchemaAlteration) -> Result<Self> {
         let mut required = Self::default();
@@ -193,10 +203,12 @@ impl<'a> RequiredObjects<'a> {
             if object.kind != "type" || old == new || SYNTAX.find(new, " AS ENUM (").is_none() {
                 continue;
             }
-            let (name, is_changed) = (&object.name, former == Some(object.name.as_str()));
+            let name = &object.name;
+            let is_changed = former == Some(name.as_str());
+            let may_rename = is_changed || is_unused(session, name).await?;
             let is_addition = |sql: &String| SYNTAX.find(sql, " ADD VALUE ").is_some();
             match alter_enum_statements(old, new) {
-                Some(statements) if is_changed || statements.iter().all(is_addition) => {
+                Some(statements) if may_rename || statements.iter().all(is_addition) => {
                     required.statements.extend(statements)
                 }
                 _ if is_changed => {
