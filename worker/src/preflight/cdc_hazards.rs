@@ -197,10 +197,9 @@ fn check_target_only_columns(existing: &TargetTables, plan: &Plan) -> Option<Che
         Code::TargetDiffers,
         found,
     );
-    let mut impact =
-        "these columns prevent a reload, and a row may get their defaults if a key or \
+    let mut impact = "a row may get the defaults of these columns if a key or \
          unique value (without a key, any value) changes before CDC has caught up"
-            .to_owned();
+        .to_owned();
     let mut fix = "-- fill these columns once CDC has caught up";
     if let Some(names) = partitioned {
         impact.push_str(&format!(", or if it moves to another partition of {names}"));
