@@ -32,6 +32,27 @@ pub fn ensure_hidden_by_name(
     listed: &[TableSchema],
     read: &[&TableSchema],
 ) -> Result<()> {
+    for plan in plans.iter().filter(|it| it.hides_data()) {
+        let old = &plan.source;
+        let Some(now) = read
+            .iter()
+            .find(|it| it.name == old.name && it.schema == old.schema)
+        else {
+            continue;
+        };
+        if let Some(lost) = old
+            .columns
+            .iter()
+            .find(|it| is_hidden(plan, it) && now.column(&it.name).is_none())
+        {
+            let table = old.full_name();
+            let what = format!(
+                "the rule of {table} hides column {}, which was renamed or dropped; undo that, or start a job with a new rule",
+                lost.name
+            );
+            return Err(refusal(&table, what));
+        }
+    }
     let names = BTreeSet::from_iter(listed.iter().map(TableSchema::full_name));
     ensure_hidden(spec, plans, read, |no| {
         Some(

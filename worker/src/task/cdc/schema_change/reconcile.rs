@@ -11,7 +11,7 @@ use common::protocol::task::CdcStopPoint;
 use common::schema::difference::{TableChange, TableDifference};
 use common::schema::history::{SchemaTrace, TableTrace};
 use common::schema::table_hierarchy::{self, TableHierarchy};
-use common::schema::{ObjectStage, SchemaObject, TableRef, TableSchema};
+use common::schema::{CanonicalType, ObjectStage, SchemaObject, TableRef, TableSchema};
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 use futures::future::try_join;
@@ -222,7 +222,7 @@ async fn resolve_tables(
     for (&no, traced) in &observed.trace.changed {
         let resolution = match changes.remove(&no) {
             Some(_) if filters_by_renamed_label(plan.table(no), traced) => Resolution::Stop(
-                "the table's filter names a renamed enum value".to_owned(),
+                "the table's filter names an enum value that is gone".to_owned(),
                 None,
             ),
             Some(Ok(change))
@@ -252,7 +252,16 @@ async fn resolve_tables(
 fn filters_by_renamed_label(table: &TablePlan, traced: &TableTrace) -> bool {
     let filter = table.rule.as_ref().and_then(|it| it.filter.as_deref());
     let mut literals = filter.unwrap_or_default().split(['\'', '"']).skip(1);
-    literals.any(|literal| traced.renamed_labels.iter().any(|it| it.from == literal))
+    let has_label = |schema: &TableSchema, label: &str| {
+        schema.columns.iter().any(|column| {
+matches!(&column.canonical, CanonicalType::Enum { values } if values.iter().any(|it| it == label))
+})
+    };
+    literals.any(|literal| {
+        traced.renamed_labels.iter().any(|it| it.from == literal)
+            || (has_label(&table.source, literal)
+                && traced.definition.iter().any(|now| !has_label(now, literal)))
+    })
 }
 
 /// Returns a blocking event together with the tables of the same hierarchy whose columns have changed.
