@@ -52,7 +52,7 @@ const CONTRACT: &str = "\
     =! ALTER TABLE old RENAME TO older
     =! ALTER TABLE older ADD flag int
     =! CREATE VIEW posts AS SELECT id FROM post
-    !! ALTER TABLE account ADD remark text; UPDATE account SET note = 'n', remark = 'r'
+    !! ALTER TABLE account ADD remark int; UPDATE account SET note = 'n', remark = 1
     =! ALTER TABLE account DROP note";
 
 const OBJECTS: &str = "\
@@ -161,6 +161,33 @@ async fn mariadb_moments_are_exact_or_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn drop_is_bounded_without_the_wal() {
     check(Source::PostgresWithoutWal, &[ACCIDENT]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_before_ambiguous_changes_are_restored() {
+    let chain = ChainFixture::new(Kind::Postgres, &SETUP).await;
+    chain.create(&["--keep-log"]).ok().await;
+    write(&chain, 1).await;
+    chain.source.exec(&["ALTER TABLE post ADD score int"]).await;
+    write(&chain, 2).await;
+    let time = chain.moment().await;
+    chain
+        .source
+        .exec(&[
+            "ALTER TABLE account ADD remark text, DROP note",
+            "DROP TABLE post",
+        ])
+        .await;
+    chain.assert_continues().await;
+    let (refused, target) = chain.restore(&["--to-time", &time]).await;
+    assert_eq!(refused.code, EXIT_NOT_FOUND, "{refused}");
+    let url = format!("{}?definitions=nearest", chain.archive.url);
+    chain
+        .sterna(&["restore", &url, &target.url, "--to-time", &time])
+        .ok()
+        .await;
+    let rows = "SELECT count(*) = 2 FROM post JOIN account USING (id) WHERE note IS NULL";
+    assert_eq!(target.query_bool(rows).await, Ok(true));
 }
 
 #[tokio::test(flavor = "multi_thread")]

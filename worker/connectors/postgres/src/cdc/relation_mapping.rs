@@ -283,7 +283,8 @@ impl PgChangeStream {
     ) -> std::result::Result<Vec<FieldSource>, String> {
         let (plan, relation) = (&self.tables[logged.no.0 as usize], logged.relation);
         let types = (&logged.types[..], &logged.generated[..]);
-        let Some(indexes) = match_columns(plan, relation, types, logged.is_partition) else {
+        let indexes = match_columns(plan, relation, types, logged.is_partition);
+        let Some(indexes) = indexes.or_else(|| self.match_dropped_table(logged)) else {
             let types = logged
                 .types
                 .iter()
@@ -299,12 +300,14 @@ impl PgChangeStream {
             // The planned names may belong to other columns.
             let versions = change.planned.as_ref().zip(change.current.as_ref());
             let is_uncertain = versions.is_some_and(|(before, after)| {
-                // A backup copies a table with a re-added column, and restores these rows only up to
-                // the time of that change.
+                // A backup copies a table with a re-added or replaced column, and restores these rows
+                // only up to the time of that change.
                 let has_readded_column = after.columns().any(|it| {
                     before.column(it.number).is_none() && before.column_named(&it.name).is_some()
                 });
-                if self.keeps_history && has_readded_column {
+                if self.keeps_history
+                    && (has_readded_column || before.has_last_column_replaced_in(after))
+                {
                     return false;
                 }
                 let numbers = self.layouts.align(logged, (before, after));
@@ -327,6 +330,30 @@ impl PgChangeStream {
             }
         }
         Ok(indexes.into_iter().map(FieldSource::Column).collect())
+    }
+
+    /// Matches rows of a dropped table that have further columns. A backup keeps their planned columns,
+    /// which a restore uses if the user accepts the earlier definition.
+    fn match_dropped_table(&self, logged: &LoggedTable<'_>) -> Option<Vec<usize>> {
+        let plan = &self.tables[logged.no.0 as usize];
+        let change = self
+            .poller
+            .pending_changes()
+            .find(|it| it.no == logged.no)?;
+        let mut relation = logged.relation.clone();
+        let key = &plan.source.primary_key;
+        let keeps_key = relation
+            .columns
+            .iter()
+            .all(|it| it.is_identity == key.contains(&it.name));
+        relation.columns.truncate(plan.source.columns.len());
+        match_columns(
+            plan,
+            &relation,
+            (&logged.types[..], &logged.generated[..0]),
+            false,
+        )
+        .filter(|_| self.keeps_history && change.is_dropped && keeps_key)
     }
 
     /// Classifies a replicated relation that is neither a job table nor currently a partition of

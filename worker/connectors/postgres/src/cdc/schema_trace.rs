@@ -232,7 +232,7 @@ impl<'a> SchemaTracer<'a> {
                     traced.origins.insert(column.name.clone(), origin);
                 }
             }
-            traced.unlogged_rows = table.unlogged_rows();
+            traced.unlogged_rows = unlogged_rows(table, request);
             trace_renamed_types(&mut traced, table, plan, spec);
             traced.history = unaltered
                 .cloned()
@@ -286,6 +286,16 @@ impl<'a> SchemaTracer<'a> {
         let cell = row.cells().next().flatten();
         Ok(cell.map_or(Backfill::Unknown, |it| Backfill::Value(it.to_vec())))
     }
+}
+
+/// The stream of a backup reads a replaced last column by its name, so its table needs a copy.
+fn unlogged_rows(table: &ExaminedTable, request: &StreamRequest) -> Option<String> {
+    let versions = table.planned.as_ref().zip(table.current.as_ref());
+    let is_replaced = request.kept_from.is_some()
+        && versions.is_some_and(|(planned, now)| planned.has_last_column_replaced_in(now));
+    table
+        .unlogged_rows()
+        .or_else(|| is_replaced.then(|| "the last column was replaced".to_owned()))
 }
 
 /// Records the renamed types and enum values. Only a target with the source's types can rename a

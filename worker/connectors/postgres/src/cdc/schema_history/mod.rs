@@ -128,6 +128,19 @@ impl TableVersion {
         })
     }
 
+    /// Returns whether rows with this version's column names may have a new column of `later` in place
+    /// of their last one.
+    pub fn has_last_column_replaced_in(&self, later: &TableVersion) -> bool {
+        let last = self.attributes.iter().rfind(|it| !it.is_dropped);
+        last.is_some_and(|old| {
+            later.column(old.number).is_none()
+                && later.columns().any(|new| {
+                    new.number > old.number
+                        && (new.length, new.category) == (old.length, old.category)
+                })
+        })
+    }
+
     /// Infers the planned version of a table without a history. Its columns are the first attributes
     /// that existed before those numbered in `changed` were altered. Returns `None` if an unaltered
     /// attribute contradicts the plan.

@@ -92,6 +92,7 @@ pub struct ExaminedTable {
     pub name: String,
     /// The planned version, if its columns can be identified in the current one.
     pub planned: Option<TableVersion>,
+    pub is_dropped: bool,
     pub current: Option<TableVersion>,
     pub missing_values: MissingValues,
     pub renamed_labels: Vec<RenamedLabel>,
@@ -213,6 +214,7 @@ impl SchemaPoller {
             name: plan.source.full_name(),
             has_new_metadata: versions.is_some_and(|(a, b)| a.definition_hash != b.definition_hash),
             planned,
+            is_dropped: !seen.found && seen.version.is_none(),
             current: seen.version,
             missing_values,
             renamed_labels: labels.renamed,
