@@ -18,7 +18,8 @@ const SETUP: [&str; 4] = [
 
 /// One step per line: the expected outcome of a restore to the moment after it, and its SQL, with a
 /// variant for MariaDB after `|`. The outcome is `=` for an equal dump, `!` for a refusal, or `.` for no
-/// restore; the second one applies to a PostgreSQL source without readable WAL.
+/// restore; the second one applies to a PostgreSQL source without readable WAL. `p` is an equal dump
+/// on PostgreSQL and a refusal on MariaDB.
 const SHORT: &str = "\
     =! ALTER TABLE account ADD tier int NOT NULL DEFAULT 7; UPDATE account SET tier = id
     !! ALTER TABLE account ALTER n SET DEFAULT 2
@@ -39,9 +40,9 @@ const EXPAND: &str = "\
     =! CREATE INDEX by_tier ON account (tier)
     =! ALTER TABLE account RENAME COLUMN age TO years
     =! ALTER TABLE account ADD CONSTRAINT positive CHECK (tier > 0)
-    == ALTER TABLE account ALTER n SET DEFAULT 2
-    =! ALTER TABLE post ADD CONSTRAINT by_author FOREIGN KEY (author) REFERENCES account (id)
-    =! ALTER TABLE post ADD slug varchar(20); UPDATE post SET slug = concat('s', id)
+    =! ALTER TABLE account ALTER n SET DEFAULT 2
+    p! ALTER TABLE post ADD CONSTRAINT by_author FOREIGN KEY (author) REFERENCES account (id)
+    p! ALTER TABLE post ADD slug varchar(20); UPDATE post SET slug = concat('s', id)
     == ALTER TABLE post ADD CONSTRAINT one_slug UNIQUE (slug)";
 
 const CONTRACT: &str = "\
@@ -54,6 +55,11 @@ const CONTRACT: &str = "\
     =! CREATE VIEW posts AS SELECT id FROM post
     !! ALTER TABLE account ADD remark int; UPDATE account SET note = 'n', remark = 1
     =! ALTER TABLE account DROP note";
+
+const SWAP: &str = "\
+    .. CREATE TABLE _post_new (LIKE post INCLUDING ALL)
+    !! ALTER TABLE post RENAME TO _post_old; ALTER TABLE _post_new RENAME TO post
+    !! DROP TABLE _post_old";
 
 const OBJECTS: &str = "\
     =. ALTER TABLE account ADD tier int
@@ -106,6 +112,11 @@ async fn deploy(source: Source, steps: &str) -> Vec<String> {
     let mut moments = Vec::new();
     for (no, step) in steps.lines().map(str::trim).enumerate() {
         let (expected, sql) = (step.as_bytes()[usize::from(lacks_wal)], &step[3..]);
+        let expected = match (expected, kind) {
+            (b'p', Kind::Postgres) => b'=',
+            (b'p', _) => b'!',
+            _ => expected,
+        };
         let variants = sql.split_once(" | ").unwrap_or((sql, sql));
         let sql = if kind == Kind::Postgres {
             variants.0
@@ -150,7 +161,7 @@ async fn check(source: Source, deployments: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_moments_are_exact_or_refused() {
-    check(Source::Postgres, &[SHORT]).await;
+    check(Source::Postgres, &[SHORT, SWAP]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,5 +205,5 @@ async fn rows_before_ambiguous_changes_are_restored() {
 async fn long_deployments() {
     check(Source::Postgres, &[ACCIDENT, EXPAND, CONTRACT, OBJECTS]).await;
     check(Source::Mariadb, &[ACCIDENT, EXPAND, CONTRACT]).await;
-    check(Source::PostgresWithoutWal, &[SHORT, EXPAND, CONTRACT]).await;
+    check(Source::PostgresWithoutWal, &[SWAP, SHORT, EXPAND, CONTRACT]).await;
 }

@@ -87,6 +87,7 @@ pub fn attribute(
     for (catalog, row) in &history.deleted {
         attribution.add_deleted_row(*catalog, row);
     }
+    attribution.resolve_reused_names();
     Vec::from_iter(
         attribution
             .parts
@@ -280,6 +281,25 @@ impl Attribution<'_> {
                 } else if writes.contains(&(lsn, last)) || key_drops.contains(&lsn) {
                     self.add(lsn, subject, Part::Unknown);
                 }
+            }
+        }
+    }
+
+    /// A dropped table is listed under its first name, which another table may have taken before the
+    /// drop. The name is then replaced at that time, and outlives the drop.
+    fn resolve_reused_names(&mut self) {
+        let mut holders = BTreeMap::from_iter(self.base.values().map(|it| (it.0.clone(), 1u32)));
+        for ((_, subject), parts) in &mut self.parts {
+            let DdlSubject::Table(name) = subject else {
+                continue;
+            };
+            let count: &mut u32 = holders.entry(name.clone()).or_default();
+            *count = count.saturating_sub(u32::from(parts.contains(&Part::Dropped)));
+            if parts.contains(&Part::Created) {
+                parts.extend((*count > 0).then_some(Part::Dropped));
+                *count += 1;
+            } else if *count > 0 && parts.remove(&Part::Dropped) {
+                parts.insert(Part::Unknown);
             }
         }
     }
