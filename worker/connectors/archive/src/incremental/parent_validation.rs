@@ -309,3 +309,17 @@ pub fn layout_difference(old: &TableSchema, new: &TableSchema) -> Option<String>
     // Without native DDL, the engine only classifies type changes, all of which alter the layout.
     stored_layout_difference(Engine::ALL[0], &old, &new)
 }
+
+/// Returns whether rows that are written after `change` may violate a constraint of `before`.
+pub fn drops_constraint(before: &TableSchema, change: &TableChange) -> bool {
+    match change {
+        TableChange::DropIndex(name) => before
+            .indexes
+            .iter()
+            .any(|index| index.unique && index.name == *name),
+        TableChange::DropForeignKey(_)
+        | TableChange::DropCheck(_)
+        | TableChange::DropNotNull(_) => true,
+        _ => false,
+    }
+}

@@ -11,15 +11,14 @@ use common::archive::ddl_log::{COMMENT_KIND, DdlCommit, DdlSubject, DefinitionPa
 use common::archive::{ArchiveTimestamp, Manifest, SchemaChange, SchemaChangeEffect};
 use common::base::id::Millis;
 use common::cdc::LogOrder;
-use common::schema::difference::{
-    ColumnOrigin, ColumnOrigins, TableChange, TableDifference, origins_by_name,
-};
+use common::schema::difference::{ColumnOrigin, ColumnOrigins, TableDifference, origins_by_name};
 use common::schema::{Engine, ForeignKey, TableSchema};
 
 use super::definition_at_point::{ChangedParts, Definition, TableVersions, is_same_name};
 use super::merged_definition::{ColumnPair, Version};
 use super::objects_at_point::ObjectEvidence;
 use super::schema_gaps::{PartialAlteration, RestorableTimes, SchemaGaps};
+use crate::incremental::parent_validation::drops_constraint;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
 use crate::store::schema_timeline::{EarlierDefinition, SchemaTimeline};
 
@@ -565,18 +564,4 @@ fn table_ddl(schema: &BackupSchema) -> String {
 fn tables_with(changes: &[SchemaChange], effect: SchemaChangeEffect) -> BTreeSet<String> {
     let changes = changes.iter().filter(|change| change.effect == effect);
     changes.flat_map(|change| change.tables.clone()).collect()
-}
-
-/// Returns whether rows that are written after `change` may violate a constraint of `before`.
-fn drops_constraint(before: &TableSchema, change: &TableChange) -> bool {
-    match change {
-        TableChange::DropIndex(name) => before
-            .indexes
-            .iter()
-            .any(|index| index.unique && index.name == *name),
-        TableChange::DropForeignKey(_)
-        | TableChange::DropCheck(_)
-        | TableChange::DropNotNull(_) => true,
-        _ => false,
-    }
 }
