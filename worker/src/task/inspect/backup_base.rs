@@ -1,11 +1,19 @@
 //! Plans an incremental backup from the tables of its parent, whatever DDL has run since. Their logged
 //! changes up to that DDL have the parent's layout.
 
-use common::plan::mapping;
+use common::base::error_code::Code;
+use common::plan::{TablePlan, mapping};
+use common::schema::difference::TableDifference;
 use common::schema::table_index::TableIndex;
-use common::schema::{Catalog, CdcAvailability, Engine, InspectedTable, KeySample, TableSchema};
+use common::schema::{
+    Catalog, CdcAvailability, CellForm, Engine, InspectedTable, KeySample, TableSchema,
+};
 use common::spec::job::JobSpec;
-use connector_archive::incremental::parent_validation::stored_layout_difference;
+use connector_archive::incremental::parent_validation::{
+    drops_constraint, stored_layout_difference,
+};
+use connector_archive::store::schema_file::source_definition;
+use connector_base::{Error, Result};
 
 use super::table_selection::remove_dangling_keys;
 
@@ -62,4 +70,29 @@ pub fn restore_changed(catalog: &mut Catalog, mut base: Vec<TableSchema>) {
     };
     catalog.tables = base.into_iter().map(unsampled).collect();
     catalog.log.get_or_insert(CdcAvailability::Usable);
+}
+
+/// Fails if a table has lost a planned constraint. A full backup stores the planned definitions, and
+/// could not be restored if its rows violated them.
+pub fn require_constraints(
+    engine: Engine,
+    plans: &[TablePlan],
+    tables: &[TableSchema],
+) -> Result<()> {
+    let present = TableIndex::new(tables);
+    for plan in plans {
+        let before = source_definition(plan);
+        let Some(now) = present.get(&plan.source.schema, &plan.source.name) else {
+            continue;
+        };
+        let changes = TableDifference::by_name(engine, &before, now).changes;
+        if changes.iter().any(|it| drops_constraint(&before, it)) && plan.form == CellForm::Native {
+            let what = format!(
+                "a constraint of table {} was dropped during the backup",
+                now.full_name()
+            );
+            return Err(Error::permanent(Code::SchemaDrift, what));
+        }
+    }
+    Ok(())
 }

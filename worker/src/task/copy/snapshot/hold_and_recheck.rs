@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::open;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect::backup_base::require_constraints;
 use crate::task::inspect::schema_drift;
 use crate::task::row_scope;
 use crate::task::verify::range_hashing::target_read_request;
@@ -116,6 +117,9 @@ async fn has_planned_schema(ctx: &TaskContext) -> Result<bool> {
     let seen = ctx.source()?.inspect(Role::Source, spec).await?;
     if schema_drift::is_as_planned(ctx, &seen)? {
         return Ok(true);
+    }
+    if spec.target.is_archive() && spec.purpose.is_migration() {
+        require_constraints(plan.source.engine, &plan.tables, &seen.tables)?;
     }
     Ok(schema_check::replan(ctx, seen).is_ok_and(|(now, _)| {
         schema_drift_and_failures::changes_affecting_data(

@@ -9,24 +9,22 @@ mod dating;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{ArchiveTimestamp, SchemaChange, SchemaChangeEffect};
-use common::base::error_code::Code;
 use common::base::id::{Millis, TableNo};
 use common::cdc::{Checkpoint, Position, TableSuspension};
 use common::plan::{TablePlan, naming};
-use common::schema::difference::TableDifference;
 use common::schema::history::{SchemaHistory, TableHistory};
 use common::schema::table_index::TableIndex;
-use common::schema::{CellForm, Engine, TableRef, TableSchema};
-use connector_archive::incremental::parent_validation::{drops_constraint, read_schema_progress};
+use common::schema::{TableRef, TableSchema};
+use connector_archive::incremental::parent_validation::read_schema_progress;
 use connector_archive::store::schema_file::source_definition;
 use connector_archive::store::schema_timeline::SchemaTimeline;
 use connector_base::api::change_stream_and_applier::{DdlEffect, DdlEvidence, SchemaChangeEvent};
 use connector_base::shared::clock::now_ms;
-use connector_base::{Error, Result, Role, StreamRequest};
+use connector_base::{Result, Role, StreamRequest};
 
 use super::ddl_events::STATEMENT_CHARS_MAX;
 use crate::task::cdc::{ApplyBuffer, CdcTask};
-use crate::task::inspect::backup_base::layout_change;
+use crate::task::inspect::backup_base::{layout_change, require_constraints};
 
 /// Number of schema changes after which a table keeps only its first and its last one.
 const CHANGES_MAX: usize = 1_000;
@@ -347,27 +345,6 @@ impl CdcTask<'_> {
             .filter_map(change)
             .collect())
     }
-}
-
-/// Fails if a table has lost a planned constraint. A full backup stores the planned definitions, and
-/// could not be restored if its rows violated them.
-fn require_constraints(engine: Engine, plans: &[TablePlan], tables: &[TableSchema]) -> Result<()> {
-    let present = TableIndex::new(tables);
-    for plan in plans {
-        let before = source_definition(plan);
-        let Some(now) = present.get(&plan.source.schema, &plan.source.name) else {
-            continue;
-        };
-        let changes = TableDifference::by_name(engine, &before, now).changes;
-        if changes.iter().any(|it| drops_constraint(&before, it)) && plan.form == CellForm::Native {
-            let what = format!(
-                "a constraint of table {} was dropped during the backup",
-                now.full_name()
-            );
-            return Err(Error::permanent(Code::SchemaDrift, what));
-        }
-    }
-    Ok(())
 }
 
 /// Records the new and `changed` tables that the stream has not reported.
