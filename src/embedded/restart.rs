@@ -28,8 +28,10 @@ pub async fn reason(
         .failure
         .as_ref()
         .filter(|_| ended.phase == Phase::Failed)?;
+    // A forced replay also reports an unlogged cascade as a changed source, and would meet it again.
+    let is_changed = failure.code == Code::SourceChanged && spec.follow != FollowMode::PointInTime;
     // A new plan matches rules by name, so a rename could take hidden values out of their reach.
-    let is_altered = matches!(failure.code, Code::SourceChanged | Code::SchemaDrift)
+    let is_altered = (is_changed || failure.code == Code::SchemaDrift)
         && spec.follow != FollowMode::Off
         && !spec.allow_changing_source
         && spec.rules.is_empty();
