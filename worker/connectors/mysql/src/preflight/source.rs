@@ -90,7 +90,8 @@ pub async fn check_snapshot_ddl(
         .ok()?
         .is_empty();
     let effect = if lacks_ids {
-        "after an ALTER TABLE in any database during the copy, all tables are reported as possibly inconsistent"
+        "after an ALTER TABLE in any database during the copy, all tables are reported as possibly inconsistent; \
+         without PROCESS, an EXCHANGE PARTITION that is already running when the copy starts is not detected"
     } else {
         "a table that is altered during the copy is reported as possibly inconsistent"
     };

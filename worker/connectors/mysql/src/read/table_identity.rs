@@ -94,7 +94,11 @@ impl TableIdentities {
              1000000 - MICROSECOND(NOW(6)), NULL) FROM information_schema.tables WHERE table_schema = {database}"
         );
         let logged = SnapshotDdl::start(host, session).await?;
-        let counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
+        let mut counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
+        if Box::pin(may_be_exchanging(session, logged.is_some())).await? {
+            // The counter already includes that statement, so no later reading may equal it.
+            counters.alters = None;
+        }
         let mut rows = session.query_rows(&query).await?;
         // A further change within the same second would be invisible.
         if let Some(rest_us) = rows
@@ -347,6 +351,23 @@ pub async fn unproven_tables(
         is_covered(table) && (!unaltered.contains(&table.name) || (needs_id && !has_id))
     });
     Ok(unproven.map(|table| table.full_name()).collect())
+}
+
+/// Returns whether an `EXCHANGE PARTITION` is running. Without `PROCESS`, the sessions of other accounts
+/// are hidden; one is then assumed to run it if the binlog can settle the question.
+async fn may_be_exchanging(session: &mut MysqlSession, has_binlog: bool) -> Result<bool> {
+    const NEEDS_PROCESS: &str = "SELECT 1 FROM information_schema.innodb_cmp LIMIT 1";
+    if has_binlog && none_if_rejected(session.query_value(NEEDS_PROCESS).await)?.is_none() {
+        return Ok(true);
+    }
+    let sessions = none_if_rejected(session.query_rows("SHOW FULL PROCESSLIST").await.map(Some))?;
+    let is_exchange = |cell: &String| {
+        let sql = cell.to_ascii_uppercase();
+        sql.contains("EXCHANGE") && sql.contains("PARTITION") && sql.contains("ALTER")
+    };
+    Ok(sessions.map_or(has_binlog, |rows| {
+        rows.iter().flatten().flatten().any(is_exchange)
+    }))
 }
 
 fn is_covered(table: &TableSchema) -> bool {
