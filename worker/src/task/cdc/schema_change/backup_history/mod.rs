@@ -259,7 +259,9 @@ impl CdcTask<'_> {
             Box::pin(self.date_changes(buffer)).await?;
         } else {
             let tables = self.source.inspect(Role::Source, spec).await?.tables;
-            require_constraints(self.ctx.plan()?.source.engine, buffer.plans(), &tables)?;
+            // The buffer's plans follow the keys of the source, but the archive has those of the job.
+            let plan = self.ctx.plan()?;
+            require_constraints(plan.source.engine, &plan.tables, &tables)?;
         }
         let (request, mut history) = (self.backup_request(buffer), self.archived_history(buffer));
         history.retain(|_, history| !history.column_ids.is_empty());
