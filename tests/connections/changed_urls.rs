@@ -105,6 +105,12 @@ async fn a_new_target_address_reaches_reverse_replication_and_must_have_the_chec
     let address = Proxy::to(server.port).await;
     move_target(address.port).await;
     until_rows(&server, "2").await;
+    // The row arrives before the resync has finished.
+    until("the cutover to be possible", short_wait(), || async {
+        let dry_run = job.cluster.sterna(&["cutover", "-j", "shop", "--dry-run"]);
+        (dry_run.run().await.code == 0).then_some(())
+    })
+    .await;
     let cutover = ["cutover", "-j", "shop", "--yes", "--wait"];
     job.cluster.sterna(&cutover).ok().await;
     address.take_down();
