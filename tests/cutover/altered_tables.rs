@@ -3,22 +3,34 @@
 use serde_json::Value;
 use test_support::oracle::schema_dumps;
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
-use test_support::test_env::Database;
-use test_support::wait::until;
+use test_support::wait::{secs, until};
 
 use super::engine_pairs::{DatabasePair, INITIAL_LAST_ID, assert_writes_blocked, has_index};
 use super::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::Engine;
 
-/// Runs `statements` on the active side, and switches as soon as the dry run passes.
+/// Runs `statements` on the active side, and switches once they are replicated. A switch is aborted
+/// if a table is altered while it runs.
 async fn deploy_and_switch(
     fixture: &CutoverFixture,
-    active: &Database,
+    pair: &DatabasePair,
     statements: &[&str],
     verb: &str,
 ) {
+    let (active, inactive) = match verb {
+        "cutover" => (&pair.source, &pair.target),
+        _ => (&pair.target, &pair.source),
+    };
     active.exec(statements).await;
+    active
+        .exec(&[format!("INSERT INTO word VALUES ('{verb}', 0)")])
+        .await;
+    let marker = format!("SELECT word FROM word WHERE word = '{verb}'");
+    until("the deployment to be replicated", secs(120), || async {
+        query_strings(inactive, &marker).await.pop()
+    })
+    .await;
     fixture.until_ready(verb).await;
     fixture.switch(verb).await;
     assert_writes_blocked(active).await;
@@ -56,7 +68,7 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
         "CREATE TABLE note (id serial PRIMARY KEY, label int REFERENCES label, body text)",
         "INSERT INTO note (label, body) VALUES (2, 'new')",
     ];
-    deploy_and_switch(&fixture, target, &on_postgres, "reverse").await;
+    deploy_and_switch(&fixture, &pair, &on_postgres, "reverse").await;
     let columns = "SELECT concat_ws(' ', column_name, column_type, character_set_name) FROM \
         information_schema.columns WHERE table_schema = DATABASE() AND table_name = 'label' ORDER BY 1";
     assert_eq!(
@@ -77,7 +89,7 @@ async fn changes_on_postgres_are_translated_for_mariadb() {
         "RENAME TABLE note TO remark",
         "INSERT INTO remark (label, body) VALUES (2, 'newer')",
     ];
-    deploy_and_switch(&fixture, source, &on_mariadb, "cutover").await;
+    deploy_and_switch(&fixture, &pair, &on_mariadb, "cutover").await;
     target
         .exec(&["INSERT INTO remark (body) VALUES ('newest')"])
         .await;
@@ -130,7 +142,7 @@ async fn postgres_keeps_publications_and_mirrors_views_and_sequences() {
         "ALTER SEQUENCE ticket AS bigint RESTART 3000000000",
         "INSERT INTO label (id, title) VALUES (5, 'b')",
     ];
-    deploy_and_switch(&fixture, target, &deployment, "reverse").await;
+    deploy_and_switch(&fixture, &pair, &deployment, "reverse").await;
     let published = "SELECT concat_ws(' ', tablename, nextval('ticket')) FROM pg_publication_tables \
         WHERE pubname = 'warehouse'";
     assert_eq!(query_strings(source, published).await, ["label 3000000000"]);
@@ -171,13 +183,13 @@ async fn tables_with_renames_and_casts_are_altered_in_both_directions() {
             "INSERT INTO label VALUES (2, 'b', 8)",
             "INSERT INTO stock VALUES (2, 2)",
         ];
-        deploy_and_switch(&fixture, target, &on_target, "reverse").await;
+        deploy_and_switch(&fixture, &pair, &on_target, "reverse").await;
         assert!(has_index(source, "by_heading").await);
         let on_source = [
             "ALTER TABLE stock ADD shelf int DEFAULT 3",
             "UPDATE tag SET title = 'c' WHERE id = 1",
         ];
-        deploy_and_switch(&fixture, source, &on_source, "cutover").await;
+        deploy_and_switch(&fixture, &pair, &on_source, "cutover").await;
         for (side, table, column, amount) in [
             (source, "tag", "title", "smallint"),
             (target, "label", "heading", "bigint"),
@@ -247,7 +259,7 @@ async fn mariadb_sequences_are_altered_in_both_directions() {
         "ALTER SEQUENCE late INCREMENT 2",
         "INSERT INTO tag VALUES (), ()",
     ];
-    deploy_and_switch(&fixture, source, &forward, "cutover").await;
+    deploy_and_switch(&fixture, &pair, &forward, "cutover").await;
     let next = "SELECT concat_ws(' ', nextval(ticket), nextval(seat), nextval(late))";
     assert_eq!(query_strings(target, next).await, ["21 7 5"]);
     assert_eq!(query_strings(target, next).await, ["31 8 7"]);
@@ -255,7 +267,7 @@ async fn mariadb_sequences_are_altered_in_both_directions() {
         "ALTER SEQUENCE ticket NOMAXVALUE RESTART 3000000000",
         "ALTER SEQUENCE seat INCREMENT -1",
     ];
-    deploy_and_switch(&fixture, target, &reverse, "reverse").await;
+    deploy_and_switch(&fixture, &pair, &reverse, "reverse").await;
     assert_eq!(query_strings(source, next).await, ["3000000000 9 9"]);
     assert_eq!(query_strings(source, next).await, ["3000000010 8 11"]);
     let dir = fixture.complete().await;
@@ -288,7 +300,7 @@ async fn enum_values_from_mariadb_extend_the_original_type() {
         query_strings(source, "SELECT m::text FROM tag").await.pop()
     })
     .await;
-    deploy_and_switch(&fixture, target, &[], "reverse").await;
+    deploy_and_switch(&fixture, &pair, &[], "reverse").await;
     let values = "SELECT concat(m, enum_range(m)) FROM tag";
     assert_eq!(query_strings(source, values).await, ["glad{bad,sad,glad}"]);
     fixture.complete().await;
