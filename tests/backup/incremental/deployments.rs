@@ -107,7 +107,8 @@ async fn deploy(source: Source, steps: &str) -> Vec<String> {
     }
     chain.source.exec(&SETUP).await;
     write(&chain, 2).await;
-    chain.create(&["--keep-log"]).ok().await;
+    let full = chain.create(&["--keep-log"]).ok().await;
+    assert_eq!(full.stderr.contains("ddl-dating"), lacks_wal, "{full}");
     write(&chain, 3).await;
     let mut moments = Vec::new();
     for (no, step) in steps.lines().map(str::trim).enumerate() {

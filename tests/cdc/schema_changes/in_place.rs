@@ -359,6 +359,25 @@ async fn a_table_that_is_altered_again_before_its_sync_is_not_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_table_that_resembles_a_masked_one_is_reported() {
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
+    let source = lab.database(Kind::Sqlite, "similar").await;
+    let target = lab.database(Kind::Sqlite, "similar_copy").await;
+    let schema = "PRAGMA journal_mode = WAL
+        CREATE TABLE person (id int PRIMARY KEY, mail text)
+        CREATE TABLE tag (id int PRIMARY KEY, name text)
+        CREATE TABLE twin (id int PRIMARY KEY, mail text)";
+    run(&source, schema).await;
+    let rule = "table=[{ name = 'person', column = [{ name = 'mail', drop = true }] }]";
+    let check = Sterna::new(lab.dir.path(), &["check", &source.url, &target.url]);
+    let output = check
+        .args(&["--follow", "--set", rule, "-o", "json"])
+        .run()
+        .await;
+    assert!(output.stdout.contains("hides data: twin\""), "{output}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_untraced_rename_does_not_reveal_masked_values() {
     const RULE: &str =
         "table=[{ name = 'person', column = [{ name = 'mail', mask = { redact = 'x' } }] }]";

@@ -15,10 +15,11 @@ use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
+use crate::task::may_take_place;
 
 pub fn is_required(spec: &JobSpec) -> bool {
     let is_exposed = spec.follow == FollowMode::Live
-        && (spec.has_filters() || keeps_tables(spec) || may_expect_reverse_ddl(spec));
+        && (!spec.rules.is_empty() || keeps_tables(spec) || may_expect_reverse_ddl(spec));
     spec.purpose.is_migration()
         && spec.staging().is_none()
         && spec.reverse.is_none()
@@ -54,6 +55,7 @@ pub async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
+        checks.extend(check_similar_tables(&plan));
         if may_expect_reverse_ddl(spec) {
             checks.extend(check_reverse_ddl(&plan, spec));
         }
@@ -65,6 +67,29 @@ pub async fn check(
         }
     }
     checks
+}
+
+/// Without the change log, nothing shows that two similar tables have exchanged their names.
+fn check_similar_tables(plan: &Plan) -> Option<Check> {
+    let protected = Vec::from_iter(plan.tables.iter().filter(|it| it.hides_data()));
+    let names = list_tables(plan, |table| {
+        !table.hides_data() && protected.iter().any(|it| may_take_place(it, &table.source))
+    })?;
+    let found =
+        format!("these tables hide nothing, but resemble one whose rule hides data: {names}");
+    let check = Check::warning(
+        "similar-tables",
+        CheckScope::Source,
+        Code::CheckFound,
+        found,
+    );
+    let impact = "if two such tables exchange their names on SQLite, or before a resync or reload, \
+         the hidden data is copied";
+    Some(
+        check
+            .means(impact)
+            .fix("-- give these tables the same rule, or exclude them"),
+    )
 }
 
 /// Returns the names of the tables that satisfy `applies`, if there are any.

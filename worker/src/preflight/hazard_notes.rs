@@ -7,6 +7,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
 const HAZARDS: &[&str] = &[
+    "ddl-dating",
     "default-privileges",
     "deferred-tables",
     "extension-privileges",
@@ -15,6 +16,7 @@ const HAZARDS: &[&str] = &[
     "owner-privileges",
     "row-security-lost",
     "scope",
+    "similar-tables",
     "target-only-children",
     "target-only-columns",
     "versioning-columns",

@@ -47,6 +47,7 @@ use self::schema_change::alteration::releasable_tables;
 use self::schema_change::backup_history::BackupHistory;
 use self::schema_change::ddl_events::RepeatedEvent;
 pub(super) use self::schema_change::hidden_data::ensure_hidden_by_name;
+pub(crate) use self::schema_change::hidden_data::may_take_place;
 pub(super) use self::schema_change::kept_definitions::ensure_target_fits;
 pub(super) use self::schema_change::new_tables::find_new_tables;
 use self::schema_change::reconcile::Progress;

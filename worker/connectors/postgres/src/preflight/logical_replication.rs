@@ -13,7 +13,7 @@ use super::failover::{self, check_failover};
 use crate::cdc::failover_slots::IS_SYNCHRONIZED_COPY;
 use crate::cdc::prerequisites::{self, CaptureOptions};
 use crate::cdc::slot_and_publication::has_running_job_sql;
-use crate::cdc::{output_plugin, standby};
+use crate::cdc::{ddl_log, output_plugin, standby};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::replication;
 use crate::connection::version::Feature;
@@ -65,7 +65,25 @@ pub async fn run_cdc_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> {
             .finish_advisory_check(failover::CHECK_NAME, result)
             .await,
     );
+    checks.extend(Box::pin(check_ddl_dating(checker)).await);
     checks
+}
+
+/// Tries the connection through which incremental backups date DDL.
+async fn check_ddl_dating(checker: &mut PostgresChecker<'_>) -> Option<Check> {
+    let spec = &checker.request.spec;
+    let may_start_chain = spec.target.is_archive() && spec.since().is_none();
+    if !may_start_chain || checker.wal_requirement() != WalRequirement::Required {
+        return None;
+    }
+    let error = ddl_log::probe_wal_access(checker.host).await.err()?;
+    let found = format!("the server does not send its WAL: {}", error.failure.what);
+    let check = checker.warning("ddl-dating", Code::CheckFound, found);
+    Some(
+        check
+            .means("a restore to a time near a schema change, such as just before a DROP, may be refused")
+            .fix("-- add to pg_hba.conf: host replication USER ADDRESS METHOD"),
+    )
 }
 
 async fn check_wal_level(checker: &mut PostgresChecker<'_>) -> Result<Check> {

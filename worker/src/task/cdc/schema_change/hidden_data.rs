@@ -159,6 +159,11 @@ fn is_alike(old: &TableSchema, now: &TableSchema) -> bool {
     2 * shared.count() > count || before.eq(after)
 }
 
+/// Returns whether `other` could exchange names with the planned table without being refused.
+pub fn may_take_place(plan: &TablePlan, other: &TableSchema) -> bool {
+    may_be_renamed(plan, Presence::Listed, other, true)
+}
+
 /// The less is known about the planned table, the less `now` must resemble it.
 fn may_be_renamed(plan: &TablePlan, presence: Presence, now: &TableSchema, is_new: bool) -> bool {
     let old = &plan.source.columns;

@@ -23,6 +23,7 @@ use serde::Deserialize;
 use self::catalog_history::{CATALOGS, Catalog, CatalogHistory, HistoryBuilder, RowHistory};
 use self::catalog_rows::CurrentCatalog;
 use self::wal_reader::WalRange;
+pub use self::wal_reader::probe_wal_access;
 use super::catalog_lookup::open_catalog_session;
 use super::position::{self, SlotIdentity, XidSnapshot};
 use super::wal_end::current_wal_end;

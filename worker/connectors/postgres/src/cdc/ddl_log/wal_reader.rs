@@ -15,7 +15,7 @@ use serde::Deserialize;
 
 use crate::cdc::position::format_lsn;
 use crate::connection::session::PgEndpoint;
-use crate::connection::startup::{ConnectError, Protocol, receive};
+use crate::connection::startup::{AuthenticatedConnection, ConnectError, Protocol, receive};
 use crate::error::PgError;
 
 pub const RECORD_HEADER_BYTES: usize = 24;
@@ -27,6 +27,8 @@ const SEGMENT_SWITCH: [u8; 2] = [0x40, 0];
 const PAGE_CONTINUES_RECORD: u16 = 1;
 /// The bytes of a CopyData message that precede the WAL.
 const DATA_HEADER_BYTES: usize = 30;
+/// Without this message, the server logs a lost connection.
+const TERMINATE: &[u8] = b"X\0\0\0\x04";
 const STATUS_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Deserialize)]
@@ -49,6 +51,22 @@ pub fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
+async fn connect(host: &PgEndpoint) -> Result<AuthenticatedConnection> {
+    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
+    let connecting = Box::pin(host.options.connect(Protocol::PhysicalReplication));
+    let Ok(connection) = tokio::time::timeout(deadline, connecting).await else {
+        return Err(PgError::timed_out(&host.name, "the connection attempt").error);
+    };
+    connection.map_err(|error| error.classify(&host.name, Role::Source).error)
+}
+
+/// Fails if the server refuses a physical replication connection.
+pub async fn probe_wal_access(host: &PgEndpoint) -> Result<()> {
+    let mut wire = connect(host).await?.wire;
+    let _ = wire.send(TERMINATE).await;
+    Ok(())
+}
+
 /// Passes each record in `range` and its end LSN to `visit`, which returns `None` to reject it.
 pub async fn read_records(
     host: &PgEndpoint,
@@ -57,12 +75,7 @@ pub async fn read_records(
 ) -> Result<()> {
     let failed = |error: ConnectError| error.classify(&host.name, Role::Source).error;
     let broken = |error: std::io::Error| failed(error.into());
-    let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
-    let connecting = Box::pin(host.options.connect(Protocol::PhysicalReplication));
-    let Ok(connection) = tokio::time::timeout(deadline, connecting).await else {
-        return Err(PgError::timed_out(&host.name, "the connection attempt").error);
-    };
-    let mut wire = connection.map_err(failed)?.wire;
+    let mut wire = connect(host).await?.wire;
     let mut assembler = RecordAssembler {
         range,
         lsn: range.start - range.start % range.page_bytes,
@@ -96,8 +109,7 @@ pub async fn read_records(
             reported = Instant::now();
         }
     }
-    // Terminate, so that the server logs no lost connection.
-    let _ = wire.send(b"X\0\0\0\x04").await;
+    let _ = wire.send(TERMINATE).await;
     Ok(())
 }
 
