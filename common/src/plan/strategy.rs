@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
+use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{Catalog, TableSchema};
 use crate::spec::job::JobSpec;
@@ -70,6 +71,9 @@ pub struct PlanStrategy {
     /// The columns, indexes and constraints that only earlier plans of a target table had.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub retired_items: BTreeMap<TableNo, TableSchema>,
+    /// What inspection and planning found on the source. `Plan::inventory` returns the whole list.
+    #[serde(skip_serializing_if = "Inventory::is_empty")]
+    pub inventory: Inventory,
 }
 
 impl PlanStrategy {
@@ -96,6 +100,7 @@ impl PlanStrategy {
             shared_tables: BTreeSet::new(),
             created_tables: BTreeMap::new(),
             retired_items: BTreeMap::new(),
+            inventory: Inventory::default(),
         }
     }
 
