@@ -106,6 +106,10 @@ elif ! timeout 1200 bash tests/servers/mysql install; then
   [ -z "${STERNA_TEST_UPGRADE:-}" ] || exit 1
 fi
 
+if [ "${STERNA_TEST_MYSQL9:-}" = off ] || ! timeout 1200 bash tests/servers/extensions; then
+  say "pg_cron, pg_partman, pgvector and TimescaleDB are NOT tested: they need the MySQL chroot"
+fi
+
 if [ "${STERNA_TEST_S3:-}" != off ] && ! timeout 1200 bash tests/servers/s3 install; then
   say "S3 is NOT tested: 'tests/servers/s3 install' failed, see above"
   export STERNA_TEST_S3=off

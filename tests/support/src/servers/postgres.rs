@@ -12,6 +12,7 @@ use std::sync::OnceLock;
 
 use super::data_dir_template::{self, DataDirTemplate};
 use crate::network::ports::{database_port, free_port};
+use crate::skip::report_skip;
 
 /// Settings of every test server. With these settings, data survives `kill -9` but not a machine
 /// crash. They go into postgresql.conf rather than the command line, so that ALTER SYSTEM can
@@ -32,6 +33,17 @@ const SETTINGS: &[&str] = &[
     "log_min_messages=warning",
 ];
 
+/// Further settings of a server with third-party extensions.
+const EXTENSION_SETTINGS: &[&str] = &[
+    "shared_preload_libraries=timescaledb,pg_cron",
+    "dynamic_shared_memory_type=mmap",
+    "timescaledb.telemetry_level=off",
+    "timescaledb.max_background_workers=0",
+    "cron.database_name=postgres",
+    "cron.use_background_workers=on",
+    "jit=off",
+];
+
 /// The password of the test accounts with which Sterna connects.
 pub const ACCOUNT_PASSWORD: &str = "account-pw-7Qx";
 
@@ -45,7 +57,7 @@ pub const ACCOUNT_PASSWORD: &str = "account-pw-7Qx";
 const INIT: &str = r#"
 set -e
 mkdir -p "$DIR"
-if [ "$(id -u)" = 0 ]; then chown postgres "$DIR"; fi
+if [ "$(id -u)" = 0 ]; then chown "$($AS id -u)" "$DIR"; fi
 $AS "$BIN/initdb" -D "$DIR/data" -U bootstrap --auth=trust --encoding=UTF8 --locale=C.UTF-8 -N
 verifier='SCRAM-SHA-256$16:c3Rlcm5hLXRlc3Qtc2FsdA==$lrLW3xnFxE1S+ymswKO6pZvJ93cNEviPXFCUdzAKzSg=:/kT845s66o/WVK+BVm1bU2Lg6yFLc+c8QfXAHrvJBKw='
 major=$(cut -d. -f1 "$DIR/data/PG_VERSION")
@@ -193,6 +205,39 @@ impl PgServer {
         std::os::unix::fs::symlink(bin, dir.join("bin")).expect("writable");
         run_script(INIT, &dir, &[]);
         PgServer::with_data(dir, settings)
+    }
+
+    /// Starts PostgreSQL 18 with PostGIS, pgvector, pg_partman, pg_cron and TimescaleDB in the chroot
+    /// of `tests/servers/extensions`, or reports the test as skipped. pg_cron can be created only in
+    /// the database `postgres`.
+    pub fn start_with_extensions(settings: &[&str]) -> Option<PgServer> {
+        if !is_root() || !chroot_dir().join("etc/sterna-extensions").exists() {
+            report_skip("the servers of tests/servers/extensions are not installed, or need root");
+            return None;
+        }
+        let dir = format!("srv/sterna-pg-{}-{}", std::process::id(), free_port());
+        let dir = chroot_dir().join(dir);
+        std::fs::create_dir(&dir).expect("writable");
+        std::os::unix::fs::symlink("/usr/lib/postgresql/18/bin", dir.join("bin"))
+            .expect("writable");
+        run_script(INIT, &dir, &[]);
+        Some(PgServer::with_data(
+            dir,
+            &[EXTENSION_SETTINGS, settings].concat(),
+        ))
+    }
+
+    /// Returns the output of the server's own `pg_dump`.
+    pub fn dump(&self, database: &str, options: &[&str]) -> String {
+        let output = script_command(r#"$AS "$BIN/pg_dump" "$@""#, &self.dir)
+            .arg("pg_dump")
+            .args(options)
+            .arg(self.url(database))
+            .output()
+            .expect("sh runs");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "pg_dump: {stderr}");
+        String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
     /// Starts a hot standby of this server and waits until it accepts connections.
@@ -446,13 +491,23 @@ fn script_command(script: &str, dir: &Path) -> Command {
             dir.join("bin").read_link().unwrap_or_else(|_| bin_dir()),
         )
         .env("LC_ALL", "C.UTF-8");
-    let root = Command::new("id").arg("-u").output();
-    let root = root.is_ok_and(|output| output.stdout.starts_with(b"0\n"));
-    if root {
+    if dir.starts_with(chroot_dir()) {
+        let enter = format!("chroot --userspec=postgres {}", chroot_dir().display());
+        command.env("AS", enter).env_remove("TMPDIR");
+    } else if is_root() {
         let user = "setpriv --reuid=postgres --regid=postgres --clear-groups";
         command.env("AS", user);
     }
     command
+}
+
+fn is_root() -> bool {
+    let user = Command::new("id").arg("-u").output();
+    user.is_ok_and(|output| output.stdout.starts_with(b"0\n"))
+}
+
+fn chroot_dir() -> PathBuf {
+    PathBuf::from(std::env::var_os("MYSQL_ROOT").unwrap_or_else(|| "/opt/unstable-root".into()))
 }
 
 fn run_script(script: &str, dir: &Path, more: &[(&str, &str)]) {
