@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::inventory::Item;
 use super::{SchemaObject, TableSchema};
 
 /// Reduces each object's [dependencies](SchemaObject::needs) to tables, by replacing views with the
@@ -30,15 +31,10 @@ pub fn resolve_table_dependencies<'a>(
     }
 }
 
-const LACKS_TABLE: &str = " is not migrated: it depends on a table that is not copied";
-
-/// Returns the note for an object that an inspection omits together with an unselected table.
-pub fn unselected_table_note(kind: &str, name: &str) -> String {
-    format!("{kind} {name}{LACKS_TABLE}")
-}
-
-pub(crate) fn is_unselected_table_note(note: &str) -> bool {
-    note.ends_with(LACKS_TABLE)
+/// Returns the item for an object that an inspection leaves out together with an unselected table.
+pub fn unselected_table_item(kind: &str, name: &str) -> Item {
+    let note = format!("{kind} {name} is not migrated: it depends on a table that is not copied");
+    Item::excluded(kind, name).with_note(note)
 }
 
 /// Returns the objects that belong to the `chosen` tables, given by full name. An object that also

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::unmatched_patterns;
 use crate::base::id::{JobId, TableNo};
-use crate::schema::object_dependencies::is_unselected_table_note;
+
 use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::table::TableState;
 use crate::state::table::transition::ReloadEvent;
@@ -128,9 +128,7 @@ impl State {
         let (true, Some(added), Some(plan)) = (job.syncs_tables(), added, &mut job.plan) else {
             return;
         };
-        let (plan, repeated) = (Arc::make_mut(plan), BTreeSet::from_iter(&added.notes));
-        plan.notes
-            .retain(|note| !is_unselected_table_note(note) || repeated.contains(note));
+        let plan = Arc::make_mut(plan);
         let (own, added) = (&mut plan.strategy, &added.strategy);
         own.claimed_tables
             .extend(added.claimed_tables.iter().cloned());

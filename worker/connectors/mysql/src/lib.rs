@@ -32,6 +32,7 @@ use common::row::batch::RowBatch;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
 use common::schema::history::{SchemaHistory, SchemaTrace, TableHistory};
+use common::schema::inventory::{Item, Notes};
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -112,6 +113,10 @@ impl Connector for MysqlConnector {
 
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         inspection::inspect(&self.host, role, spec).await
+    }
+
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
+        inspection::inspect_with_items(&self.host, Role::Source, spec).await
     }
 
     async fn correct_size_estimates(
@@ -346,7 +351,7 @@ impl TargetConnector for MysqlConnector {
     async fn definitions(&self) -> Result<Vec<TableSchema>> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         let database = inspection::current_database(&mut session, &self.host.database).await?;
-        inspection::read_tables(&mut session, &database, None, &mut Vec::new()).await
+        inspection::read_tables(&mut session, &database, None, &mut Notes::default()).await
     }
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {

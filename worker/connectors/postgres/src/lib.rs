@@ -30,6 +30,7 @@ use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
 use common::schema::access_limits::AccessLimits;
 use common::schema::history::{SchemaHistory, SchemaTrace};
+use common::schema::inventory::Item;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -104,6 +105,10 @@ impl Connector for Postgres {
 
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         inspection::inspect(&self.host, role, spec).await
+    }
+
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
+        inspection::inspect_with_items(&self.host, Role::Source, spec).await
     }
 
     async fn source_tables(&self, spec: &JobSpec) -> Result<Vec<TableSchema>> {

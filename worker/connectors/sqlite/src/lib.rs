@@ -32,6 +32,7 @@ use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::TaskKind;
+use common::schema::inventory::Item;
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
     WriteCounters,
@@ -148,7 +149,7 @@ impl SqliteConnector {
         self.open(Role::Source, OpenMode::Read).await
     }
 
-    async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
+    async fn read_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
         let mut session = self.open_source().await?;
         let marker = source_write_detection::change_marker(&self.path).await?;
         let facts = read_endpoint_facts(&mut session).await?;
@@ -170,20 +171,21 @@ impl SqliteConnector {
         let names: Vec<&str> = tables.iter().map(|table| table.name.as_str()).collect();
         let (chosen, _) = spec.select(&names);
         let (objects, object_notes) = schema_objects::read_objects(&mut session, &chosen).await?;
-        notes.extend(object_notes);
+        notes.extend(object_notes.texts);
         if session.is_utf16().await? {
             notes.push(
                 "the source text encoding is UTF-16; a new target database uses UTF-8".to_owned(),
             );
         }
         session.close().await;
-        Ok(Inspection {
+        let inspection = Inspection {
             facts,
             tables,
             mark: Some(marker),
             objects,
             notes,
-        })
+        };
+        Ok((inspection, object_notes.items))
     }
 
     async fn inspect_target(&self) -> Result<Inspection> {
@@ -310,9 +312,13 @@ impl Connector for SqliteConnector {
 
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         match role {
-            Role::Source => self.inspect_source(spec).await,
+            Role::Source => Ok(self.read_source(spec).await?.0),
             Role::Target => self.inspect_target().await,
         }
+    }
+
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
+        self.read_source(spec).await
     }
 
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {

@@ -10,6 +10,7 @@ use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::row::digest::Digest;
 use common::schema::access_control::{AccessRule, rules_for_job};
+use common::schema::inventory::Item;
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
     WriteCounters,
@@ -39,6 +40,11 @@ pub trait Connector: Send + Sync {
     /// Connects, checks that the database can serve as `role`, and reads its catalog. Modifies
     /// nothing: if a test write would leave a trace, a target's writability is queried instead.
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection>;
+
+    /// Inspects a source, and also returns the items that the inspection has left out.
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
+        Ok((self.inspect(Role::Source, spec).await?, Vec::new()))
+    }
 
     /// Returns whether this database rejected a row because it conflicts with another row.
     fn is_unique_conflict(&self, _error: &Error) -> bool {

@@ -6,6 +6,7 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{CanonicalType, Column, ColumnDefault, EndpointFacts, Engine, TableSchema};
 use common::spec::job::{self, JobSpec};
 use connector_base::shared::connection::connection_limit;
@@ -31,6 +32,15 @@ const READ_ATTEMPTS_MAX: u32 = 4;
 /// Reads server properties and the catalog: full definitions on a source, and table names on a
 /// target.
 pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    Ok(inspect_with_items(host, role, spec).await?.0)
+}
+
+/// Also returns the items that the inspection has left out.
+pub async fn inspect_with_items(
+    host: &MysqlHost,
+    role: Role,
+    spec: &JobSpec,
+) -> Result<(Inspection, Vec<Item>)> {
     let purpose = match role {
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
@@ -48,7 +58,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
         has_unknown_encoding: false,
         schema: None,
     };
-    let mut notes = Vec::new();
+    let mut notes = Notes::default();
     let mut objects = Vec::new();
     let marker = source_write_detection::read_write_marker(&mut session).await?;
     let tables = match role {
@@ -59,7 +69,7 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
             let collected =
                 schema_objects::read_objects(&mut session, &database, spec, &tables).await?;
             objects = collected.objects;
-            notes.extend(collected.notes);
+            notes.merge(collected.notes);
             let left = if spec.grants {
                 "server-wide privileges"
             } else {
@@ -73,13 +83,14 @@ pub async fn inspect(host: &MysqlHost, role: Role, spec: &JobSpec) -> Result<Ins
             list_table_names(&mut session, &host.database).await?
         }
     };
-    Ok(Inspection {
+    let inspection = Inspection {
         facts,
         tables,
         mark: marker,
         objects,
-        notes,
-    })
+        notes: notes.texts,
+    };
+    Ok((inspection, notes.items))
 }
 
 /// Returns the server's name for the current database. On a case-insensitive server, it may differ
@@ -187,16 +198,16 @@ pub async fn read_tables(
     session: &mut MysqlSession,
     database: &str,
     spec: Option<&JobSpec>,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<Vec<TableSchema>> {
-    let (earlier_notes, mut attempts) = (notes.len(), 1);
+    let (earlier_notes, mut attempts) = (notes.clone(), 1);
     loop {
         let (tables, is_consistent) =
             Box::pin(read_tables_once(session, database, spec, notes)).await?;
         if is_consistent || attempts == READ_ATTEMPTS_MAX {
             return Ok(tables);
         }
-        notes.truncate(earlier_notes);
+        notes.clone_from(&earlier_notes);
         attempts += 1;
     }
 }
@@ -236,7 +247,7 @@ async fn read_tables_once(
     session: &mut MysqlSession,
     database: &str,
     spec: Option<&JobSpec>,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<(Vec<TableSchema>, bool)> {
     let listed = "table_name, table_rows, data_length, auto_increment, engine, table_collation, \
                   table_comment, table_type";
@@ -303,14 +314,23 @@ fn adapt_storage_options(
     engine: &str,
     collation: &str,
     comment: &str,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) {
     let name = &table.name;
     if let Some(options) = create_table_parser::without_storage_location(&table.native_options) {
-        notes.push(format!(
-            "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
+        notes.list(
+            Item::omitted(
+                "tablespace of table",
+                name,
+                Reason::Unsupported,
+                Consequence::Performance,
+            )
+            .with_parent(name)
+            .with_note(format!(
+                "table {name} has a custom TABLESPACE or DATA DIRECTORY: on the target it is \
                  created in the default location"
-        ));
+            )),
+        );
         table.native_options = options;
     }
     if !engine.eq_ignore_ascii_case("InnoDB") {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::engine::archive;
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
 use common::sql::lexer::{Syntax, TokenKind};
@@ -27,7 +28,7 @@ use crate::error::{MysqlError, NO_SUCH_TABLE};
 #[derive(Default)]
 pub struct CollectedObjects {
     pub objects: Vec<SchemaObject>,
-    pub notes: Vec<String>,
+    pub notes: Notes,
     definers: BTreeSet<String>,
     /// The name of the source database, if the target database has a different name.
     renamed: Option<String>,
@@ -264,7 +265,8 @@ async fn collect_views(
             Err(error) if error.class != ErrorClass::Permanent => return Err(error),
             Err(error) => {
                 let why = format!("view {name} is not migrated: {}", error.failure.what);
-                found.notes.push(why);
+                let item = Item::omitted("view", &name, Reason::Invalid, Consequence::Behavior);
+                found.notes.list(item.with_note(why));
                 continue;
             }
         };
@@ -296,10 +298,18 @@ async fn collect_views(
         });
         let Some(at) = lost else { break };
         let (name, _) = views.remove(at);
-        found.notes.push(format!(
-            "view {name} is not migrated: it depends on a table or view that the job excludes \
+        found.notes.list(
+            Item::omitted(
+                "view",
+                &name,
+                Reason::MissingDependency,
+                Consequence::Behavior,
+            )
+            .with_note(format!(
+                "view {name} is not migrated: it depends on a table or view that the job excludes \
              or transforms"
-        ));
+            )),
+        );
         missing.insert(name);
     }
     for (name, statements) in views {
@@ -328,10 +338,19 @@ async fn collect_triggers(
             continue;
         }
         if missing.contains(table) {
-            found.notes.push(format!(
-                "trigger {name} is not migrated: the job excludes or transforms its table \
+            found.notes.list(
+                Item::omitted(
+                    "trigger",
+                    name,
+                    Reason::MissingDependency,
+                    Consequence::Behavior,
+                )
+                .with_parent(table)
+                .with_note(format!(
+                    "trigger {name} is not migrated: the job excludes or transforms its table \
                  {table}"
-            ));
+                )),
+            );
             continue;
         }
         let shown = match show_create(session, "TRIGGER", database, name).await {
@@ -427,10 +446,10 @@ impl CollectedObjects {
     }
 
     fn note_unreadable(&mut self, kind: &str, name: &str) {
-        self.notes.push(format!(
+        self.notes.list(Item::omitted(kind, name, Reason::MissingPrivilege, Consequence::Behavior).with_note(format!(
             "{kind} {name} is not migrated: the source user lacks the privilege to read its \
              definition"
-        ));
+        )));
     }
 }
 
@@ -518,18 +537,26 @@ pub async fn note_unsupported_objects(
 ) -> Result<()> {
     let histograms = ("column_statistics", "DISTINCT table_name", "schema_name");
     for name in list_optional_catalog(session, database, histograms).await? {
-        found
-            .notes
-            .push(format!("the histogram of table {name} is not migrated"));
+        found.notes.list(
+            Item::omitted(
+                "histogram",
+                &name,
+                Reason::Unsupported,
+                Consequence::Performance,
+            )
+            .with_parent(&name)
+            .with_note(format!("the histogram of table {name} is not migrated")),
+        );
     }
     let views = ("json_duality_views", "table_name", "table_schema");
     for name in list_optional_catalog(session, database, views).await? {
         // The server may also list a duality view as an ordinary view.
         let is_it = |object: &SchemaObject| object.kind == "view" && object.name == name;
         found.objects.retain(|object| !is_it(object));
-        found
-            .notes
-            .push(format!("JSON duality view {name} is not migrated"));
+        found.notes.list(
+            Item::omitted("view", &name, Reason::Unsupported, Consequence::Behavior)
+                .with_note(format!("JSON duality view {name} is not migrated")),
+        );
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::plan::naming;
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{
     EndpointFacts, Engine, ObjectStage, PartitionRole, SchemaObject, TableSchema,
     partition_definitions,
@@ -28,6 +29,15 @@ const RESERVED_FOR_OTHERS: u32 = 5;
 /// Reads the server's properties, tables and schema objects for planning. Implements
 /// `Connector::inspect`.
 pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<Inspection> {
+    Ok(inspect_with_items(host, role, spec).await?.0)
+}
+
+/// Also returns the items that the inspection has left out.
+pub async fn inspect_with_items(
+    host: &PgEndpoint,
+    role: Role,
+    spec: &JobSpec,
+) -> Result<(Inspection, Vec<Item>)> {
     if role == Role::Target {
         // Only a new session shows whether the database is read-only now.
         host.pool.close_idle();
@@ -41,7 +51,7 @@ pub async fn inspect(host: &PgEndpoint, role: Role, spec: &JobSpec) -> Result<In
         .map_err(Error::refused)?;
     match role {
         Role::Source => inspect_source(&mut session, host, spec).await,
-        Role::Target => inspect_target(&mut session, host, spec).await,
+        Role::Target => Ok((inspect_target(&mut session, host, spec).await?, Vec::new())),
     }
 }
 
@@ -50,8 +60,13 @@ pub async fn source_tables(host: &PgEndpoint, spec: &JobSpec) -> Result<Vec<Tabl
     let mut session = host.open(Role::Source, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     let other_engine = spec.target.engine() != Some(Engine::Postgres);
-    let mut found =
-        tables::read_tables(&mut session, &host.schema, other_engine, &mut Vec::new()).await?;
+    let mut found = tables::read_tables(
+        &mut session,
+        &host.schema,
+        other_engine,
+        &mut Notes::default(),
+    )
+    .await?;
     if other_engine {
         merge_partitions(&mut found, &[], &mut Vec::new());
     }
@@ -75,14 +90,14 @@ async fn inspect_source(
     session: &mut PgSession,
     host: &PgEndpoint,
     spec: &JobSpec,
-) -> Result<Inspection> {
+) -> Result<(Inspection, Vec<Item>)> {
     // A missing `public` schema is normal: many databases drop it and use other schemas.
     if host.schema != "public" {
         check_schema(session, host).await?;
     }
     // Take the write detection marker before reading anything else.
     let marker = source_write_detection::read_write_marker(session).await?;
-    let mut notes = Vec::new();
+    let mut notes = Notes::default();
     let same_engine = spec.target.engine() == Some(Engine::Postgres);
     let mut found = tables::read_tables(session, &host.schema, !same_engine, &mut notes).await?;
     match same_engine {
@@ -125,13 +140,14 @@ async fn inspect_source(
     }
     objects::add_unmigrated_notes(session, spec, &mut notes).await?;
     let writers_max = capacity::connections_max(session).await?;
-    Ok(Inspection {
+    let inspection = Inspection {
         facts: endpoint_facts(session, writers_max),
         tables: found.into_iter().map(|found| found.table).collect(),
         mark: marker,
         objects,
-        notes,
-    })
+        notes: notes.texts,
+    };
+    Ok((inspection, notes.items))
 }
 
 /// Moves the definitions of table partitions to their partitioned tables, and returns those that are
@@ -170,7 +186,7 @@ async fn check_unreadable_sequences(
     found: &[CatalogTable],
     excluded: &[u32],
     same_engine: bool,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<()> {
     let mut chosen: BTreeSet<u32> = found.iter().map(|found| found.oid).collect();
     excluded.iter().for_each(|oid| _ = chosen.remove(oid));
@@ -183,21 +199,38 @@ async fn check_unreadable_sequences(
         .filter(|item| item.is_needed(&chosen, same_engine))
     {
         let name = &sequence.name;
-        notes.push(format!(
-            "not migrated: value of unlogged sequence {name}, which is not available on a \
+        notes.list(
+            Item::omitted(
+                "value of sequence",
+                name,
+                Reason::Invalid,
+                Consequence::Behavior,
+            )
+            .with_note(format!(
+                "not migrated: value of unlogged sequence {name}, which is not available on a \
              standby"
-        ));
+            )),
+        );
     }
     let (needed, others): (Vec<_>, _) = denied
         .into_iter()
         .partition(|item| item.is_needed(&chosen, same_engine));
     if same_engine && !others.is_empty() {
         let names: Vec<String> = others.into_iter().map(|item| item.name).collect();
-        notes.push(format!(
+        let note = format!(
             "not migrated: value of sequence {}, which the user cannot read and no table of \
              the job uses",
             format_name_list(&names)
-        ));
+        );
+        for name in &names {
+            let item = Item::omitted(
+                "value of sequence",
+                name,
+                Reason::MissingPrivilege,
+                Consequence::Behavior,
+            );
+            notes.list(item.with_note(&note));
+        }
     }
     sequence_privileges::require_readable(&needed)
 }
@@ -330,7 +363,7 @@ pub async fn existing_tables(
     session: &mut PgSession,
     default_schema: &str,
 ) -> Result<Vec<TableSchema>> {
-    let mut notes = Vec::new();
+    let mut notes = Notes::default();
     let found = tables::read_tables(session, default_schema, false, &mut notes).await?;
     Ok(found.into_iter().map(|found| found.table).collect())
 }

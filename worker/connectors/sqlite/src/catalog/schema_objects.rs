@@ -4,7 +4,8 @@
 
 use common::base::fault_injection::Fault;
 use common::engine::type_name_parser::contains_word;
-use common::schema::object_dependencies::unselected_table_note;
+use common::schema::inventory::Notes;
+use common::schema::object_dependencies::unselected_table_item;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
@@ -23,7 +24,7 @@ use crate::load::metadata_tables::{is_internal_name, run_leased};
 pub async fn read_objects(
     session: &mut SqliteSession,
     chosen: &[&str],
-) -> Result<(Vec<SchemaObject>, Vec<String>)> {
+) -> Result<(Vec<SchemaObject>, Notes)> {
     let (mut objects, mut notes) = virtual_tables::read_virtual_objects(session, chosen).await?;
     let mut owners: Vec<String> = chosen.iter().map(|name| (*name).to_owned()).collect();
     // List views before triggers, each in creation order, because a trigger can be defined on a
@@ -44,7 +45,9 @@ pub async fn read_objects(
         if kind == "view" {
             owners.push(name.clone());
         } else if needs.is_empty() {
-            notes.push(unselected_table_note("trigger", &name));
+            let mut item = unselected_table_item("trigger", &name);
+            item.name = format!("{name} on {owner}");
+            notes.list(item);
             continue;
         }
         objects.push(SchemaObject {

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 use connector_base::Result;
 
@@ -96,7 +97,7 @@ fn module_option(options: &str, name: &str) -> Option<String> {
 pub async fn read_virtual_objects(
     session: &mut SqliteSession,
     chosen: &[&str],
-) -> Result<(Vec<SchemaObject>, Vec<String>)> {
+) -> Result<(Vec<SchemaObject>, Notes)> {
     let mut known = BTreeSet::new();
     for row in session
         .query("SELECT lower(name) FROM pragma_module_list", args([]))
@@ -104,7 +105,7 @@ pub async fn read_virtual_objects(
     {
         known.insert(cell::<String>(&row, 0)?);
     }
-    let (mut objects, mut notes) = (Vec::new(), Vec::new());
+    let (mut objects, mut notes) = (Vec::new(), Notes::default());
     let sql =
         "SELECT name, sql FROM sqlite_master WHERE type = 'table' AND rootpage = 0 ORDER BY rowid";
     for row in session.query(sql, args([])).await? {
@@ -112,11 +113,15 @@ pub async fn read_virtual_objects(
         let Some((module, options)) = parse_module(&create) else {
             continue;
         };
+        let mut omit = |reason, note: String| notes.list(omitted_table(&name, reason, note));
         if !known.contains(&module) {
-            notes.push(format!(
-                "virtual table {name} is not migrated: Sterna's SQLite build lacks the module \
+            omit(
+                Reason::Unsupported,
+                format!(
+                    "virtual table {name} is not migrated: Sterna's SQLite build lacks the module \
                  {module}; its shadow tables are copied as ordinary tables"
-            ));
+                ),
+            );
             continue;
         }
         let (mut statements, mut needs) = (vec![create.clone()], Vec::new());
@@ -136,18 +141,24 @@ pub async fn read_virtual_objects(
                 statements.push(format!("INSERT INTO {name} ({name}) VALUES ('rebuild')"));
             }
             VirtualContent::IndexOf(table) => {
-                notes.push(format!(
-                    "virtual table {name} is not migrated: it indexes table {table}, which is \
+                omit(
+                    Reason::MissingDependency,
+                    format!(
+                        "virtual table {name} is not migrated: it indexes table {table}, which is \
                      not copied"
-                ));
+                    ),
+                );
                 continue;
             }
             VirtualContent::Hidden => {
-                notes.push(format!(
-                    "virtual table {name} is not migrated: it is a contentless index or uses \
+                omit(
+                    Reason::Unsupported,
+                    format!(
+                        "virtual table {name} is not migrated: it is a contentless index or uses \
                      languageid, so its data cannot be read; recreate it on the target, or \
                      triggers that write to it will fail"
-                ));
+                    ),
+                );
                 continue;
             }
         }
@@ -162,6 +173,10 @@ pub async fn read_virtual_objects(
         });
     }
     Ok((objects, notes))
+}
+
+fn omitted_table(name: &str, reason: Reason, note: String) -> Item {
+    Item::omitted(VIRTUAL_TABLE_KIND, name, reason, Consequence::Behavior).with_note(note)
 }
 
 #[cfg(test)]

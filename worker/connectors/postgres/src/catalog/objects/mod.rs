@@ -8,7 +8,8 @@ mod pre_data_queries;
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::limits;
-use common::schema::object_dependencies::unselected_table_note;
+use common::schema::inventory::Notes;
+use common::schema::object_dependencies::unselected_table_item;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::Result;
@@ -292,7 +293,7 @@ pub fn filter_by_dependencies(
     found: Vec<CatalogObject>,
     excluded: &[u32],
     missing: &MissingDependencies,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Vec<SchemaObject> {
     let mut omitted: BTreeSet<u32> = excluded.iter().copied().collect();
     let touches = |item: &CatalogObject, omitted: &BTreeSet<u32>| {
@@ -315,7 +316,7 @@ pub fn filter_by_dependencies(
     for mut item in found {
         let (kind, name) = (&item.object.kind, &item.object.name);
         if touches(&item, &omitted) {
-            notes.push(unselected_table_note(kind, name));
+            notes.list(unselected_table_item(kind, name));
             continue;
         }
         let mut oids = [Some(item.catalog_oid), item.view_oid, item.relation].into_iter();
@@ -335,7 +336,7 @@ pub fn filter_by_dependencies(
 pub async fn add_unmigrated_notes(
     session: &mut PgSession,
     spec: &JobSpec,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<()> {
     let kinds: Vec<UnmigratedKindRow> = query_as(session, &unmigrated_objects_query()).await?;
     for UnmigratedKindRow { kind, count, names } in kinds {

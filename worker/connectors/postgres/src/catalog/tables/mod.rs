@@ -6,6 +6,7 @@ mod native_ddl;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::log_gap::{NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
@@ -88,7 +89,7 @@ pub async fn read_tables(
     session: &mut PgSession,
     default_schema: &str,
     flatten: bool,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Result<Vec<CatalogTable>> {
     let mut queries = definition_queries();
     let relations: Vec<RelationRow> = queries.next_as(session).await?;
@@ -194,12 +195,20 @@ async fn read_batch_columns(
 }
 
 /// Returns a table's valid indexes, and adds a note for each invalid one.
-fn valid_indexes(mut rows: Vec<IndexRow>, notes: &mut Vec<String>) -> Vec<Index> {
+fn valid_indexes(mut rows: Vec<IndexRow>, notes: &mut Notes) -> Vec<Index> {
     for index in rows.extract_if(.., |index| !index.valid) {
-        notes.push(format!(
-            "index {} is invalid: invalid indexes are not migrated",
-            index.sql
-        ));
+        notes.list(
+            Item::omitted(
+                "index",
+                &index.sql,
+                Reason::Invalid,
+                Consequence::Performance,
+            )
+            .with_note(format!(
+                "index {} is invalid: invalid indexes are not migrated",
+                index.sql
+            )),
+        );
     }
     let mut indexes: Vec<Index> = rows.into_iter().map(build_index).collect();
     indexes.shrink_to_fit();
