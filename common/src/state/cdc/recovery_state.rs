@@ -21,6 +21,10 @@ pub(crate) struct SourceFailover {
     pub(super) read_until: Option<Position>,
     /// The start times of the recent failovers.
     pub(super) recent: Vec<Millis>,
+    /// The last time at which a server was replaced or the position lost. A cutover does not rely on
+    /// a verification that began earlier.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) doubted_at: Option<Millis>,
 }
 
 impl SourceFailover {

@@ -76,13 +76,26 @@ impl State {
         } else {
             failover.cause = Some(failure.what);
         }
+        self.invalidate_verifications(id);
         self.stop_reading(id);
         self.restart_phase(id, self.jobs[&id].phase);
         Ok(Applied::Done)
     }
 
+    pub(crate) fn invalidate_verifications(&mut self, id: JobId) {
+        let now = self.now;
+        let job = self.existing_job(id);
+        // The logs of older versions must replay to the same cutover decisions.
+        if job.syncs_tables() {
+            job.failover.doubted_at = Some(now);
+        }
+    }
+
     /// Accepts another target server if `failure` reports one.
     pub(crate) fn continue_on_new_target(&mut self, id: JobId, failure: &Failure) {
+        if matches!(failure.code, Code::SourceOther | Code::TargetOther) {
+            self.invalidate_verifications(id);
+        }
         let job = self.existing_job(id);
         job.accept_new_target(failure);
         // The earlier phases build all indexes again when they restart.

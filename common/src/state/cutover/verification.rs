@@ -53,6 +53,9 @@ impl State {
                 .into_iter()
                 .fold(check, Check::fix);
         }
+        if self.predates_doubt(id, verification) {
+            return failed("the last verification began before a failover or resync".to_owned());
+        }
         let age_ms = self.now.since(verification.ended_at.unwrap_or_default());
         let minutes = age_ms / 60_000;
         if age_ms <= max_ms {
@@ -105,14 +108,24 @@ impl State {
         }
     }
 
+    /// Returns the job and the jobs that have replicated for it since its first cutover.
+    fn streams_of_all_rounds(&self, id: JobId) -> Vec<&Job> {
+        let feeds =
+            |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |reverse| reverse.of) == id;
+        self.jobs()
+            .filter_map(|(no, job)| feeds(no, job).then_some(job))
+            .collect()
+    }
+
+    fn predates_doubt(&self, id: JobId, verification: &Job) -> bool {
+        let mut streams = self.streams_of_all_rounds(id).into_iter();
+        streams.any(|job| job.failover.doubted_at > Some(verification.submitted_at))
+    }
+
     /// Returns the latest full verification in either direction. A cutover keeps both sides equal,
     /// so an immediate failback needs no new one.
     pub(crate) fn last_full_verification(&self, id: JobId) -> Option<&Job> {
-        let feeds =
-            |no: JobId, job: &Job| job.spec.reverse.as_ref().map_or(no, |reverse| reverse.of) == id;
-        let streams: Vec<&Job> = { self.jobs() }
-            .filter_map(|(no, job)| feeds(no, job).then_some(job))
-            .collect();
+        let streams = self.streams_of_all_rounds(id);
         let mut candidates = self.jobs.values().rev();
         candidates.find(|candidate| {
             streams

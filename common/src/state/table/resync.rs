@@ -112,6 +112,7 @@ impl State {
         job.tables.record_all(SyncEvent::Replaced);
         job.extension.overrides = RewriteOverrides::default();
         job.failover.abandon();
+        self.invalidate_verifications(id);
         self.stop_reading(id);
         self.log(Some(id), EventKind::ResyncStarted { failure });
     }

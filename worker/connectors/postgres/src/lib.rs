@@ -513,6 +513,14 @@ impl CdcSource for Postgres {
         source_operations::check_retained(&self.host, start).await
     }
 
+    async fn ensure_not_superseded(&self) -> Result<()> {
+        cdc::continuity::promoted_standby::ensure_not_superseded(&self.host).await
+    }
+
+    async fn continuous_for_ms(&self) -> Result<Option<u64>> {
+        cdc::continuity::reverted_wal::uptime_ms(&self.host).await
+    }
+
     async fn continue_history(&self, _: &JobUid, history: &SourceHistory) -> Result<String> {
         cdc::failover::continue_history(&self.host, history).await
     }

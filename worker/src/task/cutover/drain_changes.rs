@@ -46,6 +46,7 @@ pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
         sleep(POLL_INTERVAL).await;
     };
     let checkpoint = if drain.seal {
+        source.followable()?.ensure_not_superseded().await?;
         cdc::take_fence(ctx).await?
     } else {
         checkpoint

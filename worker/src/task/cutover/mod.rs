@@ -1,6 +1,7 @@
 //! The worker's part of a cutover: executes steps, drains changes, runs hooks and detects late
 //! writes.
 
+mod continuity;
 mod definitions;
 pub(super) mod drain_changes;
 pub(super) mod endpoint;

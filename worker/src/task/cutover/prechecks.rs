@@ -21,7 +21,7 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
-use super::{hooks, missing_parents, probe};
+use super::{continuity, hooks, missing_parents, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -35,6 +35,8 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
         CutoverEndpoint::open(ctx, step, step.to.other())?,
         CutoverEndpoint::open(ctx, step, step.to)?,
     );
+    // This comes first, because the age of the verification is that at the start of the task.
+    let doubt = continuity::check(ctx, &old, Some(step.proven)).await;
     let reverse = check_reverse_replication(ctx, step, &old, &new);
     let unreplicated = Box::pin(check_unreplicated_tables(ctx, step, &old));
     let scope = check_read_only_scope(ctx, &old, &new);
@@ -58,6 +60,8 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
             }),
         );
     }
+    found.extend(doubt);
+    found.extend(continuity::check(ctx, &new, None).await);
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
     found.extend(Box::pin(missing_parents::check(ctx, &new)).await);

@@ -107,6 +107,17 @@ pub trait CdcSource: Send + Sync {
         Ok(())
     }
 
+    /// Fails with `SourceOther` if another host of the URL was promoted to replace this server.
+    async fn ensure_not_superseded(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the time since the server could last have lost commits beyond a job's position
+    /// unnoticed, or `None` if no such moment is known.
+    async fn continuous_for_ms(&self) -> Result<Option<u64>> {
+        Ok(None)
+    }
+
     /// Proves that this server continues `history`, which the job read from another server or
     /// timeline, and returns the server's [`StartPosition::identity`]. With that identity, a stream
     /// can start from `history.resume` or any later position of the job.

@@ -11,6 +11,8 @@ use common::base::remedy::{Action, Remedy};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use connector_base::{Error, InstancePin, Result, Role, SourceHistory};
 
+use super::continuity::promoted_standby::ensure_not_superseded;
+use super::continuity::reverted_wal::prove_history;
 use super::failover_slots::is_failover_slot;
 use super::position::{self, SlotIdentity, format_lsn};
 use super::timeline::{self, TimelineHistory};
@@ -48,6 +50,7 @@ pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Res
         let what = format!("{} is a standby that has not been promoted", host.name);
         return Err(Error::transient(Code::SourceOther, what));
     }
+    ensure_not_superseded(host).await?;
     let timelines = TimelineHistory::read(host).await?;
     let seen = latest_lsn_seen(history);
     check_timelines(&expected, &timelines, succession, seen).map_err(refusal)?;
@@ -66,6 +69,9 @@ pub async fn continue_history(host: &PgEndpoint, history: &SourceHistory) -> Res
         }
         checked => checked,
     }?;
+    if timelines.current == expected.timeline {
+        prove_history(host, &mut session, &expected, &history.resume).await?;
+    }
     let identity = SlotIdentity {
         timeline: timelines.current,
         timeline_start: timelines.start_of(timelines.current),
@@ -81,6 +87,7 @@ pub async fn lineage(host: &PgEndpoint, origin: &SourceOrigin) -> Result<Lineage
     if timeline::system_identifier(&mut session, host).await? != expected.system {
         return Ok(Lineage::Unrelated);
     }
+    ensure_not_superseded(host).await?;
     let (timelines, start) = (
         TimelineHistory::read(host).await?,
         origin.start.position.order.1,

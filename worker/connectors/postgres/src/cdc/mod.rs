@@ -5,6 +5,7 @@
 //! COMMIT PREPARED. Positions always lie between transactions.
 
 pub(crate) mod catalog_lookup;
+pub(crate) mod continuity;
 pub(crate) mod ddl_log;
 mod decode;
 mod external_publication;
@@ -45,6 +46,8 @@ use pgwire_replication::client::ReplicationEvent;
 use tokio::time::Instant;
 
 use self::catalog_lookup::{RelationName, StreamCatalog};
+use self::continuity::promoted_standby::{PromotionWatch, ensure_not_superseded};
+use self::continuity::reverted_wal::prove_history;
 use self::decode::batching::PgChangeBatcher;
 use self::decode::generated_columns::GeneratedColumns;
 use self::decode::pgoutput::{self, PgOutputMessage};
@@ -54,7 +57,7 @@ use self::relation_mapping::LayoutEvidence;
 pub use self::replica_identity::add_to_publication;
 use self::schema_poll::SchemaPoller;
 use self::slot_receiver::{ReplicationStart, SlotReceiver};
-use crate::connection::session::PgEndpoint;
+use crate::connection::session::{PgEndpoint, PgSession};
 
 /// PostgreSQL's timestamp epoch, 2000-01-01, in Unix milliseconds.
 const PG_EPOCH_MS: i64 = 946_684_800_000;
@@ -71,6 +74,7 @@ pub struct PgChangeStream {
     receiver: SlotReceiver,
     catalog: StreamCatalog,
     poller: SchemaPoller,
+    promotions: PromotionWatch,
     layouts: LayoutEvidence,
     tables: Vec<TablePlan>,
     /// The index of each table in `tables`.
@@ -139,14 +143,8 @@ pub async fn open_stream(
     history: &SchemaHistory,
 ) -> Result<Box<dyn ChangeStream>> {
     let expected = SlotIdentity::parse(&request.identity)?;
-    let mut session = catalog_lookup::open_catalog_session(host).await?;
-    let external = expected.publication.as_deref();
-    let found =
-        slot_and_publication::read_identity(&mut session, host, &expected.slot, external).await?;
-    expected.ensure_same_server(&found, &host.name)?;
-    failover_slots::ensure_slot_can_stream(host, &mut session, &expected.slot).await?;
     let LogOrder(_, after) = request.after.order;
-    slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
+    let mut session = Box::pin(open_checked_session(host, &expected, after)).await?;
     let names = followed_table_names(host, &request);
     let mut poller = SchemaPoller::for_request(host, &request, history)?;
     let unpolled = if poller.polls_publication() {
@@ -156,6 +154,7 @@ pub async fn open_stream(
     };
     slot_and_publication::check_publication(&mut session, expected.publication_name(), unpolled)
         .await?;
+    poller.mark = Some(prove_history(host, &mut session, &expected, &request.after).await?);
     let start = ReplicationStart {
         host,
         identity: &expected,
@@ -167,7 +166,7 @@ pub async fn open_stream(
     let is_standby = session.server.in_recovery;
     let mut catalog = StreamCatalog::new(host, session);
     let money_digits = money_digits(&mut catalog, &request.tables).await?;
-    let job_table_oids = match external {
+    let job_table_oids = match expected.publication {
         Some(_) => Some(catalog.table_oids(&names).await?),
         None => None,
     };
@@ -177,6 +176,7 @@ pub async fn open_stream(
         catalog,
         layouts: LayoutEvidence::new(&poller.versions),
         poller,
+        promotions: PromotionWatch::start(host),
         table_indexes: index_by_name(host, &request.tables),
         tables: request.tables,
         since: request.since,
@@ -200,6 +200,23 @@ pub async fn open_stream(
         last_received: Instant::now(),
         last_emitted: Instant::now(),
     }))
+}
+
+/// Opens a catalog session, if the server is the expected one and its slot can stream from `after`.
+async fn open_checked_session(
+    host: &PgEndpoint,
+    expected: &SlotIdentity,
+    after: u64,
+) -> Result<PgSession> {
+    let mut session = catalog_lookup::open_catalog_session(host).await?;
+    let external = expected.publication.as_deref();
+    let found =
+        slot_and_publication::read_identity(&mut session, host, &expected.slot, external).await?;
+    expected.ensure_same_server(&found, &host.name)?;
+    failover_slots::ensure_slot_can_stream(host, &mut session, &expected.slot).await?;
+    slot_and_publication::check_slot(&mut session, &expected.slot, after).await?;
+    ensure_not_superseded(host).await?;
+    Ok(session)
 }
 
 /// Returns the scale of `money`, which only the canonical form needs.
@@ -252,6 +269,7 @@ impl ChangeStream for PgChangeStream {
             if self.transaction.is_none() {
                 self.advance_slot().await?;
                 if self.poller.is_due() {
+                    self.promotions.check()?;
                     if self.is_standby {
                         let session = self.catalog.session().await?;
                         timeline::ensure_unchanged(session, &self.host, &self.identity).await?;
@@ -338,10 +356,17 @@ impl PgChangeStream {
             }
             ReplicationEvent::XLogData { data, .. } => self.handle_message(&data).await?,
             ReplicationEvent::Commit {
+                lsn,
                 end_lsn,
                 commit_time_micros,
                 ..
-            } => self.commit(end_lsn.as_u64(), commit_time_micros).await?,
+            } => {
+                let lsn = lsn.as_u64();
+                if let Some(mark) = self.poller.mark.as_mut().filter(|mark| mark.lsn <= lsn) {
+                    (mark.lsn, mark.commit_time_us) = (lsn, commit_time_micros);
+                }
+                self.commit(end_lsn.as_u64(), commit_time_micros).await?;
+            }
             // Ignore keepalives within a transaction, where the LSN can be ahead of undelivered
             // changes.
             ReplicationEvent::KeepAlive { wal_end, .. } if self.transaction.is_none() => {

@@ -24,6 +24,52 @@ pub struct PolledCatalogState {
     pub metadata_hash: u64,
 }
 
+/// Identifies the history that led to a position. No commit lies between the mark and the position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HistoryMark {
+    /// The start time of the server that is known to have this history, or 0 if it is hidden.
+    pub server_run: u64,
+    /// The start of the last commit record that a stream has received, or else of the first stream.
+    pub lsn: u64,
+    /// The time in that record, or 0.
+    pub commit_time_us: i64,
+}
+
+impl HistoryMark {
+    pub fn without_commit(server_run: u64, lsn: u64) -> HistoryMark {
+        HistoryMark {
+            server_run,
+            lsn,
+            commit_time_us: 0,
+        }
+    }
+
+    pub fn commit(self) -> Option<(u64, i64)> {
+        (self.commit_time_us != 0).then_some((self.lsn, self.commit_time_us))
+    }
+
+    /// Extracts the mark from a position's text. Positions of older Sterna versions have none.
+    pub fn parse(text: &str) -> Option<HistoryMark> {
+        let mut numbers = text.rsplit_once(" !")?.1.split('.').map(parse_hex);
+        Some(HistoryMark {
+            server_run: numbers.next()??,
+            lsn: numbers.next()??,
+            commit_time_us: numbers.next()?? as i64,
+        })
+    }
+}
+
+/// Appends `!RUN.LSN.TIME` to a position that has a catalog state.
+pub fn with_mark(mut position: Position, mark: Option<HistoryMark>) -> Position {
+    if let Some(mark) = mark.filter(|_| position.text.contains('\t')) {
+        let (run, lsn, time) = (mark.server_run, mark.lsn, mark.commit_time_us);
+        position
+            .text
+            .push_str(&format!(" !{run:X}.{lsn:X}.{time:X}"));
+    }
+    position
+}
+
 /// Returns the position that follows all WAL before `lsn`.
 pub fn lsn_position(lsn: u64) -> Position {
     Position {
@@ -303,6 +349,10 @@ mod tests {
             position.text,
             "1/FF\t730:735:731,733 c4 3:9f 12:a0 #7B @100000200"
         );
+        assert_eq!(HistoryMark::parse(&position.text), None);
+        let mark = Some(HistoryMark::without_commit(7, 0xf0));
+        let position = with_mark(position, mark);
+        assert_eq!(HistoryMark::parse(&position.text), mark);
         assert_eq!(
             (position.shown(), super::parse_catalog_state(&position.text)),
             ("1/FF", known)

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::catalog_lookup::{self, StreamCatalog};
 pub use super::position::slot_name;
-use super::position::{self, SlotIdentity, XidSnapshot};
+use super::position::{self, HistoryMark, SlotIdentity, XidSnapshot};
 use super::replica_identity::publishable_relations;
 use super::schema_poll::{PolledPublication, SchemaPoller};
 use super::{failover_slots, output_plugin, prerequisites, replica_identity, standby, timeline};
@@ -124,6 +124,8 @@ async fn create_publication_and_slot(
     if !session.server.in_recovery {
         wait_for_open_transactions(session, deadline, &[]).await?;
     }
+    let server_run = timeline::server_run(session).await?;
+    poller.mark = Some(HistoryMark::without_commit(server_run, lsn));
     Ok(StartPosition {
         position: poller.position(lsn),
         identity: read_identity(session, host, name, external).await?.encode(),

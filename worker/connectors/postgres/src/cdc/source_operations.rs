@@ -169,7 +169,8 @@ pub async fn check_retained(host: &PgEndpoint, start: &StartPosition) -> Result<
 /// Moves a position back to `lsn` but keeps its catalog snapshot. With an older snapshot, the DDL
 /// that caused a reload would be reported again.
 pub fn rewind(position: &Position, lsn: u64) -> Position {
-    position::with_catalog_state(lsn, &position::parse_catalog_state(&position.text))
+    let rewound = position::with_catalog_state(lsn, &position::parse_catalog_state(&position.text));
+    position::with_mark(rewound, position::HistoryMark::parse(&position.text))
 }
 
 pub fn is_visible_in_snapshot(origin: &SourceTransaction, snapshot: &str) -> Result<bool> {

@@ -97,6 +97,14 @@ pub async fn system_identifier(session: &mut PgSession, host: &PgEndpoint) -> Re
     }
 }
 
+/// Returns the server's start time in Unix milliseconds, or 0 if the role cannot read it.
+pub async fn server_run(session: &mut PgSession) -> Result<u64> {
+    let sql =
+        "SELECT (extract(epoch FROM pg_catalog.pg_postmaster_start_time()) * 1000)::int8::text";
+    let started = session.scalar_if_available(sql).await?;
+    Ok(started.and_then(|text| text.parse().ok()).unwrap_or(0))
+}
+
 /// Returns the current timeline, through a replication connection if SQL does not give it.
 pub async fn current_timeline(session: &mut PgSession, host: &PgEndpoint) -> Result<u32> {
     match query_timeline(session, PRIMARY_TIMELINE_QUERY).await? {

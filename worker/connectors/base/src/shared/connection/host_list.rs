@@ -136,6 +136,21 @@ impl<T> HostList<T> {
         &self.hosts
     }
 
+    /// Returns each host but the chosen one, as a list of its own.
+    pub fn others(&self) -> Vec<HostList<T>>
+    where
+        T: Clone,
+    {
+        let chosen = choices().get(&*self.url).copied();
+        let hosts = self.hosts.iter().enumerate();
+        let others = hosts.filter(|(at, _)| Some(*at) != chosen);
+        Vec::from_iter(others.map(|(_, host)| HostList {
+            url: Arc::clone(&self.url),
+            hosts: Arc::from(vec![host.clone()]),
+            requirements: &[],
+        }))
+    }
+
     /// Returns the requirement that a server must keep meeting, or `None` for a single host.
     pub fn requirement(&self) -> Option<HostRequirement> {
         self.requirements.last().copied()

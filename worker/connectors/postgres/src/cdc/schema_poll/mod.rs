@@ -33,7 +33,7 @@ pub use self::table_changes::ExaminedTable;
 use self::table_changes::PolledTable;
 use super::catalog_lookup::StreamCatalog;
 use super::external_publication::ExternalPublication;
-use super::position::{self, PolledCatalogState, SlotIdentity};
+use super::position::{self, HistoryMark, PolledCatalogState, SlotIdentity};
 use super::schema_history::{VersionsByTable, decode_versions};
 use super::standby;
 use super::wal_end::current_wal_end;
@@ -66,6 +66,8 @@ pub struct SchemaPoller {
     /// Suspended tables, which are not polled because they will be reloaded.
     suspended: BTreeSet<TableNo>,
     state: PolledCatalogState,
+    /// Stored in positions together with `state`.
+    pub mark: Option<HistoryMark>,
     pub versions: VersionsByTable,
     /// True if changes that affect no rows are reported too.
     reports_metadata: bool,
@@ -105,6 +107,7 @@ impl SchemaPoller {
             publication,
             suspended: BTreeSet::new(),
             state: position::parse_catalog_state(&after.text),
+            mark: None,
             versions: VersionsByTable::new(),
             reports_metadata: false,
             next_poll: Instant::now(),
@@ -152,7 +155,7 @@ impl SchemaPoller {
 
     /// Returns the position for `lsn`, including the catalog state of the last poll.
     pub fn position(&self, lsn: u64) -> Position {
-        position::with_catalog_state(lsn, &self.state)
+        position::with_mark(position::with_catalog_state(lsn, &self.state), self.mark)
     }
 
     /// Returns how far an idle stream that has read to `lsn` may claim to be complete. A cutover must not
@@ -392,7 +395,10 @@ impl SchemaPoller {
         };
         Some(SchemaChangeEvent {
             evidence,
-            position: position::with_catalog_state(position.max(found.lsn), &found.state),
+            position: position::with_mark(
+                position::with_catalog_state(position.max(found.lsn), &found.state),
+                self.mark,
+            ),
             tables: found.changes.iter().map(|change| change.no).collect(),
             new: Vec::new(),
             effect: found.changes.iter().map(ExaminedTable::effect).max()?,

@@ -252,6 +252,24 @@ impl PgEndpoint {
         self.connect_session(role, purpose).await
     }
 
+    /// Returns the listed hosts that the job does not use. They share this endpoint's pool, so their
+    /// sessions must come from [`PgEndpoint::open_bare`].
+    pub(crate) fn other_hosts(&self) -> Vec<PgEndpoint> {
+        Vec::from_iter(self.options.others().into_iter().map(|options| PgEndpoint {
+            name: options.name(),
+            options,
+            instance: None,
+            ..self.clone()
+        }))
+    }
+
+    /// Opens a session without settings, which does not affect the pool or the choice of a host.
+    pub(crate) async fn open_bare(&self) -> Result<PgSession, PgError> {
+        let connected = Box::pin(self.options.connect_driver()).await;
+        let conn = connected.map_err(|error| error.classify(&self.name, Role::Source))?;
+        Ok(PgSession::new(conn, self.name.clone(), Role::Source))
+    }
+
     async fn connect_session(&self, role: Role, purpose: PgPurpose) -> Result<PgSession, PgError> {
         if let [only] = self.options.all() {
             let session = self.connect_host(only, role).await?;
