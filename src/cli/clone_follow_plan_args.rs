@@ -33,7 +33,8 @@ pub struct JobArgs {
     #[arg(help_heading = heading::SELECTION)]
     pub exclude: Vec<String>,
     /// Accept a lossy conversion for matching columns, such as zero-date:orders.placed or
-    /// 'nul-in-text:*' (may be repeated); `sterna explain` lists the codes
+    /// 'nul-in-text:*' (may be repeated); `sterna explain` lists the codes;
+    /// omitted-protection:NAME and omitted-rows:NAME accept an omission
     #[arg(long, value_name = "CODE:TABLE.COLUMN")]
     #[arg(help_heading = heading::MAPPING)]
     pub accept: Vec<LossAcceptance>,

@@ -159,7 +159,12 @@ fn report_result(
         OutputFormat::Table => {
             let backup = backup_name.map(|backup| format!("\nbackup    {backup}"));
             let report = match since {
-                Some(since) => since.text,
+                Some(since) => [
+                    vec![since.text],
+                    migration_report::omission_lines(&ended.states),
+                ]
+                .concat()
+                .join("\n"),
                 None => migration_report::render_text(status, &ended.states, spec.verify),
             };
             output::print_line(&format!("{report}{}", backup.unwrap_or_default()))?;

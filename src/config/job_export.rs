@@ -52,10 +52,7 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
     vec![
         (
             "accept",
-            spec.accept
-                .iter()
-                .map(|it| format!("{}:{}", it.loss, it.column))
-                .collect(),
+            spec.accept.iter().map(ToString::to_string).collect(),
         ),
         ("casts", json!(spec.casts)),
         ("source_encoding", json!(spec.source_encoding)),

@@ -41,8 +41,9 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
     }
     lines.push(format!(
         "target    {}",
-        verification_summary(status, verify)
+        verification_summary(status, states, verify)
     ));
+    lines.extend(omission_lines(states));
     lines.extend(verification_legend(status).map(|legend| format!("legend    {legend}")));
     lines.push(format!(
         "source    {}",
@@ -64,6 +65,12 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
         lines.push(format!("note      {note}"));
     }
     lines.join("\n")
+}
+
+/// Returns the lines that name the omitted items.
+pub fn omission_lines(states: &JobStatusExtension) -> Vec<String> {
+    let groups = states.inventory.describe_omissions().into_iter();
+    groups.map(|group| format!("omitted   {group}")).collect()
 }
 
 /// Counts the ported objects in each state. Returns `None` if the job has none.
@@ -165,6 +172,7 @@ pub fn render_json(
     verify: VerifyMode,
 ) -> serde_json::Value {
     let mut value = json!(status);
+    value["inventory"] = json!(states.inventory);
     value["report"] = json!({
         "seconds": job_duration(status).as_secs_f64(),
         "tables": status.tables.len(),
@@ -173,7 +181,8 @@ pub fn render_json(
         "bytes": status.bytes_copied,
         "partitions_redone": status.partitions.redone,
         "verified": status.verified,
-        "proof": verification_summary(status, verify),
+        "proof": verification_summary(status, states, verify),
+        "complete": states.inventory.omitted().next().is_none(),
         "source_proof": status.source_proof,
         "position": cdc_status::final_position(status),
         "losses_accepted": accepted_loss_lines(status),
@@ -271,10 +280,20 @@ fn job_duration(status: &JobStatus) -> Duration {
     Duration::from_millis(end.since(status.submitted_at_ms))
 }
 
-fn verification_summary(status: &JobStatus, verify: VerifyMode) -> String {
-    match describe_uncompared(status).filter(|_| status.verified) {
+fn verification_summary(
+    status: &JobStatus,
+    states: &JobStatusExtension,
+    verify: VerifyMode,
+) -> String {
+    let summary = match describe_uncompared(status).filter(|_| status.verified) {
         Some(left_out) => format!("partly verified: the compared columns are equal; {left_out}"),
         None => full_verification_summary(status, verify).to_owned(),
+    };
+    match summary.split_once(": ").filter(|_| status.verified) {
+        Some((verdict, basis)) => {
+            format!("{verdict}{}: {basis}", states.inventory.verdict_suffix())
+        }
+        None => summary,
     }
 }
 

@@ -3,21 +3,20 @@
 
 use std::collections::BTreeMap;
 
-use common::base::object_note::Note;
-
 /// Minimum number of similar notes that are merged into one line.
 const MERGE_THRESHOLD: usize = 3;
 
 pub fn merge_similar<'a>(notes: impl IntoIterator<Item = &'a str>) -> Vec<String> {
     let notes: Vec<&str> = notes.into_iter().collect();
     let mut groups: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for note in notes.iter().copied().filter_map(Note::parse) {
-        groups.entry(note.statement).or_default().push(note.subject);
+    for (subject, statement) in notes.iter().filter_map(|note| note.split_once(": ")) {
+        groups.entry(statement).or_default().push(subject);
     }
     let mut lines = Vec::new();
     for note in notes {
-        let all = Note::parse(note)
-            .and_then(|note| Some((note.statement, groups.get_mut(note.statement)?)));
+        let all = note
+            .split_once(": ")
+            .and_then(|(_, statement)| Some((statement, groups.get_mut(statement)?)));
         match all {
             Some((statement, all)) if all.len() >= MERGE_THRESHOLD => {
                 lines.push(merged_line(statement, &std::mem::take(all)))
@@ -48,13 +47,13 @@ mod tests {
         let notes = [
             "a: text is compared",
             "a: other",
-            "view Order Totals is not carried to another engine",
+            "view Order Totals: not migrated to a different engine",
             "b: text is compared",
-            "view w is not carried to another engine",
+            "view w: not migrated to a different engine",
             "accounts are not migrated",
             "c: text is compared",
             "b: other",
-            "trigger x is not carried to another engine",
+            "trigger x: not migrated to a different engine",
             "index i is not created: too long",
             "index j is not created: too long",
             "index k is not created: too long",

@@ -1,6 +1,4 @@
-//! Notes about a single database object, stored and reported as `SUBJECT: STATEMENT`.
-//!
-//! Only the separator has a meaning. Reports group the notes whose statements are equal.
+//! A released type that Sterna itself does not use. Omissions are typed: see `schema::inventory`.
 
 use std::fmt;
 

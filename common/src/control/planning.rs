@@ -170,6 +170,7 @@ impl PlanningInput {
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
         let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?;
+        plan.inventory().require_acceptance(&self.spec)?;
         if let Some(forward) = &self.followed {
             plan.inherit_deferred_tables(forward)?;
         }

@@ -10,6 +10,7 @@ use crate::base::did_you_mean::closest_match;
 use crate::base::glob_pattern::Pattern;
 use crate::row::conversion::Conversion;
 use crate::row::conversion::encoding::SourceEncoding;
+use crate::schema::inventory::Consequence;
 
 /// The degree to which the target type preserves a column's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -165,7 +166,8 @@ impl FromStr for Loss {
     fn from_str(text: &str) -> Result<Loss, String> {
         let found = Loss::ALL.iter().find(|loss| loss.code() == text);
         found.copied().ok_or_else(|| {
-            let known: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
+            let mut known: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
+            known.extend(OMISSION_CODES.map(|it| it.0));
             let hint = match closest_match(text, &known) {
                 Some(near) => format!("did you mean {near}? "),
                 None => String::new(),
@@ -179,7 +181,37 @@ impl FromStr for Loss {
 /// The pattern of an implied acceptance. Like `*`, it matches every column.
 const IMPLIED_PATTERN: &str = "**";
 
+/// The consequences of an omission that need acceptance, with their codes.
+pub(crate) const OMISSION_CODES: [(&str, Consequence); 2] = [
+    ("omitted-rows", Consequence::Rows),
+    ("omitted-protection", Consequence::Protection),
+];
+
+/// [`Loss`] is released, so an accepted omission is stored as this loss, whose acceptance changes no
+/// value, with `CODE:NAME` in place of the column.
+const OMISSION_LOSS: Loss = Loss::RowIdentity;
+
+fn split_omission(text: &str) -> Option<(Consequence, &str)> {
+    let (code, name) = text.split_once(':').unwrap_or((text, ""));
+    let (_, consequence) = OMISSION_CODES.into_iter().find(|it| it.0 == code)?;
+    Some((consequence, name))
+}
+
+impl fmt::Display for LossAcceptance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.omission() {
+            Some(_) => f.write_str(&self.column),
+            None => write!(f, "{}:{}", self.loss, self.column),
+        }
+    }
+}
+
 impl LossAcceptance {
+    /// Returns the consequence and the name pattern, if an omission is accepted.
+    pub fn omission(&self) -> Option<(Consequence, &str)> {
+        split_omission(&self.column).filter(|_| self.loss == OMISSION_LOSS)
+    }
+
     /// Accepts a loss in every column on Sterna's behalf, as a comparison does. Unlike a user's
     /// acceptance, it does not affect how values are converted.
     pub fn implied(loss: Loss) -> LossAcceptance {
@@ -201,9 +233,19 @@ impl LossAcceptance {
 impl FromStr for LossAcceptance {
     type Err = String;
 
-    /// Parses `CODE:table.column`.
+    /// Parses `CODE:table.column`, or `CODE:name` for an omission.
     fn from_str(text: &str) -> Result<LossAcceptance, String> {
         let (code, column) = text.split_once(':').unwrap_or((text, ""));
+        if split_omission(text).is_some() {
+            if column.is_empty() {
+                return Err(format!("a name is required: use {code}:NAME or {code}:*"));
+            }
+            Pattern::parse(column).map_err(|error| error.to_string())?;
+            return Ok(LossAcceptance {
+                loss: OMISSION_LOSS,
+                column: text.to_owned(),
+            });
+        }
         let loss: Loss = code.parse()?;
         if column != "*" && !column.contains('.') {
             return Err(format!(

@@ -38,10 +38,10 @@ use self::table_reload_planning::{merge_tables, without_dropped_tables};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{PartitionNo, TableNo};
 use crate::base::limits;
-use crate::base::object_note::Note;
 #[doc(hidden)]
 pub use crate::compat::plan::*;
 use crate::row::batch::StoredAs;
+use crate::schema::inventory::{Inventory, Item, Notes};
 use crate::schema::ported_object::PortedObject;
 use crate::schema::{
     CanonicalType, Catalog, CdcAvailability, CellForm, Column, EndpointFacts, Engine,
@@ -381,7 +381,7 @@ pub fn build_plan_among(
     let spec = &spec.reading(&catalog.source);
     let others = &*without_dropped_tables(others, spec, &catalog.tables);
     let to = catalog.target.engine;
-    let mut notes = std::mem::take(&mut catalog.notes);
+    let (inventory, mut notes) = Inventory::take_with_notes(&mut catalog);
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let heaps = HeapLayouts::take_from(&mut catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
@@ -389,9 +389,8 @@ pub fn build_plan_among(
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let spec = &with_derived_rules(spec, &catalog, others)?;
-    let (shaping, mapped) = transform_and_map(&mut catalog, spec, others)?;
-    notes.extend(shaping.notes);
-    notes.extend(mapped.notes);
+    let (shaping, mapped) = transform_and_map(&mut catalog, spec, others, &mut notes.items)?;
+    notes.extend(shaping.notes.into_iter().chain(mapped.notes));
     let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
     strategy.untraced_children = unlogged_cascades::take(&mut catalog);
     strategy.claimed_tables = scope::take_claims(&mut catalog);
@@ -427,13 +426,14 @@ pub fn build_plan_among(
         former: None,
         ported: Vec::new(),
         omissions: mapped.omissions,
-        notes,
+        notes: Vec::new(),
         follow,
         schema_differences: Vec::new(),
         surveyed: true,
         snapshot,
         strategy,
     });
+    plan.record_inventory(inventory, notes);
     generated.assign(&mut plan, catalog.there.as_deref(), others)?;
     plan.apply_conversions(spec);
     plan.record_missing_tables(spec, catalog.there.as_deref());
@@ -499,15 +499,16 @@ fn transform_and_map(
     catalog: &mut Catalog,
     spec: &JobSpec,
     others: &[TablePlan],
+    omitted: &mut Vec<Item>,
 ) -> Result<(table_schema::TransformedTables, MappedTables), Failure> {
     // The first pass keeps generated columns, to detect one that would leak a masked value.
-    let mut shaping = apply_rules(catalog, spec, others)?;
+    let mut shaping = apply_rules(catalog, spec, others, omitted)?;
     let mut generated = None;
     if catalog.target.archive.is_some() {
         generated = Some(generated_columns::take_generation_expressions(
             catalog, shaping,
         ));
-        shaping = apply_rules(catalog, spec, others)?;
+        shaping = apply_rules(catalog, spec, others, omitted)?;
     }
     let schemas: Vec<&TableSchema> = shaping.tables.iter().map(|table| &table.schema).collect();
     let mut mapped = map_among(catalog, &schemas, others, spec)?;
@@ -536,22 +537,28 @@ fn apply_rules(
     catalog: &Catalog,
     spec: &JobSpec,
     others: &[TablePlan],
+    omitted: &mut Vec<Item>,
 ) -> Result<table_schema::TransformedTables, Failure> {
     if others.is_empty() && spec.reload.is_none() {
-        return table_schema::transform_tables(catalog, spec);
+        return table_schema::apply_to_tables(catalog, spec, &[], omitted);
     }
     let others = others.iter();
     let others: Vec<_> = others
         .map(|table| (&table.source, table.rule.as_ref()))
         .collect();
-    table_schema::transform_tables_among(catalog, &with_applicable_rules(spec, catalog), &others)
+    table_schema::apply_to_tables(
+        catalog,
+        &with_applicable_rules(spec, catalog),
+        &others,
+        omitted,
+    )
 }
 
 /// Takes the non-table objects to copy within one product, and adds notes for the others.
 fn objects_to_migrate(
     catalog: &mut Catalog,
     spec: &JobSpec,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Vec<SchemaObject> {
     let (from, to) = (&catalog.source, &catalog.target);
     if objects::is_other_product(from, to) {
@@ -559,7 +566,7 @@ fn objects_to_migrate(
     }
     let objects = std::mem::take(&mut catalog.objects);
     let tables = Vec::from_iter(catalog.tables.iter().map(|table| &table.schema));
-    let mut objects = table_schema::transform_objects(objects, &tables, spec, notes);
+    let mut objects = table_schema::apply_to_objects(objects, &tables, spec, notes);
     if spec.has_fixed_tables() {
         // The objects already exist on the other side.
         objects.clear();
@@ -611,7 +618,10 @@ fn check_partition_limit(plan: Plan) -> Result<Plan, Failure> {
 
 /// Returns the note for an object that is not migrated because the engines differ.
 pub fn not_migrated_note(object: &SchemaObject) -> String {
-    Note::not_migrated(&format!("{} {}", object.kind, object.name)).to_string()
+    format!(
+        "{} {}: not migrated to a different engine",
+        object.kind, object.name
+    )
 }
 
 /// Returns the job without the rules for tables that are not in `catalog`, which would fail

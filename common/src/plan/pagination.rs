@@ -77,6 +77,8 @@ impl Catalog {
 impl Plan {
     /// Returns a copy of the plan-wide fields, with empty lists.
     pub fn header(&self) -> Plan {
+        let mut strategy = self.strategy.clone();
+        strategy.inventory.items = Vec::new();
         Plan {
             source: self.source.clone(),
             target: self.target.clone(),
@@ -90,7 +92,7 @@ impl Plan {
             schema_differences: Vec::new(),
             surveyed: self.surveyed,
             snapshot: self.snapshot,
-            strategy: self.strategy.clone(),
+            strategy,
         }
     }
 
@@ -105,13 +107,17 @@ impl Plan {
             .chain(paginate(take(&mut self.schema_differences)).map(PlanPage::SchemaDifferences))
             .chain(paginate(take(&mut self.ported)).map(PlanPage::Ported))
             .chain(paginate(take(&mut self.omissions)).map(PlanPage::Omissions))
+            .chain(paginate(self.strategy.inventory.take_objects()).map(PlanPage::Objects))
             .collect()
     }
 
     pub fn append_page(&mut self, page: PlanPage) {
         match page {
             PlanPage::Tables(tables) => self.tables.extend(tables),
-            PlanPage::Objects(objects) => self.objects.extend(objects),
+            PlanPage::Objects(mut objects) => {
+                self.strategy.inventory.take_from(&mut objects);
+                self.objects.extend(objects);
+            }
             PlanPage::FormerObjects(objects) => self.former.get_or_insert_default().extend(objects),
             PlanPage::Ported(objects) => self.ported.extend(objects),
             PlanPage::Omissions(omissions) => self.omissions.extend(omissions),

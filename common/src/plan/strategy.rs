@@ -74,6 +74,9 @@ pub struct PlanStrategy {
     /// What inspection and planning found on the source. `Plan::inventory` returns the whole list.
     #[serde(skip_serializing_if = "Inventory::is_empty")]
     pub inventory: Inventory,
+    /// Whether the job keeps its inventory up to date, and requires the acceptance of omissions.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lists_omissions: bool,
 }
 
 impl PlanStrategy {
@@ -101,6 +104,7 @@ impl PlanStrategy {
             created_tables: BTreeMap::new(),
             retired_items: BTreeMap::new(),
             inventory: Inventory::default(),
+            lists_omissions: false,
         }
     }
 

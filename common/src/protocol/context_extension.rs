@@ -9,6 +9,7 @@ use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
+use crate::schema::inventory::Item;
 use crate::spec::job::JobSpecExtension;
 
 /// Further job data. An older coordinator sends none, which yields the default.
@@ -43,6 +44,9 @@ pub struct JobContextExtension {
     /// Notes on the tables that may be inconsistent. Workers must not cache them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub inconsistency_notes: Vec<String>,
+    /// The items that a backup omits. Workers must not cache them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub omitted: Vec<Item>,
 }
 
 /// What the task for one part of a resync or repair does.

@@ -1,7 +1,8 @@
-//! The record of a source definition that a job does not create on the target.
+//! The stored form of an omitted part of a table, with the definition that the user needs to port it.
 
 use serde::{Deserialize, Serialize};
 
+use super::inventory::{Consequence, Item, Reason};
 use super::{CheckConstraint, ForeignKey, Index, IndexColumn, TableSchema};
 
 /// A definition that is not migrated, for the user to port manually.
@@ -25,6 +26,20 @@ impl Omission {
             definition: definition.to_owned(),
             reason,
         }
+    }
+
+    /// Returns the entry of the inventory.
+    pub fn to_item(&self) -> Item {
+        let is_unique = ["UNIQUE ", "CREATE UNIQUE "]
+            .iter()
+            .any(|it| self.definition.starts_with(it));
+        let consequence = if is_unique {
+            Consequence::Integrity
+        } else {
+            Consequence::of_kind(&self.kind)
+        };
+        Item::omitted(&self.kind, &self.name, Reason::NoEquivalent, consequence)
+            .with_note(&self.reason)
     }
 
     /// Records a clause of a column, such as `DEFAULT f()`. `table` is the table's full name.

@@ -4,7 +4,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SchemaObject, TableRef};
-use crate::base::object_note::Note;
 
 /// Name prefix of the triggers that implement `ON UPDATE CURRENT_TIMESTAMP`. They never act on
 /// Sterna's own writes. It differs from `sterna_`, because these triggers outlive the job.
@@ -97,11 +96,7 @@ impl PortedObject {
 
     /// Returns the note for reports, if the state needs one.
     pub fn note(&self) -> Option<String> {
-        let note = Note {
-            subject: &self.source.title(),
-            statement: &self.detail,
-        };
-        (!self.detail.is_empty()).then(|| note.to_string())
+        (!self.detail.is_empty()).then(|| format!("{}: {}", self.source.title(), self.detail))
     }
 }
 

@@ -75,6 +75,11 @@ impl State {
             opposite_jobs: opposite.cloned().collect(),
             ddl_baseline: job.snapshot_ddl_baseline(),
             inconsistency_notes: job.inconsistency_notes(),
+            omitted: if job.spec.target.is_archive() {
+                job.inventory().omitted().cloned().collect()
+            } else {
+                Vec::new()
+            },
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
 use crate::base::id::JobId;
-use crate::state::{Phase, State, TableChangeCounts};
+use crate::schema::inventory::Inventory;
+use crate::state::{Job, Phase, State, TableChangeCounts};
 
 /// Additions to [`JobStatus`]. Older coordinators send none.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -19,6 +20,8 @@ pub struct JobStatusExtension {
     /// Includes the job's reverse replication.
     #[serde(default, skip_serializing_if = "TableChangeCounts::is_zero")]
     pub table_changes: TableChangeCounts,
+    #[serde(default, skip_serializing_if = "Inventory::is_empty")]
+    pub inventory: Inventory,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -37,8 +40,12 @@ pub struct TableStateStatus {
 impl JobStatusExtension {
     /// Returns the states of the job's tables or, after a cutover, those of its reverse replication.
     pub fn from_state(state: &State, id: JobId) -> JobStatusExtension {
+        let inventory = state.job(id).map(Job::inventory).unwrap_or_default();
         let Some(job) = state.job(id).filter(|job| job.spec.purpose.is_migration()) else {
-            return JobStatusExtension::default();
+            return JobStatusExtension {
+                inventory,
+                ..JobStatusExtension::default()
+            };
         };
         let stream = state.stream_of(id).filter(|_| job.phase == Phase::CutOver);
         // A table that was created again follows the dropped one, and replaces it here.
@@ -61,6 +68,7 @@ impl JobStatusExtension {
             table_changes.merge(reverse.alterations.counts);
         }
         JobStatusExtension {
+            inventory,
             table_changes,
             table_states: entries.collect(),
         }

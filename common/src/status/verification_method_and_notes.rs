@@ -95,6 +95,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));
     notes.extend(job.noted.values().flatten().cloned());
+    job.add_late_notes(&mut notes);
     notes.extend(job.dropped_foreign_keys.iter().map(|key| {
         format!("a reload dropped the target's foreign key {key}: add it again if it is needed")
     }));

@@ -10,6 +10,7 @@ use crate::base::limits::VERIFY_PARTS_MAX;
 use crate::plan::data_loss::LossAcceptance;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
+use crate::schema::inventory::HIDDEN_KIND;
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
     CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, TableSchema,
@@ -55,8 +56,12 @@ pub fn plan_verification(
     }
     let sides = ComparedEndpoints::from_plan(&plan);
     // The other notes describe what a copy omits, which is irrelevant here.
-    plan.notes
-        .retain(|note| crate::plan::preflight_result::is_visibility_note(note));
+    let hidden = plan
+        .strategy
+        .inventory
+        .omitted()
+        .filter(|it| it.kind == HIDDEN_KIND);
+    plan.notes = hidden.map(|it| it.note.clone()).collect();
     compare_schemas(&mut plan, spec, &existing);
     let filter = ColumnFilter::new(&options);
     filter.check(&options, &plan.tables)?;

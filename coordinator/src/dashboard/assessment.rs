@@ -112,6 +112,10 @@ fn ended(job: &JobSummary, commands: Commands) -> Option<Assessment> {
             let summary = "The job has completed, but its rows could not be verified.";
             Assessment::new(Health::Warning, summary, "Read the notes below.")
         }
+        (Phase::Completed, _) if !job.omissions.is_empty() => {
+            let summary = "The job has completed with omissions.";
+            Assessment::new(Health::Completed, summary, "Review the omitted items.")
+        }
         (Phase::Completed, _) if status.verified => {
             let summary = "The job has completed, and the target was verified.";
             Assessment::new(Health::Completed, summary, "Nothing to do.")

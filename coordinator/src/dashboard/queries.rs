@@ -140,6 +140,9 @@ pub struct JobSummary {
     pub differences_found_by: Option<String>,
     /// For reverse replication and table reloads, the name of the job that started this one.
     pub parent: Option<String>,
+    /// The omitted items, in one line for each consequence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<String>,
 }
 
 /// The progress of a copy or comparison.
@@ -186,6 +189,10 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         state.job(reloads.or(job.spec.reverse.as_ref().map(|reverse| reverse.of))?)
     });
     JobSummary {
+        omissions: state
+            .job(status.id)
+            .map(|job| job.inventory().describe_omissions())
+            .unwrap_or_default(),
         differences_found_by: switchable.and_then(|job| failed_comparison(state, job)),
         parent: parent.map(|job| job.spec.name.clone()),
         progress,

@@ -155,7 +155,7 @@ fn replay_command(args: &DrillRunArgs, staging: Option<&JobSpec>, seed: u32) -> 
         option("exclude", table.clone());
     }
     for accepted in &args.accept {
-        option("accept", format!("{}:{}", accepted.loss, accepted.column));
+        option("accept", accepted.to_string());
     }
     for cast in &args.casts {
         option("cast", format!("{}={}", cast.from, cast.to));

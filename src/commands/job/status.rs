@@ -46,7 +46,7 @@ pub async fn run(
 fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     let mut lines = vec![
         format!("job         {}  ({})", status.job, status.id),
-        format!("phase       {}", describe_phase(status)),
+        format!("phase       {}", describe_phase(status, states)),
         format!("source      {}", status.source),
         format!("target      {}", status.target),
     ];
@@ -74,6 +74,9 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
     let objects = crate::output::migration_report::objects_summary(status);
     lines.extend(objects.map(|summary| format!("objects     {summary}")));
+    for group in states.inventory.describe_omissions() {
+        lines.push(format!("omitted     {group}"));
+    }
     for loss in crate::output::migration_report::accepted_loss_lines(status) {
         lines.push(format!("accepted    {loss}"));
     }
@@ -138,7 +141,7 @@ fn copy_progress_lines(status: &JobStatus) -> [String; 2] {
     ]
 }
 
-fn describe_phase(status: &JobStatus) -> String {
+fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
     let end = status.ended_at_ms.unwrap_or(status.now_ms);
     let time = Duration::from_millis(end.since(status.submitted_at_ms));
     let mut text = format!(
@@ -150,8 +153,11 @@ fn describe_phase(status: &JobStatus) -> String {
     if status.intent != Intent::Run && !status.phase.is_ended() {
         text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
     }
-    if status.verified {
-        text.push_str("  verified");
+    if status.verified && status.tables.is_empty() {
+        // The inventory of a job is not retained longer than its tables.
+        text.push_str("  copied rows verified");
+    } else if status.verified {
+        text.push_str(&format!("  verified{}", states.inventory.verdict_suffix()));
     }
     text
 }

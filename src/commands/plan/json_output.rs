@@ -36,6 +36,7 @@ pub fn render_json(outcome: &PlanReport, spec: &JobSpec) -> Value {
         "unplanned": outcome.unplanned,
         "objects": Vec::from_iter(ported.map(|object| object.status())),
         "not_carried": outcome.not_migrated,
+        "inventory": outcome.inventory,
         "notes": outcome.notes(),
         "warnings": outcome.warnings,
         "way_back": outcome.failback_check,

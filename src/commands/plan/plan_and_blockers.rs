@@ -11,6 +11,7 @@ use common::cutover::reverse_replication_plan;
 use common::plan::data_loss::LossAcceptance;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan, build_plan};
+use common::schema::inventory::Inventory;
 use common::schema::{Catalog, InspectedTable};
 use common::spec::job::JobSpec;
 use worker::preflight::plan_preview::Preview;
@@ -27,6 +28,7 @@ pub struct PlanReport {
     pub warnings: Vec<Check>,
     /// One note for each source object or property that will not be migrated.
     pub not_migrated: Vec<String>,
+    pub inventory: Inventory,
     /// Notes about `--accept` entries that no column needs, which may be misspelled.
     pub unused_accepts: Vec<String>,
     /// Source tables that could not be planned because of the `problems`.
@@ -60,6 +62,11 @@ impl PlanReport {
         };
         let ported = planned.iter().flat_map(|plan| &plan.ported);
         left.extend(ported.filter_map(|object| object.note()));
+        if let Some(plan) = &planned {
+            plan.strategy.inventory.render_notes(&mut left);
+        }
+        let inventory = planned.as_ref().map(Plan::inventory).unwrap_or_default();
+        problems.extend(inventory.require_acceptance(spec).err());
         let tables = planned.iter().flat_map(|plan| &plan.tables);
         let planned_names: BTreeSet<String> =
             tables.map(|table| table.source.full_name()).collect();
@@ -76,6 +83,7 @@ impl PlanReport {
             problems,
             warnings,
             not_migrated: left,
+            inventory,
             ddl: Vec::new(),
         }
     }
@@ -126,7 +134,11 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
     let Some(plan) = plan else {
         return Vec::new();
     };
+    let inventory = plan.inventory();
     let is_needed = |accepted: &&LossAcceptance| {
+        if accepted.omission().is_some() {
+            return inventory.omitted().any(|item| accepted.covers_item(item));
+        }
         plan.tables.iter().any(|table| {
             let name = table.source.full_name();
             let mut columns = table.columns.iter().zip(source_column_names(table));
@@ -137,8 +149,9 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
         })
     };
     let idle = spec.accept.iter().filter(|accepted| !is_needed(accepted));
-    idle.map(|LossAcceptance { loss, column }| {
-        format!("{loss}:{column} is accepted, but no column in the plan needs it")
+    idle.map(|accepted| {
+        let noun = accepted.omission().map_or("column", |_| "item");
+        format!("{accepted} is accepted, but no {noun} in the plan needs it")
     })
     .collect()
 }

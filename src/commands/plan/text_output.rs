@@ -52,6 +52,11 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
         page.heading("OBJECTS: created after the data if the target accepts them");
         page.list([titles.join(", ").as_str()].into_iter());
     }
+    let omitted = outcome.inventory.describe_omissions();
+    if !omitted.is_empty() {
+        page.heading("OMISSIONS");
+        page.list(omitted.iter().map(String::as_str));
+    }
     if !outcome.not_migrated.is_empty() {
         page.heading("NOT MIGRATED");
         let all = note_merging::merge_similar(outcome.not_migrated.iter().map(String::as_str));

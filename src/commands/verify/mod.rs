@@ -6,6 +6,7 @@ pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::{DriftMode, FollowMode};
+use common::schema::inventory::Inventory;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, TargetMode, VerifyMode};
 use common::status::JobStatus;
 use common::verify::VerifyOptions;
@@ -55,7 +56,14 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
-            let exit = report_result(&ended.status, &spec, &ended.shared_tables, &args, global)?;
+            let exit = report_result(
+                &ended.status,
+                &ended.states.inventory,
+                &spec,
+                &ended.shared_tables,
+                &args,
+                global,
+            )?;
             ended.mark_reported();
             Ok(exit)
         }
@@ -161,12 +169,14 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
 /// Writes and prints the reports of a completed verification, and returns the exit status.
 fn report_result(
     status: &JobStatus,
+    inventory: &Inventory,
     spec: &JobSpec,
     shared_tables: &[String],
     args: &VerifyArgs,
     global: &GlobalArgs,
 ) -> Result<u8> {
-    let report = VerifyReport::from_status(status, args.plan.as_deref())?;
+    let mut report = VerifyReport::from_status(status, args.plan.as_deref())?;
+    report.inventory.clone_from(inventory);
     if let Some(path) = &args.plan {
         let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
         repair_plan_file::write(path, spec, report.verify, shared_tables, cluster)?;

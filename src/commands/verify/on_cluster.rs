@@ -38,7 +38,15 @@ pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -
         Ok((status, spec)) => {
             crate::embedded::require_completed(&status)?;
             let shared_tables = client.shared_tables(&status).await?;
-            report_result(&status, &spec, &shared_tables, args, global)
+            let (_, states) = Box::pin(client.extended_status(&status.job)).await?;
+            report_result(
+                &status,
+                &states.inventory,
+                &spec,
+                &shared_tables,
+                args,
+                global,
+            )
         }
         Err(stop) => Ok(report_detached(
             submitted.as_deref().unwrap_or(name),

@@ -50,6 +50,9 @@ pub fn render_html(report: &VerifyReport<'_>) -> String {
         let what = "Only a sample of the key ranges was compared; the other ranges may differ.";
         body.push_str(&paragraph("warn", what));
     }
+    for group in report.inventory.describe_omissions() {
+        body.push_str(&paragraph("warn", &format!("Omitted: {group}")));
+    }
     body.push_str(&next_steps_section(report));
     body.push_str(&tables_section(report));
     body.push_str(&schema_section(report));

@@ -31,6 +31,7 @@ pub fn render_json(report: &VerifyReport<'_>) -> Value {
             VerifyOutcome::Inconclusive => "inconclusive",
         },
         "summary": report.summary(),
+        "inventory": report.inventory,
         "seconds": report.elapsed().as_secs_f64(),
         "rows_source": at_source,
         "rows_target": at_target,

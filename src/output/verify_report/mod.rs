@@ -10,6 +10,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::schema::inventory::Inventory;
 use common::status::{DifferingRangeStatus, JobStatus, VerifyStatus};
 use common::verify::SchemaDifference;
 use common::verify::{DifferenceCounts, RowDifference};
@@ -28,6 +29,8 @@ pub struct VerifyReport<'a> {
     pub status: &'a JobStatus,
     pub verify: &'a VerifyStatus,
     pub plan: Option<&'a Path>,
+    /// Its omitted items were not compared.
+    pub inventory: Inventory,
 }
 
 /// The overall result of a verification.
@@ -55,6 +58,7 @@ impl<'a> VerifyReport<'a> {
             status,
             verify,
             plan,
+            inventory: Inventory::default(),
         })
     }
 
@@ -135,9 +139,13 @@ impl<'a> VerifyReport<'a> {
             ""
         };
         let left_out = super::migration_report::describe_uncompared(self.status);
-        let limit = left_out.map_or_else(String::new, |left_out| {
+        let mut limit = left_out.map_or_else(String::new, |left_out| {
             format!(" in the compared columns; {left_out}")
         });
+        let omitted = self.inventory.omitted().count() as u64;
+        if omitted > 0 {
+            limit += &format!("; {} not covered", plural(omitted, "omitted item"));
+        }
         match self.outcome() {
             VerifyOutcome::Equal => format!(
                 "equal: {rows}{scope} in {} {} on source and target{limit}",

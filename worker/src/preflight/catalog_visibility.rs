@@ -1,8 +1,9 @@
 //! The check `visibility`: tables and objects that may exist although the catalog does not list them.
 //! It only warns, so that an account with nothing but `SELECT` can still copy what it sees.
 
-use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::TableSchema;
+use common::plan::preflight_result::{Check, CheckScope, visibility_note};
+use common::schema::inventory::{Consequence, HIDDEN_KIND, Inventory, Item, Reason};
+use common::schema::{Catalog, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
 use connector_base::{Connector, NotVisible};
@@ -26,4 +27,25 @@ pub async fn check(
     let impact = "objects that the account cannot see are neither copied nor compared";
     let check = NotVisible::new(subjects, fixes.next()?).warning(NAME, scope, impact);
     Some(with_fixes(check, fixes))
+}
+
+/// Adds what `checks` found to be hidden to the inventory of `catalog`.
+pub fn record(checks: &[Check], catalog: &mut Catalog) {
+    let mut inventory = Inventory::default();
+    inventory.extend(
+        checks
+            .iter()
+            .filter(|it| it.name == NAME)
+            .filter_map(|check| {
+                let name = format!("of the {}", check.end.word());
+                let item = Item::omitted(
+                    HIDDEN_KIND,
+                    &name,
+                    Reason::MissingPrivilege,
+                    Consequence::Unknown,
+                );
+                visibility_note(check).map(|note| item.with_note(note))
+            }),
+    );
+    inventory.record(catalog);
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod access_control;
 pub mod assessment_input;
-mod catalog_visibility;
+pub(crate) mod catalog_visibility;
 mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
@@ -31,11 +31,13 @@ use std::path::PathBuf;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::{Action, Remedy};
+use common::plan::build_plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
 use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
+use common::verify::schema_drift_and_failures::replan;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::{self, format_name_list};
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
@@ -44,7 +46,6 @@ pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::inspect::source_and_target::inspect_both;
-use crate::task::inspect::table_selection::external_cascades;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND_CHECK: &str = "left-behind";
@@ -106,8 +107,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         checks.extend(index_and_key_name_conflicts::check(&**target, spec, tables, facts).await);
     }
     if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
-        let tests_ddl = ddl_dry_run::is_required(spec, (&from.facts, &to.facts), &from.objects);
-        let (inspection, objects) = (from, (&from.objects[..], &objects[..]));
+        let objects = (&from.objects[..], &objects[..]);
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
@@ -119,10 +119,8 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
-        let needs_plan = tests_ddl || checks_planned_rows(spec, inspection, &tables);
-        if needs_plan && blocking_error(&checks).is_none() {
-            checks.extend(Box::pin(check_plan(from.0, to.0, spec)).await);
-        }
+        let planned = Box::pin(check_plan(from.0, to.0, spec, &checks)).await;
+        checks.extend(planned);
     }
     checks
 }
@@ -139,29 +137,29 @@ pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Op
     may_resync.then(|| store.check()).flatten()
 }
 
-fn checks_planned_rows(spec: &JobSpec, source: &Inspection, tables: &[TableSchema]) -> bool {
-    let children = external_cascades(tables, &[], &source.notes);
-    row_ownership::is_required(spec)
-        || change_ownership::is_required(spec)
-        || cdc_hazards::is_required(spec)
-        || tables.iter().any(|table| sync_pause::applies(spec, table))
-        || deferred_tables::is_required(
-            spec,
-            source.facts.engine,
-            tables.iter(),
-            children.is_some(),
-        )
-}
-
-/// Runs [`check_catalog`], unless the databases cannot be inspected.
-async fn check_plan(source: &dyn Connector, target: &dyn Connector, spec: &JobSpec) -> Vec<Check> {
+/// Checks the omissions of the job's plan, and runs [`check_catalog`] unless an `earlier` check has
+/// failed. Returns nothing if the databases cannot be inspected.
+async fn check_plan(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    earlier: &[Check],
+) -> Vec<Check> {
     let Ok(seen) = inspect_both(source, target, spec).await else {
         return Vec::new();
     };
-    match seen.build_catalog(source, spec, 1).await {
-        Ok(mut catalog) => check_catalog(source, target, spec, &mut catalog).await,
-        Err(_) => Vec::new(),
+    let Ok(mut catalog) = seen.build_catalog(source, spec, 1).await else {
+        return Vec::new();
+    };
+    let mut checks = Vec::new();
+    if blocking_error(earlier).is_none() {
+        checks = check_catalog(source, target, spec, &mut catalog).await;
     }
+    catalog_visibility::record(earlier, &mut catalog);
+    // Other reasons to refuse the job must not hide its omissions.
+    let plan = build_plan(catalog.clone(), spec, 0, 1).or_else(|_| replan(catalog, spec));
+    checks.extend(plan.ok().and_then(|plan| plan.inventory().check(spec)));
+    checks
 }
 
 /// Runs the checks that need a plan, and records in `catalog` which target rows the job claims.

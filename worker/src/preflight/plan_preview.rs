@@ -48,6 +48,7 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
             .await,
         );
     }
+    preflight::catalog_visibility::record(&checks, &mut catalog);
     let failed = preflight::blocking_error(&checks).map(|error| error.failure);
     checks.retain(|check| check.grade == CheckOutcome::Warning);
     Ok(Preview {

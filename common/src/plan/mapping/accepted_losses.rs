@@ -27,7 +27,8 @@ impl<'a> AcceptanceMatcher<'a> {
                 .rsplit_once('.')
                 .is_some_and(|(table, _)| spec.exclude.iter().any(|it| it == table)),
         };
-        AcceptanceMatcher(spec.accept.iter().map(entry).collect())
+        let conversions = spec.accept.iter().filter(|it| it.omission().is_none());
+        AcceptanceMatcher(conversions.map(entry).collect())
     }
 
     /// Returns whether each of a column's `losses` is accepted, and records the matches. `names`

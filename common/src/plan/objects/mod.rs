@@ -4,7 +4,9 @@
 //! definitions are derived when they are needed, so that they fit tables that have changed during
 //! CDC. The state machine never translates, because a later version may translate differently.
 
+mod acceptance;
 mod dependencies;
+mod inventory;
 pub mod omission_script;
 mod on_update;
 mod views;
@@ -14,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::views::{ComparedRelation, ViewComparison};
 use super::{Plan, TablePlan, naming};
 use crate::engine::flavors_differ;
+use crate::schema::inventory::Item;
 use crate::schema::ported_object::{ObjectStatus, PortState, PortedObject, TargetObject};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
@@ -83,8 +86,7 @@ pub(super) fn plan_objects(
     let excluded = objects
         .iter()
         .filter(|object| !object.is_state() && spec.excluding(object).is_some());
-    plan.notes
-        .extend(excluded.map(|object| format!("{} is excluded", object.title())));
+    plan.withdraw_items(excluded.map(Item::excluded_object));
     let existing = TableIndex::new(existing.into_iter().flat_map(|existing| &existing.tables));
     let (names, folds) = (&plan.target.engine.facts().names, plan.target.folds_names);
     let exists = |table: &TableSchema| {
@@ -388,6 +390,7 @@ pub fn objects_on_tables(
 
 /// Reduces the plan of a verification to the translatable views that the target has.
 pub(crate) fn select_views_to_verify(plan: &mut Plan, spec: &JobSpec, existing: &ExistingObjects) {
+    plan.strategy.inventory = plan.inventory();
     plan.omissions.clear();
     let is_full = matches!(&spec.purpose, JobPurpose::Verify(options) if !options.rows_alone && !options.rows_only && options.columns.is_empty() && options.sample_permille.is_none());
     if !is_full || plan.source.archive.is_some() || plan.target.archive.is_some() {

@@ -4,6 +4,7 @@
 //! the list. No code reads a note.
 
 mod notes;
+mod summary;
 mod transport;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::notes::Notes;
+use super::SchemaObject;
+
+/// The kind of an item that stands for the objects that an account cannot list.
+pub const HIDDEN_KIND: &str = "hidden objects";
 
 /// One thing that the source holds, and what a job does with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +68,10 @@ pub enum Reason {
     Invalid,
     /// The target refused to create the item.
     Rejected,
+    /// The item was created or altered after the job was planned.
+    ChangedLater,
+    /// The backup that is restored has omitted the item.
+    NotInBackup,
     /// Sterna does not know the item's kind.
     #[serde(other)]
     UnknownKind,
@@ -99,6 +108,8 @@ impl Reason {
             Reason::NotRequested => "the job does not request it",
             Reason::Invalid => "it is invalid on the source",
             Reason::Rejected => "the target rejected it",
+            Reason::ChangedLater => "it changed after the job was planned",
+            Reason::NotInBackup => "the backup does not contain it",
             Reason::UnknownKind => "Sterna does not know its kind",
         }
     }
@@ -108,9 +119,9 @@ impl Consequence {
     /// Returns the usual consequence of omitting a definition of `kind`.
     pub fn of_kind(kind: &str) -> Consequence {
         match kind {
-            "check constraint" | "constraint" | "foreign key" | "primary key of" => {
-                Consequence::Integrity
-            }
+            "row level security of" => Consequence::Protection,
+            "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
+            | "primary key of" => Consequence::Integrity,
             "index" | "statistics" | "partitioning" => Consequence::Performance,
             _ if kind.starts_with("comment") => Consequence::Metadata,
             _ => Consequence::Behavior,
@@ -146,6 +157,17 @@ impl Item {
             disposition: Disposition::Excluded,
             ..Item::migrated(kind, name)
         }
+    }
+
+    /// Creates the item for an object that an exclude pattern matches.
+    pub(crate) fn excluded_object(object: &SchemaObject) -> Item {
+        Item::excluded(object.owner_kind(), &object.name)
+            .with_note(format!("{} is excluded", object.title()))
+    }
+
+    /// Creates an omitted item with the usual consequence of its kind.
+    pub fn omitted_definition(kind: &str, name: &str, reason: Reason) -> Item {
+        Item::omitted(kind, name, reason, Consequence::of_kind(kind))
     }
 
     /// Creates an omitted item with a standard note.
@@ -217,6 +239,32 @@ impl Inventory {
                 }
             } else if !listed.contains(&item.title()) {
                 *self.migrated.entry(item.kind).or_default() += 1;
+            }
+        }
+    }
+
+    /// Lists `items`, which were counted as migrated.
+    pub(crate) fn withdraw(&mut self, items: impl IntoIterator<Item = Item>) {
+        let known = self.items.len();
+        self.extend(items);
+        for item in &self.items[known..] {
+            if let Some(count) = self.migrated.get_mut(&item.kind) {
+                *count = count.saturating_sub(1);
+            }
+        }
+        self.migrated.retain(|_, count| *count > 0);
+    }
+
+    /// Marks the omitted parts of excluded tables as excluded.
+    pub(crate) fn inherit_exclusions(&mut self) {
+        let tables = self
+            .items
+            .iter()
+            .filter(|it| it.kind == "table" && it.disposition == Disposition::Excluded);
+        let tables = BTreeSet::from_iter(tables.map(|it| it.name.clone()));
+        for item in &mut self.items {
+            if item.parent.as_ref().is_some_and(|it| tables.contains(it)) {
+                item.disposition = Disposition::Excluded;
             }
         }
     }

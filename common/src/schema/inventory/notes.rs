@@ -28,6 +28,14 @@ impl Notes {
         }
     }
 
+    /// Runs `collect` for a caller that needs only the notes, which are added to `texts`.
+    pub(crate) fn texts_of<T>(texts: &mut Vec<String>, collect: impl FnOnce(&mut Notes) -> T) -> T {
+        let mut notes = Notes::default();
+        let result = collect(&mut notes);
+        texts.extend(notes.texts);
+        result
+    }
+
     pub fn merge(&mut self, other: Notes) {
         self.texts.extend(other.texts);
         self.items.extend(other.items);

@@ -1,7 +1,7 @@
 //! Carries an inventory in a catalog and in the pages of a plan. Those are released types, so its
 //! parts travel as optional objects without statements.
 
-use super::Inventory;
+use super::{Inventory, Notes};
 use crate::schema::{Catalog, ObjectStage, SchemaObject};
 
 const OBJECT_KIND: &str = "inventory";
@@ -14,7 +14,17 @@ impl Inventory {
         catalog.objects.extend(self.to_objects());
     }
 
-    pub(crate) fn to_objects(&self) -> Vec<SchemaObject> {
+    /// Moves the items into objects, unless they are few enough for the header of a plan.
+    pub(crate) fn take_objects(&mut self) -> Vec<SchemaObject> {
+        if self.items.len() <= PART_ITEMS_MAX {
+            return Vec::new();
+        }
+        let objects = self.to_objects();
+        self.items.clear();
+        objects
+    }
+
+    fn to_objects(&self) -> Vec<SchemaObject> {
         let counts = Inventory {
             migrated: self.migrated.clone(),
             items: Vec::new(),
@@ -33,6 +43,14 @@ impl Inventory {
             optional: true,
             needs: vec![serde_json::to_string(&part).expect("an inventory is serializable")],
         }))
+    }
+
+    /// Takes the recorded inventory and the notes from a catalog.
+    pub(crate) fn take_with_notes(catalog: &mut Catalog) -> (Inventory, Notes) {
+        let (mut inventory, mut notes) = (Inventory::default(), Notes::default());
+        inventory.take_from(&mut catalog.objects);
+        notes.append(&mut catalog.notes);
+        (inventory, notes)
     }
 
     /// Moves the parts among `objects` into the inventory.

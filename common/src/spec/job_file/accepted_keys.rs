@@ -122,7 +122,7 @@ sections! {
              for an unreachable database before it fails.";
         "notify": Table("section", &NOTIFY) = Unset, [], "Webhook notifications.";
         "accept": Texts("strings") = Unset, ["--accept"],
-            "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`.";
+            "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`, and omissions.";
         "casts": Tables(&CAST) = Unset, ["--cast"], "Type mapping overrides.";
         "source_encoding": Text("string") = Unset, ["--source-encoding"],
             "The [real encoding](../guides/conversions.md#source-encoding) of text in a \

@@ -118,8 +118,8 @@ impl State {
         }
     }
 
-    /// Gives job `id` what a reload that has joined it knows about the ownership of rows, and removes
-    /// the notes about objects that were omitted only for lack of the reloaded tables.
+    /// Gives job `id` what a reload that has joined it knows about the ownership of rows, and updates
+    /// its inventory.
     pub(super) fn inherit_from_reload(&mut self, id: JobId, reload: JobId) {
         let reload = &self.jobs[&reload];
         let is_addition = reload.spec.staging().is_none() || reload.spec.has_added_tables;
@@ -129,6 +129,9 @@ impl State {
             return;
         };
         let plan = Arc::make_mut(plan);
+        if plan.strategy.lists_omissions {
+            plan.include_items_of(&added, &job.spec);
+        }
         let (own, added) = (&mut plan.strategy, &added.strategy);
         own.claimed_tables
             .extend(added.claimed_tables.iter().cloned());

@@ -10,6 +10,7 @@ use crate::base::glob_pattern::Pattern;
 use crate::base::id::JobId;
 use crate::cutover::translated_schema::can_translate_schema;
 use crate::schema::SchemaObject;
+use crate::schema::inventory::Item;
 use crate::spec::job::{DriftMode, FollowMode, JobSpec, OptionChange, THROTTLE_KEY, diff_specs};
 use crate::spec::job_file::diff_throttle;
 use crate::state::table::transition::ReloadEvent;
@@ -154,18 +155,21 @@ impl Job {
         let Some(plan) = self.plan.as_mut().filter(|plan| plan.strategy.syncs_tables) else {
             return;
         };
-        let (plan, mut notes) = (Arc::make_mut(plan), BTreeSet::new());
+        let (plan, mut items) = (Arc::make_mut(plan), Vec::new());
         let mut stays = |object: &SchemaObject| {
             let is_excluded = spec.excluding(object).is_some();
-            notes.extend(is_excluded.then(|| format!("{} is excluded", object.title())));
+            items.extend(is_excluded.then(|| Item::excluded_object(object)));
             !is_excluded || (is_followed && ["trigger", "event"].contains(&object.kind.as_str()))
         };
         for objects in plan.former.iter_mut().chain([&mut plan.objects]) {
             objects.retain(&mut stays);
         }
         plan.ported.retain(|object| stays(&object.source));
-        notes.retain(|note| !plan.notes.contains(note));
-        plan.notes.extend(notes);
+        let tables = plan.tables.iter().map(|table| table.source.full_name());
+        let tables = tables.filter(|name| spec.excludes(name));
+        items.extend(tables.map(|name| Item::excluded("table", &name)));
+        plan.withdraw_items(items);
+        plan.strategy.inventory.inherit_exclusions();
     }
 
     /// Returns the include patterns of `spec` that the job does not have yet.

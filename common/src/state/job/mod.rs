@@ -6,6 +6,7 @@ mod change_options;
 mod early_work;
 mod end_and_resume;
 pub(super) mod ended_job_retention;
+mod inventory;
 mod lifecycle;
 pub(super) mod outage;
 pub(super) mod phase;
@@ -42,6 +43,7 @@ use crate::plan::Plan;
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::TaskKind;
 use crate::row::digest::Digest;
+use crate::schema::inventory::Item;
 use crate::schema::server_identity::JobServers;
 use crate::schema::{Catalog, WriteCounters};
 use crate::spec::job::{JobSpec, JobSpecExtension, NotifyEvent};
@@ -209,6 +211,9 @@ pub struct Job {
     /// Foreign keys that only the target had, and that a reload dropped.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) dropped_foreign_keys: Vec<String>,
+    /// The omissions that were found after planning, by the task that found them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) late_items: BTreeMap<String, Vec<Item>>,
     /// Tables that the job has dropped on the target because they were dropped on the source.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub dropped: BTreeSet<TableNo>,
@@ -372,6 +377,7 @@ impl Job {
             noted: BTreeMap::new(),
             servers: None,
             dropped_foreign_keys: Vec::new(),
+            late_items: BTreeMap::new(),
             dropped: BTreeSet::new(),
             unmoved: BTreeSet::new(),
             throttled: None,

@@ -16,6 +16,7 @@ impl Job {
         kind: &TaskKind,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
+        let result = self.record_late_items(kind, result);
         let Some(result) = self.record_rewrite_report(kind, result) else {
             return Ok(Ok(()));
         };
@@ -121,7 +122,8 @@ impl Job {
                 return Ok(self.record_checkpoint(*checkpoint));
             }
             (TaskKind::Catalogue { .. }, TaskResult::Surveyed(found)) => {
-                return Ok(self.record_schema_check(found));
+                let checked = self.record_schema_check(found);
+                return Ok(checked.and_then(|()| self.require_accepted_omissions()));
             }
             (TaskKind::Compare { table, .. }, TaskResult::Compared(compared)) => {
                 return Ok(self.record_comparison(*table, compared));

@@ -3,6 +3,7 @@
 
 use crate::engine::type_name_parser::contains_word;
 use crate::plan::naming::ParentTableIndex;
+use crate::schema::inventory::{Item, Notes, Reason};
 use crate::schema::{Engine, ForeignKey, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, Mask, TableRule};
@@ -13,14 +14,14 @@ pub fn adjust_indexes(
     rule: &TableRule,
     table: &mut TableSchema,
     engine: Engine,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) {
     let full_name = table.full_name();
     let dropped = |name: &String| rule.of(name).is_some_and(|change| change.drop);
     if let Some(column) = table.primary_key.iter().find(|name| dropped(name)) {
-        notes.push(format!(
+        notes.list(omitted("primary key", "", &full_name).with_note(format!(
             "{full_name}: the primary key is omitted because its column {column} is dropped"
-        ));
+        )));
         table.primary_key.clear();
         engine.dialect().without_key(&mut table.native_options);
     }
@@ -30,10 +31,10 @@ pub fn adjust_indexes(
     let all: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
     table.indexes.retain_mut(|index| {
         if let Some(column) = index.columns.iter().find(|column| dropped(&column.name)) {
-            notes.push(format!(
+            notes.list(omitted("index", &index.name, &full_name).with_note(format!(
                 "{full_name}: index {} is omitted because its column {} is dropped",
                 index.name, column.name
-            ));
+            )));
             return false;
         }
         if let Some(native) = &index.native {
@@ -46,11 +47,11 @@ pub fn adjust_indexes(
                 _ => Some(native.clone()),
             };
             if followed.is_none() && !engine.dialect().is_plain_index(index) {
-                notes.push(format!(
+                notes.list(omitted("index", &index.name, &full_name).with_note(format!(
                     "{full_name}: index {} is omitted: its definition ({native}) references a \
                      table or column that the rule changes",
                     index.name
-                ));
+                )));
                 return false;
             }
             index.native = followed;
@@ -73,7 +74,7 @@ pub fn adjust_partitioning(
     rule: &TableRule,
     table: &mut TableSchema,
     engine: Engine,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) {
     let Some(at) = engine.dialect().partitions_in(&table.native_options) else {
         return;
@@ -85,29 +86,41 @@ pub fn adjust_partitioning(
     if let Some(change) =
         changed.find(|column| contains_word(&table.native_options[at..], &column.column))
     {
-        notes.push(format!(
-            "{}: table partitioning is omitted: the rule changes the partitioning column {}",
-            table.full_name(),
-            change.column
-        ));
+        notes.list(
+            omitted("partitioning", "", &table.full_name()).with_note(format!(
+                "{}: table partitioning is omitted: the rule changes the partitioning column {}",
+                table.full_name(),
+                change.column
+            )),
+        );
         table.native_options.truncate(at);
     }
 }
 
 /// Omits the CHECK constraints that reference a column with a rule.
-pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Vec<String>) {
+pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Notes) {
     let full_name = table.full_name();
     table.checks.retain(|check| {
         let mut columns = rule.columns.iter().map(|change| &change.column);
         let changed = columns.find(|column| contains_word(&check.expression, column));
-        notes.extend(changed.map(|column| {
-            format!(
+        notes.list_all(changed.map(|column| {
+            let name = if check.name.is_empty() {
+                &check.expression
+            } else {
+                &check.name
+            };
+            omitted("check constraint", name, &full_name).with_note(format!(
                 "{full_name}: CHECK ({}) is omitted: the rule changes its column {column}",
                 check.expression
-            )
+            ))
         }));
         changed.is_none()
     });
+}
+
+fn omitted(kind: &str, name: &str, table: &str) -> Item {
+    let name = format!("{name} on {table}");
+    Item::omitted_definition(kind, name.trim_start(), Reason::MissingDependency).with_parent(table)
 }
 
 fn changes_name_or_type(change: &ColumnRule) -> bool {
@@ -127,7 +140,7 @@ pub fn adjust_foreign_keys<'a>(
     spec: &JobSpec,
     engine: Engine,
     shaped: impl Iterator<Item = &'a mut TableSchema>,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) {
     let none = TableRule::default();
     let (parents, rules) = (ParentTableIndex::among(sources), spec.rules_by_table());
@@ -141,11 +154,13 @@ pub fn adjust_foreign_keys<'a>(
         shaped.foreign_keys.retain_mut(|key| {
             let other = parents.of(key, source).map_or(&none, rule_of);
             if let Some(why) = broken_foreign_key_reason(own, other, key) {
-                notes.push(format!(
-                    "{}: foreign key {} is omitted: {why}",
-                    source.full_name(),
-                    key.name
-                ));
+                notes.list(
+                    omitted("foreign key", &key.name, &source.full_name()).with_note(format!(
+                        "{}: foreign key {} is omitted: {why}",
+                        source.full_name(),
+                        key.name
+                    )),
+                );
                 touched = true;
                 return false;
             }

@@ -3,19 +3,18 @@
 //! the rules are reported together.
 
 mod indexes_and_constraints;
+mod objects;
 mod rule_validation;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+pub(crate) use self::objects::apply_to_objects;
+pub use self::objects::{rename_object_schemas, transform_objects};
 use crate::base::error_code::{Code, Failure};
-use crate::engine::{RenameOutcome, type_name_parser};
-use crate::plan::naming;
-use crate::schema::policies::{restricted_table, revealed_table};
-use crate::schema::{
-    CanonicalType, Catalog, CellForm, Column, Engine, PartitionRole, SchemaObject, TableSchema,
-    object_dependencies,
-};
+use crate::engine::type_name_parser;
+use crate::schema::inventory::{Item, Notes};
+use crate::schema::{CanonicalType, Catalog, CellForm, Column, Engine, PartitionRole, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, HASH_CHARS, Mask, TableRule, TypeCast};
 use crate::sql::condition;
@@ -49,6 +48,16 @@ pub fn transform_tables_among(
     spec: &JobSpec,
     others: &[(&TableSchema, Option<&TableRule>)],
 ) -> Result<TransformedTables, Failure> {
+    apply_to_tables(catalog, spec, others, &mut Vec::new())
+}
+
+/// Like [`transform_tables_among`], and adds the definitions that it leaves out to `omitted`.
+pub(crate) fn apply_to_tables(
+    catalog: &Catalog,
+    spec: &JobSpec,
+    others: &[(&TableSchema, Option<&TableRule>)],
+    omitted: &mut Vec<Item>,
+) -> Result<TransformedTables, Failure> {
     let engines = (catalog.source.engine, catalog.target.engine);
     let rules = spec.rules_by_table();
     let rule_of = |table: &TableSchema| rules.get(table.full_name().as_str()).copied();
@@ -66,7 +75,8 @@ pub fn transform_tables_among(
     let sources: Vec<&TableSchema> = sources.iter().map(AsRef::as_ref).collect();
     rule_validation::validate_rules(&sources, spec, engines)?;
     let mut shaping = TransformedTables::default();
-    shaping.notes.extend(unused_cast_notes(&sources, spec));
+    let mut notes = Notes::default();
+    notes.extend(unused_cast_notes(&sources, spec));
     for source in &sources {
         let rule = rule_of(source);
         // In canonical form, a partitioned table would repeat the rows of its table partitions.
@@ -78,7 +88,7 @@ pub fn transform_tables_among(
         };
         let mut schema = (*source).clone();
         if let Some(rule) = rule {
-            apply_table_rule(rule, &mut schema, engines, &mut shaping.notes);
+            apply_table_rule(rule, &mut schema, engines, &mut notes);
         }
         shaping.tables.push(TransformedTable {
             schema,
@@ -88,13 +98,7 @@ pub fn transform_tables_among(
     }
     let (all, known) = with_others(&sources, spec, others);
     let shaped = shaping.tables.iter_mut().map(|shaped| &mut shaped.schema);
-    indexes_and_constraints::adjust_foreign_keys(
-        &all,
-        &known,
-        engines.0,
-        shaped,
-        &mut shaping.notes,
-    );
+    indexes_and_constraints::adjust_foreign_keys(&all, &known, engines.0, shaped, &mut notes);
     if engines.0 == engines.1 {
         for (shaped, source) in shaping.tables.iter_mut().zip(&sources) {
             // The native DDL describes the original columns.
@@ -103,6 +107,8 @@ pub fn transform_tables_among(
             }
         }
     }
+    shaping.notes = notes.texts;
+    omitted.extend(notes.items);
     Ok(shaping)
 }
 
@@ -206,149 +212,11 @@ fn unused_cast_notes(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
     spec.casts.iter().filter(idle).map(describe).collect()
 }
 
-/// Returns the non-table objects that can still be created. Excluded objects, and those that
-/// reference a table with renames or dropped columns, are omitted with a note.
-pub fn transform_objects(
-    mut objects: Vec<SchemaObject>,
-    tables: &[&TableSchema],
-    spec: &JobSpec,
-    notes: &mut Vec<String>,
-) -> Vec<SchemaObject> {
-    object_dependencies::resolve_table_dependencies(&mut objects, tables.iter().copied());
-    let rules = spec.rules_by_table();
-    let changed: Vec<&TableSchema> = tables
-        .iter()
-        .copied()
-        .filter(|table| {
-            let renames = |rule: &TableRule| {
-                let columns = |rule: &ColumnRule| rule.drop || rule.rename.is_some();
-                rule.rename.is_some() || rule.columns.iter().any(columns)
-            };
-            let rule = rules.get(table.full_name().as_str()).copied();
-            rule.is_some_and(renames)
-        })
-        .collect();
-    let (mut excluded, mut closed) = (BTreeSet::new(), BTreeSet::new());
-    let mut retained = Vec::new();
-    for mut object in objects {
-        if spec.excluding(&object).is_some() {
-            let note = format!("{} is excluded", object.title());
-            if excluded.insert(note.clone()) {
-                notes.push(note);
-            }
-            continue;
-        }
-        let about = changed
-            .iter()
-            .find(|table| references_table(&object, table));
-        if !spec.target.is_archive() {
-            object.needs.clear();
-        }
-        closed.extend(about.and(restricted_table(&object)).map(str::to_owned));
-        match about {
-            None => retained.push(object),
-            Some(table) => notes.push(format!(
-                "{} {} is not migrated: it references {}, whose name or columns the job's \
-                 rules change",
-                object.kind,
-                object.name,
-                table.full_name()
-            )),
-        }
-    }
-    let is_unsafe = |object: &mut SchemaObject| {
-        revealed_table(object).is_some_and(|table| closed.contains(table))
-    };
-    for policy in retained.extract_if(.., is_unsafe) {
-        let title = policy.title();
-        notes.push(format!(
-            "{title} is not migrated: a restrictive policy of its table is omitted"
-        ));
-    }
-    rename_object_schemas(retained, spec, notes)
-}
-
-/// Returns whether an object's definition references the table. Text matches in types and sequences
-/// are usually enum values, fields or keywords, and are ignored because tables need these objects.
-fn references_table(object: &SchemaObject, table: &TableSchema) -> bool {
-    let may = match object.owner_kind() {
-        "sequence" | "schema" | "extension" | "collation" => false,
-        "type" | "domain" => object.needs.contains(&table.full_name()),
-        _ => true,
-    };
-    may && { object.statements.iter() }
-        .any(|text| type_name_parser::contains_word(text, &table.name))
-}
-
-/// Renames the schemas in object definitions for the target. Ambiguous objects and their dependents
-/// are omitted with a note.
-pub fn rename_object_schemas(
-    objects: Vec<SchemaObject>,
-    spec: &JobSpec,
-    notes: &mut Vec<String>,
-) -> Vec<SchemaObject> {
-    let default: BTreeMap<String, String> =
-        naming::default_schema_rename(spec).into_iter().collect();
-    let engine = spec.source.engine();
-    let nothing = spec.schema_map.is_empty() && default.is_empty();
-    let Some(engine) = engine.filter(|_| !nothing) else {
-        return objects;
-    };
-    let renames = naming::schema_renames(spec);
-    let (mut retained, mut omitted) = (Vec::new(), Vec::new());
-    for mut object in objects {
-        let named = format!("{} {}", object.kind, object.name);
-        let bare = object.name.rsplit('.').next().map(str::to_owned);
-        let dialect = engine.dialect();
-        let renamed = match dialect.rename_default(&mut object, &default) {
-            RenameOutcome::Whole => dialect.rename_object(&mut object, &renames),
-            other => match dialect.rename_object(&mut object, &renames) {
-                RenameOutcome::Unclear => RenameOutcome::Unclear,
-                _ => other,
-            },
-        };
-        match renamed {
-            RenameOutcome::Whole => retained.push(object),
-            RenameOutcome::ButTheBody => {
-                notes.push(format!(
-                    "{named}: its body references a schema that has a different name on the \
-                     target; update the body there manually"
-                ));
-                retained.push(object);
-            }
-            RenameOutcome::Unclear => {
-                notes.push(format!(
-                    "{named} is not migrated: it uses a table with the same name as a renamed \
-                     schema, so its references are ambiguous"
-                ));
-                omitted.extend(bare);
-            }
-        }
-    }
-    // Objects that depend on an omitted object cannot be created either.
-    while let Some(name) = omitted.pop() {
-        let needs = |object: &SchemaObject| {
-            let mut texts = object.statements.iter();
-            texts.any(|text| type_name_parser::contains_word(text, &name))
-        };
-        let (without, left): (Vec<_>, Vec<_>) = retained.into_iter().partition(needs);
-        retained = left;
-        for object in without {
-            let (kind, own) = (&object.kind, &object.name);
-            notes.push(format!(
-                "{kind} {own} is not migrated: it depends on {name}"
-            ));
-            omitted.extend(own.rsplit('.').next().map(str::to_owned));
-        }
-    }
-    retained
-}
-
 fn apply_table_rule(
     rule: &TableRule,
     table: &mut TableSchema,
     (from, to): (Engine, Engine),
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) {
     let full_name = table.full_name();
     indexes_and_constraints::adjust_indexes(rule, table, from, notes);
@@ -411,6 +279,7 @@ fn mask_column(column: &mut Column, mask: &Mask, engine: Engine) {
 mod tests {
     use super::*;
     use crate::base::error_code::Code;
+    use crate::schema::SchemaObject;
     use crate::schema::{
         CheckConstraint, EndpointFacts, ForeignKey, GeneratedExpression, Index, IndexColumn,
         InspectedTable, KeySample, ObjectStage,

@@ -45,6 +45,12 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
             (headroom_tile(job))
             (recovery_tiles(status))
         }
+        @if !job.summary.omissions.is_empty() {
+            details.card open {
+                summary { "Omitted items" }
+                ul { @for group in &job.summary.omissions { li { (group) } } }
+            }
+        }
         @if !status.notes.is_empty() {
             details.card {
                 summary { (plural(status.notes.len() as u64, "note")) }

@@ -17,6 +17,7 @@ use common::plan::{Plan, TablePlan, naming};
 use common::protocol::lease::TxnId;
 use common::protocol::task::TaskKind;
 use common::schema::access_control::AccessRule;
+use common::schema::inventory::{Item, Notes};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{
     CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, PartitionRole,
@@ -188,7 +189,7 @@ impl ArchiveConnector {
         })
     }
 
-    async fn inspect_source(&self, spec: &JobSpec) -> Result<Inspection> {
+    async fn read_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
         let backup = self.open_backup_for(Some(spec)).await?;
         let schema = &backup.schema;
         let facts = schema.facts(&backup.name);
@@ -197,7 +198,8 @@ impl ArchiveConnector {
             .iter()
             .map(|table| table.schema.clone())
             .collect();
-        let mut notes: Vec<String> = backup.describe_chain().into_iter().collect();
+        let mut notes = Notes::default();
+        notes.extend(backup.describe_chain());
         notes.extend(backup.describe_deferred_tables());
         notes.extend(backup.manifest.iter().flat_map(|it| it.notes.clone()));
         notes.extend(backup.gaps.check(
@@ -205,11 +207,7 @@ impl ArchiveConnector {
             spec,
             &archive::describe_backup_ref(&backup.name),
         )?);
-        let has_accounts = schema.accounts.iter().any(|rules| !rules.is_empty());
-        let is_restore = spec.purpose.is_migration() && spec.target.engine() == Some(schema.engine);
-        if has_accounts && is_restore && !spec.grants {
-            notes.push("owners and privileges are not restored, so applications may lose access: add --grants".to_owned());
-        }
+
         if let Some(SelectedBackup {
             name,
             skipped: Some(skipped),
@@ -241,18 +239,21 @@ impl ArchiveConnector {
         }
         // When a job verifies its own backup, the tables already reflect the job's rules.
         if cross_engine || spec.source.is_archive() {
-            notes.extend(
+            notes.merge(
                 adapt_table_definitions::adapt_tables(self, &mut tables, schema.engine, spec)
                     .await?,
             );
         }
-        Ok(Inspection {
+        let objects = schema.objects_for(spec, &mut notes);
+        backup.list_items(spec, &objects, &mut notes);
+        let inspection = Inspection {
             facts,
             tables,
             mark: Some(WriteCounters(backup.name)),
-            objects: schema.objects_for(spec, &mut notes),
-            notes,
-        })
+            objects,
+            notes: notes.texts,
+        };
+        Ok((inspection, notes.items))
     }
 
     /// Returns the files to read for `request`, grouped by table.
@@ -356,9 +357,13 @@ pub async fn new_backup_name(job: &JobUid, spec: &JobSpec) -> String {
 impl Connector for ArchiveConnector {
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         match role {
-            Role::Source => self.inspect_source(spec).await,
+            Role::Source => Ok(self.read_source(spec).await?.0),
             Role::Target => self.inspect_target(spec).await,
         }
+    }
+
+    async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
+        self.read_source(spec).await
     }
 
     async fn sample(&self, table: TableSchema, buckets: u32) -> Result<InspectedTable> {
@@ -552,14 +557,10 @@ impl TargetConnector for ArchiveConnector {
     }
 
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)> {
-        self.resolve_with_notes(work, &[]).await
+        self.resolve_with_notes(work, &Notes::default()).await
     }
 
-    async fn resolve_with_notes(
-        &self,
-        work: ResolveRequest,
-        notes: &[String],
-    ) -> Result<(u32, u32)> {
+    async fn resolve_with_notes(&self, work: ResolveRequest, notes: &Notes) -> Result<(u32, u32)> {
         let folder = if self.backup.is_empty() {
             open_backup::find_job_backup(&self.bucket, &work.job).await?
         } else {

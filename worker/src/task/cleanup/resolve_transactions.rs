@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use common::base::error_code::Code;
 use common::protocol::lease::WorkUnit;
 use common::protocol::task::{ResolveUnit, TaskResult};
+use common::schema::inventory::Notes;
 use connector_base::{Error, ResolveRequest, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
@@ -48,10 +49,14 @@ pub async fn run(
     if completes {
         incremental_backup::record_log_retention(ctx).await?;
     }
-    let mut notes = Vec::new();
-    if completes && ctx.job.spec.target.is_archive() && ctx.plan()?.snapshot {
+    let mut notes = Notes::default();
+    if completes && ctx.job.spec.target.is_archive() {
         let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-        notes = Box::pin(current).await?.1.inconsistency_notes;
+        let extension = Box::pin(current).await?.1;
+        notes.items = extension.omitted;
+        if ctx.plan()?.snapshot {
+            notes.texts = extension.inconsistency_notes;
+        }
     }
     let (committed, rolled_back) = target.writable()?.resolve_with_notes(work, &notes).await?;
     if completes {

@@ -90,6 +90,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
     catalog.notes.extend(hazard_notes::from_checks(&checks));
     passed.extend(checks);
+    preflight::catalog_visibility::record(&passed, &mut catalog);
     catalog.notes.extend(preflight::warning_notes(&passed));
     if let Some(backup) = catalog
         .target

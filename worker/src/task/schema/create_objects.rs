@@ -12,7 +12,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
 
-use super::{mirror_objects, port_objects, restricted_ddl};
+use super::{mirror_objects, port_objects, rejected_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -49,15 +49,17 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     if !rules.is_empty() {
         access.apply(rules, ctx.lease_check()).await?;
     }
+    let rejected = Box::pin(rejected_objects::find(ctx)).await?;
     if plan.former.is_none() {
-        return Ok(result);
+        return Ok(plan.attach_items(result, rejected));
     }
     // The target may have rejected revised objects, and a cutover does not verify the schema after
     // this step.
-    match Box::pin(schema_check::run(ctx, None)).await {
-        Err(error) if error.class == ErrorClass::Permanent => Ok(TaskResult::Done),
-        checked => checked,
-    }
+    let result = match Box::pin(schema_check::run(ctx, None)).await {
+        Err(error) if error.class == ErrorClass::Permanent => TaskResult::Done,
+        checked => checked?,
+    };
+    Ok(plan.attach_items(result, rejected))
 }
 
 async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {

@@ -6,6 +6,7 @@ pub(super) mod create_objects;
 pub(super) mod create_tables;
 pub(super) mod mirror_objects;
 pub(super) mod port_objects;
+mod rejected_objects;
 pub(super) mod replicate_drop_table;
 mod restricted_ddl;
 pub(super) mod saved_access;

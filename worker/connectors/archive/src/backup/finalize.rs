@@ -13,6 +13,7 @@ use common::base::fault_injection::Fault;
 use common::base::id::{Millis, PartitionNo, TableNo};
 use common::cdc::Checkpoint;
 use common::plan::TablePlan;
+use common::schema::inventory::{Item, Notes};
 use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
@@ -26,6 +27,7 @@ use crate::error::unless_denied;
 use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
+use crate::store::schema_timeline::to_schema_file;
 
 /// Runs the resolve task of a backup job and returns the numbers of committed and aborted
 /// partitions. Idempotent.
@@ -33,7 +35,7 @@ pub async fn finalize_backup(
     archive: &StoreFolder,
     folder: StoreFolder,
     work: &ResolveRequest,
-    notes: &[String],
+    notes: &Notes,
 ) -> Result<(u32, u32)> {
     let records = BackupJobRecords(folder.clone());
     // Once the manifest exists, the job records are being deleted, so the remaining ones are
@@ -104,9 +106,9 @@ async fn end_open_epochs(records: &BackupJobRecords, work: &ResolveRequest) -> R
 async fn complete_backup(
     records: &BackupJobRecords,
     work: &ResolveRequest,
-    notes: &[String],
+    notes: &Notes,
 ) -> Result<Manifest> {
-    match build_manifest(records, work).await {
+    match build_manifest(records, work, &notes.items).await {
         Ok(mut manifest) => {
             manifest.notes.extend_from_slice(notes);
             backup_catalog::publish_manifest(&records.0, &manifest).await
@@ -290,6 +292,7 @@ async fn write_schema(
     records: &BackupJobRecords,
     work: &ResolveRequest,
     schema: &mut BackupSchema,
+    omitted: &[Item],
 ) -> Result<(StoredObject, Option<u32>, Vec<String>)> {
     // Include the epoch: an interrupted attempt may have left a schema file with different
     // ciphertext.
@@ -314,16 +317,20 @@ async fn write_schema(
                 why.map(|why| format!("times near schema changes may not be restorable: {why}")),
             );
             (
-                timeline.to_schema_file(schema)?,
+                to_schema_file(schema, Some(&timeline), omitted)?,
                 timeline.affects_rows().then_some(archive::IN_PLACE_FORMAT),
             )
         }
-        None => (schema.to_json()?, None),
+        None => (to_schema_file(schema, None, omitted)?, None),
     };
     Ok((records.0.write(&path, text.into()).await?, format, notes))
 }
 
-async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Result<Manifest> {
+async fn build_manifest(
+    records: &BackupJobRecords,
+    work: &ResolveRequest,
+    omitted: &[Item],
+) -> Result<Manifest> {
     let Some(start) = records.start_record().await? else {
         return Err(missing_record_error(records, "job/open"));
     };
@@ -338,7 +345,8 @@ async fn build_manifest(records: &BackupJobRecords, work: &ResolveRequest) -> Re
     let known = (&start, checkpoint.as_ref());
     let (kind, objects, transactions) =
         collect_contents(records, &schema, known, work.partitions).await?;
-    let (stored, format, notes) = Box::pin(write_schema(records, work, &mut schema)).await?;
+    let writing = write_schema(records, work, &mut schema, omitted);
+    let (stored, format, notes) = Box::pin(writing).await?;
     let tables = schema.tables.iter().zip(objects);
     let tables = tables.map(|(table, objects)| archive::ManifestTable {
         name: table.schema.full_name(),
@@ -464,7 +472,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let archive = StoreFolder::in_folder(dir.path());
         let folder = archive.within("2026-12-18T170000Z-00000001");
-        let lost = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
+        let lost = finalize_backup(&archive, folder.clone(), &work(), &Notes::default()).await;
         let lost = lost.expect_err("no job records exist");
         assert_eq!(lost.failure.code, Code::ArchiveDamaged);
 
@@ -503,7 +511,7 @@ mod tests {
             prepared.expect("prepared");
             let committed = records.commit(partition, Epoch(1)).await;
             committed.expect("committed");
-            let ended = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
+            let ended = finalize_backup(&archive, folder.clone(), &work(), &Notes::default()).await;
             assert_eq!(ended.is_ok(), partition == PartitionNo(2), "{ended:?}");
         }
     }
@@ -567,7 +575,7 @@ mod tests {
                 partitions,
                 ..work()
             };
-            let ended = finalize_backup(&archive, folder.clone(), &work, &[]).await;
+            let ended = finalize_backup(&archive, folder.clone(), &work, &Notes::default()).await;
             assert_eq!(ended.is_ok(), is_complete, "{ended:?}");
         }
     }
@@ -595,11 +603,14 @@ mod tests {
         };
         let checkpoint = serde_json::to_string(&checkpoint).expect("a text");
         replay.commit(&[(0, checkpoint)]).await.expect("committed");
-        let lost = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
+        let lost = finalize_backup(&archive, folder.clone(), &work(), &Notes::default()).await;
         let lost = lost.expect_err("no merge is recorded").failure;
         assert!(lost.what.contains("job/merged/t"), "{lost}");
-        records.record_merged_files("t", &[]).await.expect("noted");
-        finalize_backup(&archive, folder, &work(), &[])
+        records
+            .record_merged_files("t", &Notes::default())
+            .await
+            .expect("noted");
+        finalize_backup(&archive, folder, &work(), &Notes::default())
             .await
             .expect("the backup completes");
     }
@@ -652,11 +663,11 @@ mod tests {
         records.record_start(&start).await.expect("noted");
 
         // A stale worker that reads the leftover records receives the published manifest.
-        let late = complete_backup(&records, &work(), &[])
+        let late = complete_backup(&records, &work(), &Notes::default())
             .await
             .expect("the backup is complete");
         assert_eq!(late, published);
-        let ended = finalize_backup(&archive, folder.clone(), &work(), &[]).await;
+        let ended = finalize_backup(&archive, folder.clone(), &work(), &Notes::default()).await;
         assert_eq!(ended.expect("repeatable"), (0, 0));
         assert_eq!(folder.read(&object.stored).await.expect("there"), "rows");
         assert_eq!(records.start_record().await.expect("asked"), None);

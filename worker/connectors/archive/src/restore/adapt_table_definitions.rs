@@ -2,6 +2,7 @@
 //! would. This is needed for cross-engine restores, transformation rules, casts and append mode.
 
 use common::row::batch::RowBatch;
+use common::schema::inventory::Notes;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{CellForm, Column, Engine, PartitionRole, TableSchema, partition_definitions};
 use common::spec::job::{JobSpec, TargetMode};
@@ -25,13 +26,13 @@ pub async fn adapt_tables(
     tables: &mut [TableSchema],
     engine: Engine,
     spec: &JobSpec,
-) -> Result<Vec<String>> {
+) -> Result<Notes> {
     let abroad = is_cross_engine(engine, spec);
-    let mut notes = Vec::new();
+    let mut notes = Notes::default();
     if abroad {
         sum_partition_estimates(tables, engine);
         let omitted = partition_definitions::merge_into_roots(engine, tables.iter_mut().collect());
-        notes.extend(omitted.into_iter().map(|omission| omission.reason));
+        notes.list_all(omitted.iter().map(|omission| omission.to_item()));
     }
     let Some(dynamic) = &engine_formats(engine).dynamic_typing else {
         return Ok(notes);

@@ -6,6 +6,7 @@ mod decoded_batch_channel;
 mod definition_at_point;
 mod incremental_merge;
 pub mod integrity_check;
+mod inventory;
 mod merged_definition;
 mod objects_at_point;
 pub(crate) mod open_backup;

@@ -10,6 +10,7 @@ use common::base::error_code::Code;
 use common::base::id::{JobUid, PartitionNo, TableNo};
 use common::engine::archive::{self, BackupRef};
 use common::protocol::task::PartitionRun;
+use common::schema::inventory::Item;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
@@ -28,7 +29,7 @@ use crate::incremental::parent_validation::copies_folder;
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::object_operations::StoreFolder;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
-use crate::store::schema_timeline::{EarlierDefinition, SchemaTimeline};
+use crate::store::schema_timeline::{EarlierDefinition, SchemaTimeline, read_schema_file};
 
 static COMPLETE_BACKUP_CACHE: Mutex<BTreeMap<String, OpenBackup>> = Mutex::new(BTreeMap::new());
 
@@ -53,6 +54,8 @@ pub struct OpenBackup {
     /// The copies from which tables continue, by the index of the incremental backup that names them.
     copies: Arc<BTreeMap<usize, OpenCopy>>,
     pub gaps: Arc<SchemaGaps>,
+    /// The items of the source that the backup lacks.
+    pub(super) omitted: Arc<Vec<Item>>,
 }
 
 /// A [`common::archive::TableCopy`] with its manifest.
@@ -122,6 +125,7 @@ impl OpenBackup {
                 timelines: Arc::default(),
                 copies: Arc::default(),
                 gaps: Arc::default(),
+                omitted: Arc::default(),
             });
         }
         let backup = Box::pin(OpenBackup::open_chain(archive, BackupRef { backup, part })).await?;
@@ -141,7 +145,8 @@ impl OpenBackup {
                 "the backup chain is empty",
             ));
         };
-        let (schema, timeline) = SchemaTimeline::read(&last.folder, &last.manifest).await?;
+        let (schema, extension) = read_schema_file(&last.folder, &last.manifest).await?;
+        let timeline = extension.timeline;
         let (schema, gaps) = match (named.part, links.as_slice()) {
             (Some(part), [.., parent, _]) => {
                 let (before, earlier) =
@@ -178,6 +183,7 @@ impl OpenBackup {
             copies: Arc::default(),
             schema: Arc::new(schema),
             gaps: Arc::new(gaps),
+            omitted: Arc::new(extension.omitted),
             folder: full.folder,
             manifest: Some(Arc::new(full.manifest)),
             incrementals: Arc::new(links),

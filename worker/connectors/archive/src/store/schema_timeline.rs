@@ -8,6 +8,7 @@ use common::archive::{IN_PLACE_FORMAT, Manifest, excerpt};
 use common::base::error_code::Code;
 use common::schema::difference::ColumnOrigins;
 use common::schema::history::TableHistory;
+use common::schema::inventory::Item;
 use common::schema::{ObjectStage, TableSchema};
 use connector_base::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -66,13 +67,7 @@ impl SchemaTimeline {
         folder: &StoreFolder,
         manifest: &Manifest,
     ) -> Result<(BackupSchema, Option<Self>)> {
-        #[derive(Deserialize)]
-        struct Extension {
-            timeline: Option<SchemaTimeline>,
-        }
-        let text = folder.read(&manifest.schema).await?;
-        let schema = BackupSchema::parse(&manifest.schema.path, &text)?;
-        let extension: Extension = serde_json::from_slice(&text).map_err(damaged)?;
+        let (schema, extension) = read_schema_file(folder, manifest).await?;
         Ok((schema, extension.timeline))
     }
 
@@ -118,21 +113,46 @@ impl SchemaTimeline {
             }
         }
     }
+}
 
-    /// Returns the schema file for `schema` and this timeline.
-    pub(crate) fn to_schema_file(&self, schema: &BackupSchema) -> Result<Vec<u8>> {
-        #[derive(Serialize)]
-        struct File<'a> {
-            #[serde(flatten)]
-            schema: &'a BackupSchema,
-            timeline: &'a SchemaTimeline,
-        }
-        serde_json::to_vec_pretty(&File {
-            schema,
-            timeline: self,
-        })
-        .map_err(damaged)
+/// The keys of a schema file that [`BackupSchema`] cannot hold, because its fields are released.
+#[derive(Deserialize)]
+pub(crate) struct SchemaExtension {
+    pub timeline: Option<SchemaTimeline>,
+    /// The items of the source that the backup lacks.
+    #[serde(default)]
+    pub omitted: Vec<Item>,
+}
+
+pub(crate) async fn read_schema_file(
+    folder: &StoreFolder,
+    manifest: &Manifest,
+) -> Result<(BackupSchema, SchemaExtension)> {
+    let text = folder.read(&manifest.schema).await?;
+    let schema = BackupSchema::parse(&manifest.schema.path, &text)?;
+    Ok((schema, serde_json::from_slice(&text).map_err(damaged)?))
+}
+
+pub(crate) fn to_schema_file(
+    schema: &BackupSchema,
+    timeline: Option<&SchemaTimeline>,
+    omitted: &[Item],
+) -> Result<Vec<u8>> {
+    #[derive(Serialize)]
+    struct File<'a> {
+        #[serde(flatten)]
+        schema: &'a BackupSchema,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        timeline: Option<&'a SchemaTimeline>,
+        #[serde(skip_serializing_if = "<[Item]>::is_empty")]
+        omitted: &'a [Item],
     }
+    serde_json::to_vec_pretty(&File {
+        schema,
+        timeline,
+        omitted,
+    })
+    .map_err(damaged)
 }
 
 /// Returns whether `sql` contains `name` other than as a part of a longer name.

@@ -13,6 +13,7 @@ use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::{ResolveUnit, TaskKind};
 use common::row::batch::RowBatch;
 use common::schema::access_limits::AccessLimits;
+use common::schema::inventory::Notes;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use common::verify::SchemaDifference;
@@ -150,12 +151,8 @@ pub trait TargetConnector: Send + Sync {
     /// committed and rolled-back transactions.
     async fn resolve(&self, work: ResolveRequest) -> Result<(u32, u32)>;
 
-    /// Like [`Self::resolve`]. A backup that this completes keeps `notes` in its manifest.
-    async fn resolve_with_notes(
-        &self,
-        work: ResolveRequest,
-        notes: &[String],
-    ) -> Result<(u32, u32)> {
+    /// Like [`Self::resolve`]. A backup that this completes stores `notes` and their items.
+    async fn resolve_with_notes(&self, work: ResolveRequest, notes: &Notes) -> Result<(u32, u32)> {
         let _ = notes;
         self.resolve(work).await
     }

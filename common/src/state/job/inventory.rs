@@ -1,0 +1,123 @@
+//! The inventory of a job: that of its plan, and the omissions that tasks find later.
+
+use crate::base::error_code::Failure;
+use crate::plan::Plan;
+use crate::protocol::task::{TaskKind, TaskResult};
+use crate::schema::inventory::{Inventory, Item, Reason};
+use crate::schema::ported_object::{ObjectStatus, PortState};
+use crate::state::Job;
+use crate::verify::schema_drift_and_failures::drift_note;
+
+/// [`TaskResult`] is a released type, so items travel as the detail of a status of this kind.
+const STATUS_KIND: &str = "inventory";
+
+impl Plan {
+    /// Adds the omissions that a `Catalogue`, `Objects` or `ForeignKeys` task has found to its
+    /// result. They replace those of the task's last run.
+    pub fn attach_items(&self, result: TaskResult, mut items: Vec<Item>) -> TaskResult {
+        if items.is_empty() || !self.strategy.lists_omissions {
+            return result;
+        }
+        let (result, attached) = detach_items(result);
+        items.extend(attached);
+        let status = ObjectStatus {
+            kind: STATUS_KIND.to_owned(),
+            name: String::new(),
+            state: PortState::Omitted,
+            detail: serde_json::to_string(&items).expect("items are serializable"),
+        };
+        TaskResult::Batch(vec![TaskResult::Ported(vec![status]), result])
+    }
+}
+
+/// Reverses [`Plan::attach_items`].
+fn detach_items(mut result: TaskResult) -> (TaskResult, Vec<Item>) {
+    if let TaskResult::Batch(parts) = &mut result
+        && let [TaskResult::Ported(statuses), _] = parts.as_slice()
+        && let [status] = statuses.as_slice()
+        && status.kind == STATUS_KIND
+        && let Ok(items) = serde_json::from_str::<Vec<Item>>(&status.detail)
+    {
+        return (parts.remove(1), items);
+    }
+    (result, Vec::new())
+}
+
+impl Job {
+    /// Returns what the job migrates, excludes and omits. Every report and verdict uses this list.
+    pub fn inventory(&self) -> Inventory {
+        let mut inventory = self.settled_inventory();
+        let missing = self.changed.iter().filter(|it| it.expected.is_some());
+        inventory.extend(missing.map(|change| {
+            let name = if change.name.is_empty() || change.name == change.object {
+                change.object.clone()
+            } else {
+                format!("{} on {}", change.name, change.object)
+            };
+            Item::omitted_definition(&change.kind.replace('_', " "), &name, Reason::ChangedLater)
+                .with_note(drift_note(change))
+        }));
+        inventory
+    }
+
+    /// Returns the inventory without the schema changes that the job may still apply.
+    fn settled_inventory(&self) -> Inventory {
+        let mut inventory = self
+            .plan
+            .as_deref()
+            .map(Plan::inventory)
+            .unwrap_or_default();
+        inventory.withdraw(self.late_items.values().flatten().cloned());
+        inventory
+    }
+
+    /// Stores the items that are attached to a task's result, and returns the result without them.
+    pub(super) fn record_late_items(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
+        let task = match kind {
+            TaskKind::Catalogue { .. } => "schema check".to_owned(),
+            TaskKind::Objects => "objects".to_owned(),
+            TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),
+            _ => return result,
+        };
+        let (result, items) = detach_items(result);
+        if items.is_empty() {
+            self.late_items.remove(&task);
+        } else {
+            self.late_items.insert(task, items);
+        }
+        result
+    }
+
+    /// Adds the notes of the omissions that were found after planning.
+    pub(crate) fn add_late_notes(&self, notes: &mut Vec<String>) {
+        if let Some(plan) = self.plan.as_ref().filter(|_| !self.late_items.is_empty()) {
+            let mut inventory = plan.strategy.inventory.clone();
+            inventory.extend(self.late_items.values().flatten().cloned());
+            inventory.render_notes(notes);
+        }
+    }
+
+    fn lists_omissions(&self) -> bool {
+        self.plan.iter().any(|plan| plan.strategy.lists_omissions)
+    }
+
+    /// Fails if the source has gained an item whose omission needs acceptance. A cutover has its
+    /// own check, and a snapshot does not include later changes.
+    pub(super) fn require_accepted_omissions(&self) -> Result<(), Failure> {
+        if !self.lists_omissions() || self.is_cutting_over() || self.uses_snapshot() {
+            return Ok(());
+        }
+        self.settled_inventory().require_acceptance(&self.spec)
+    }
+
+    /// Adds the check of the inventory to the prechecks of a cutover to the target.
+    pub(crate) fn with_omissions_check(&self, mut result: TaskResult) -> TaskResult {
+        if let TaskResult::Checked(found) = &mut result
+            && self.lists_omissions()
+            && self.authority.is_source()
+        {
+            found.extend(self.settled_inventory().check(&self.spec));
+        }
+        result
+    }
+}
