@@ -138,7 +138,10 @@ pub fn rules_for_job(
     let tables = BTreeMap::from_iter(tables.map(|table| (table.source.full_name(), table)));
     rules.retain(|rule| is_whole || !rule.database_wide);
     rules.retain(|rule| rule.table.iter().all(|name| tables.contains_key(name)));
+    let excluded = excluded_schemas(&rules, spec);
     for rule in &mut rules {
+        // An excluded schema may belong to the target's provider.
+        rule.optional |= rule.table.is_none() && excluded.iter().any(|it| rule.is_in_schema(it));
         let table = rule.table.as_ref().map(|name| tables[name]);
         if let Some(table) = table.filter(|table| table.rule.is_some()) {
             // The table's rule may have dropped or renamed the column of a privilege.
@@ -164,7 +167,24 @@ pub fn rules_for_job(
     rules
 }
 
+fn excluded_schemas(rules: &[AccessRule], spec: &JobSpec) -> BTreeSet<String> {
+    let excluded = rules.iter().filter_map(|rule| {
+        let schema = SchemaObject {
+            name: rule.object.strip_prefix("SCHEMA ")?.to_owned(),
+            kind: "schema".to_owned(),
+            ..rule.to_object()
+        };
+        spec.excluding(&schema).map(|_| schema.name)
+    });
+    excluded.collect()
+}
+
 impl AccessRule {
+    fn is_in_schema(&self, schema: &str) -> bool {
+        let name = self.object.split_once(' ').unwrap_or_default().1;
+        name.split('.').next() == Some(schema)
+    }
+
     fn rename_table(&mut self, engine: Engine, from: &str, to: &str) {
         let lexis = &engine.facts().lexis;
         let names = [lexis.quoted(from), from.to_owned()];

@@ -140,18 +140,19 @@ impl Grants {
             || scopes(&self.granted, privilege).any(|scope| scope == name)
     }
 
-    /// Returns whether the privilege might be held anywhere in `database`, possibly through a role.
-    /// Use only for early checks of statements that would fail anyway without it.
+    /// Returns whether the privilege might be held anywhere in `database`. Use only for early checks
+    /// of statements that would fail anyway without it.
     pub fn might_allow(&self, privilege: &str, database: &str) -> bool {
         let prefix = format!("{}.", quote_ident(database)).to_lowercase();
-        self.has_roles
-            || self.on_database(privilege, database)
-            || scopes(&self.granted, privilege).any(|scope| scope.starts_with(&prefix))
+        let whole = format!("{prefix}*");
+        self.on_database(privilege, database)
+            || scopes(&self.granted, privilege)
+                .any(|scope| scope.starts_with(&prefix) || matches_like(scope, &whole))
     }
 
-    /// Returns whether a global privilege might be held, possibly through a role.
-    pub fn might_allow_globally(&self, privilege: &str) -> bool {
-        self.has_roles || self.on_server(privilege)
+    /// Returns whether the account has roles. Only [`Grants::current`] includes their privileges.
+    pub fn has_roles(&self) -> bool {
+        self.has_roles
     }
 }
 

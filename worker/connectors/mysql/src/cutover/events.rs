@@ -83,7 +83,7 @@ pub(super) async fn check(
         let (grants, own) = (Grants::current(session).await?, own_account(session).await?);
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
-            .any(|privilege| grants.might_allow_globally(privilege));
+            .any(|privilege| grants.on_server(privilege));
         events.retain(|(_, definer)| !sets_definer && *definer != own);
     }
     if events.is_empty() {

@@ -25,7 +25,7 @@ use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::{BINLOG_REQUIRES_SUPER, MysqlError};
-use crate::preflight::object_privileges::TRUST_FUNCTION_CREATORS;
+use crate::preflight::object_privileges::{TRUST_FUNCTION_CREATORS, lacks_super_for_triggers};
 use crate::preflight::{target_triggers, trigger_definer};
 
 /// The age at which an open write transaction fails the check, because it could extend write
@@ -144,8 +144,6 @@ impl<'a> MysqlCutoverChecker<'a> {
         let mut lacking = Vec::new();
         let mut fixes = Vec::new();
         for privilege in ["CREATE", "DROP", "TRIGGER"] {
-            // Roles are assumed to grant the privilege. If they do not, creating the triggers
-            // fails.
             if !grants.might_allow(privilege, database) {
                 lacking.push(privilege.to_owned());
                 let database = quote_ident(database);
@@ -153,10 +151,7 @@ impl<'a> MysqlCutoverChecker<'a> {
             }
         }
         for (database, table) in tables.ancestors() {
-            let is_held = |privilege: &&str| {
-                grants.might_allow_globally(privilege)
-                    || grants.on_table(privilege, database, table)
-            };
+            let is_held = |privilege: &&str| grants.on_table(privilege, database, table);
             if !["SELECT", "TRIGGER"].iter().all(is_held) {
                 let table = format!("{}.{}", quote_ident(database), quote_ident(table));
                 lacking.push(format!("SELECT and TRIGGER on the parent table {table}"));
@@ -167,8 +162,10 @@ impl<'a> MysqlCutoverChecker<'a> {
         let trusted = global_variable(&mut self.session, "log_bin_trust_function_creators").await?;
         let logged = global_variable(&mut self.session, "log_bin").await?;
         let is = |value: &Option<String>, expected: &str| value.as_deref() == Some(expected);
-        let is_super = grants.might_allow_globally("SUPER");
-        if is(&logged, "ON") && !is(&trusted, "ON") && !is_super {
+        if is(&logged, "ON")
+            && !is(&trusted, "ON")
+            && lacks_super_for_triggers(&mut self.session, database).await?
+        {
             lacking.push("SUPER (not needed with log_bin_trust_function_creators = 1)".to_owned());
             fixes.push(TRUST_FUNCTION_CREATORS.to_owned());
         }

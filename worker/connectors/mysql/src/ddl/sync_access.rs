@@ -63,7 +63,7 @@ async fn missing_privileges(
     let mut gaps: Vec<AccessGap> = Vec::new();
     for rule in pending {
         let mut lacking = Vec::new();
-        if rule.kind == AccessKind::Account && !grants.might_allow_globally("CREATE USER") {
+        if rule.kind == AccessKind::Account && !grants.on_server("CREATE USER") {
             lacking.push("CREATE USER ON *.*".to_owned());
         }
         if rule.kind == AccessKind::Privilege {

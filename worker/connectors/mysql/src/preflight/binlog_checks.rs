@@ -234,6 +234,9 @@ async fn check_retention(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .sum();
     let required = RETENTION_MIN_SECONDS.max(bytes / SLOW_COPY_BYTES_PER_SECOND * 2);
     let found = match retention {
+        0 if rule.is_azure_default() => {
+            "Azure purges binlog files as soon as no session reads them".to_owned()
+        }
         0 => "Amazon RDS purges binlog files as soon as it has backed them up".to_owned(),
         _ => format!("binlog retention is {} h", retention / 3_600),
     };

@@ -17,6 +17,7 @@ use crate::catalog::schema_objects::parse_definer;
 use crate::connection::privileges::{Grants, classify_probe};
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::{current_account, global_variable};
+use crate::connection::session::MysqlSession;
 use crate::ddl::create_objects::list_name_conflicts;
 use crate::error::BINLOG_REQUIRES_SUPER;
 
@@ -102,7 +103,7 @@ async fn check_definers(
             Probed::Unknown(unknown) => hidden = Some(unknown),
             Probed::Known(rows) => {
                 let grants = Grants::parse(&rows.concat(), ctx.session.info.mariadb);
-                if !grants.might_allow("SELECT", database) {
+                if !grants.has_roles() && !grants.might_allow("SELECT", database) {
                     lacking.push(account.to_owned());
                 }
             }
@@ -192,29 +193,27 @@ async fn rejected_by_binlog_rules(
     if logged.is_empty() || trusted.as_deref() != Some("OFF") || writes.as_deref() != Some("ON") {
         return Ok(Vec::new());
     }
-    // Probe with a trigger on a nonexistent table, except on Galera, where every node would log the
-    // error.
-    let probe = format!(
-        "{}.{}",
-        quote_ident(&ctx.host.database),
-        quote_ident(PROBE_NAME)
-    );
-    let sql = format!("CREATE TRIGGER {probe} BEFORE INSERT ON {probe} FOR EACH ROW SET @x = 1");
-    let rejects_all = if ctx.session.info.galera {
-        false
-    } else {
-        match ctx.session.run(&sql).await {
-            Err(failed) if failed.number == 0 => return Err(failed.into()),
-            Err(failed) => failed.number == BINLOG_REQUIRES_SUPER,
-            Ok(_) => false,
-        }
-    };
+    let rejects_all = lacks_super_for_triggers(&mut ctx.session, &ctx.host.database).await?;
     let refused = logged.into_iter().filter(|object| {
         rejects_all || (object.kind == "function" && !is_replication_safe(object))
     });
     Ok(refused
         .map(|object| format!("{} {}", object.kind, object.name))
         .collect())
+}
+
+/// Tries to create a trigger on a nonexistent table, on a server that does not trust function
+/// creators. On Galera, where every node would log the error, the grants decide.
+pub async fn lacks_super_for_triggers(session: &mut MysqlSession, database: &str) -> Result<bool> {
+    if session.info.galera {
+        return Ok(!Grants::current(session).await?.on_server("SUPER"));
+    }
+    let probe = format!("{}.{}", quote_ident(database), quote_ident(PROBE_NAME));
+    let sql = format!("CREATE TRIGGER {probe} BEFORE INSERT ON {probe} FOR EACH ROW SET @x = 1");
+    match session.run(&sql).await {
+        Err(failed) if failed.number == 0 => Err(failed.into()),
+        tried => Ok(tried.is_err_and(|failed| failed.number == BINLOG_REQUIRES_SUPER)),
+    }
 }
 
 /// Returns whether a function is declared safe for replication. The server prints each

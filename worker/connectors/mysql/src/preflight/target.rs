@@ -68,17 +68,9 @@ async fn check_enforced_engine(ctx: &mut MysqlCheckContext<'_>) -> Result<Option
     }))
 }
 
-/// Checks that the target accepts the job's tables that have no primary key. Like the job's
-/// sessions, the check first tries to turn off `sql_require_primary_key`.
+/// Checks that the target accepts the job's tables that have no primary key.
 async fn check_primary_keys(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "primary-keys";
-    // This fails without the privilege, and on older servers that lack the variable.
-    let _ = ctx
-        .session
-        .run("SET SESSION sql_require_primary_key = 0")
-        .await;
-    let sql = "SHOW SESSION VARIABLES LIKE 'sql_require_primary_key'";
-    let required = ctx.query_rows(sql).await?;
     let tables = ctx.request.tables.iter();
     let without = tables.filter(|table| table.primary_key.is_empty());
     let names: Vec<String> = without.map(|table| table.full_name()).collect();
@@ -95,11 +87,19 @@ async fn check_primary_keys(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             .fix(format!("{} -- on every cluster node", strict.fix))
             .fix("-- or add a primary key to these tables, or exclude them with -x"));
     }
-    if names.is_empty()
-        || required
-            .first()
-            .is_none_or(|row| column_text(row, 1) != "ON")
-    {
+    // A generated key also satisfies `sql_require_primary_key`.
+    if !names.is_empty() && stays_on(ctx, "sql_generate_invisible_primary_key").await? {
+        let found = format!(
+            "the user cannot turn off sql_generate_invisible_primary_key, so these tables gain the \
+             column my_row_id: {}",
+            format_name_list(&names)
+        );
+        return Ok(ctx
+            .warning(name, Code::CheckFound, found)
+            .means("their definitions differ from the source's, and reverse replication omits schema changes")
+            .fix("SET GLOBAL sql_generate_invisible_primary_key = 0"));
+    }
+    if names.is_empty() || !stays_on(ctx, "sql_require_primary_key").await? {
         return Ok(ctx.passed(name, "no table is rejected for lacking a primary key"));
     }
     let found = format!(
@@ -112,6 +112,21 @@ async fn check_primary_keys(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         .means("the server refuses to create tables without a primary key")
         .fix(format!("GRANT SESSION_VARIABLES_ADMIN ON *.* TO {grantee}"))
         .fix("-- or add a primary key to these tables, or exclude them with -x"))
+}
+
+/// Tries to turn off a variable, as the job's sessions do, and returns whether it is still on.
+async fn stays_on(ctx: &mut MysqlCheckContext<'_>, variable: &str) -> Result<bool> {
+    if ctx.session.info.mariadb {
+        return Ok(false);
+    }
+    // This fails without the privilege, and on older servers that lack the variable.
+    let _ = ctx
+        .session
+        .run(&format!("SET SESSION {variable} = 0"))
+        .await;
+    let sql = format!("SHOW SESSION VARIABLES LIKE '{variable}'");
+    let rows = ctx.query_rows(&sql).await?;
+    Ok(rows.first().is_some_and(|row| column_text(row, 1) == "ON"))
 }
 
 async fn check_read_only(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {

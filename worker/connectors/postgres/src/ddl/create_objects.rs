@@ -387,10 +387,14 @@ fn target_object_state(
     existing: &ExistingObjects,
     mode: Option<TargetMode>,
 ) -> Result<TargetObjectState> {
-    // An object without undo statements is a setting, and is always applied again.
+    // An object without undo statements is a setting, and is applied again. Equal row-level security
+    // is not, because that takes ownership of a table that may be a provider's.
+    let is_in_effect = |found: &[String]| {
+        object.kind == "row level security of" && found == object.statements.as_slice()
+    };
     let found = existing
         .get(&object_key(object))
-        .filter(|_| !object.undo.is_empty());
+        .filter(|found| !object.undo.is_empty() || is_in_effect(found.as_slice()));
     match (found, mode) {
         (None, _) => Ok(TargetObjectState::Absent),
         (Some(_), None) => Ok(TargetObjectState::AsPlanned),

@@ -124,9 +124,18 @@ impl AccessSync {
             matches!(rule.kind, AccessKind::Owner | AccessKind::DefaultPrivilege)
                 && !rule.grant.is_empty()
         };
-        let pending = self.pending().await?;
+        let ddl = &mut self.ddl;
+        let existing = read_rules(&mut ddl.session, &ddl.schema, RoleScope::Target).await?;
+        let pending = pending_changes(&self.wanted, &existing, &self.own_role);
+        // The objects in a provider's schema already have their owners and privileges.
+        let mut settled = BTreeSet::from_iter(existing.iter().map(|rule| &rule.object));
+        for rule in &pending {
+            settled.remove(&rule.object);
+        }
+        let is_settled = |rule: &AccessRule| settled.contains(&rule.object);
         // The tables may not exist yet, but the owners of a schema or database are known to differ.
         let rules = self.wanted.iter().filter(|rule| !is_container(rule));
+        let rules = rules.filter(|rule| rule.table.is_some() || !is_settled(rule));
         let rules = Vec::from_iter(rules.chain(&pending).filter(|rule| needs_membership(rule)));
         let owners = BTreeSet::from_iter(rules.iter().map(|rule| &rule.account));
         let can_set = if self.ddl.session.server.has(Feature::MembershipOptions) {
@@ -139,7 +148,7 @@ impl AccessSync {
             let grant = format!("GRANT {owner} TO {}", self.own_role);
             let description = "the ownership of the objects";
             AccessRule {
-                optional: owned.all(|rule| rule.optional),
+                optional: owned.all(|rule| rule.optional || is_settled(rule)),
                 ..AccessRule::new(AccessKind::Attribute, owner, description, grant)
             }
         }));

@@ -1,5 +1,5 @@
 //! Determines the binlog retention period. Amazon RDS and Aurora purge binlog files according to a
-//! service setting that server variables do not reflect.
+//! service setting that server variables do not reflect. On Azure, zero means no retention.
 
 use super::server_status::SqlResult;
 use crate::connection::server_variables::global_variable;
@@ -28,9 +28,17 @@ pub enum RetentionSetting {
 }
 
 impl BinlogRetention {
+    /// Everywhere else, a server variable of zero means that nothing is purged.
+    pub(crate) fn is_azure_default(&self) -> bool {
+        self.by == RetentionSetting::Seconds && self.seconds == Some(0)
+    }
+
     /// Returns the statement that sets binlog retention to at least `seconds`.
     pub fn set(&self, seconds: u64) -> String {
         match self.by {
+            _ if self.is_azure_default() => format!(
+                "-- set in the Azure server parameters: binlog_expire_logs_seconds = {seconds}"
+            ),
             RetentionSetting::Seconds => {
                 format!("SET GLOBAL binlog_expire_logs_seconds = {seconds}")
             }
@@ -55,6 +63,10 @@ pub async fn read_retention(session: &mut MysqlSession) -> SqlResult<BinlogReten
     let number = |text: Option<String>| text.and_then(|text| text.parse::<f64>().ok());
     let purges = global_variable(session, "binlog_expire_logs_auto_purge").await?;
     let seconds = global_variable(session, "binlog_expire_logs_seconds").await?;
+    if seconds.as_deref() == Some("0") && !session.info.mariadb && is_azure(session).await? {
+        let (seconds, by) = (Some(0), RetentionSetting::Seconds);
+        return Ok(BinlogRetention { seconds, by });
+    }
     let days = number(global_variable(session, "expire_logs_days").await?).unwrap_or(0.0);
     let by = match seconds {
         Some(_) => RetentionSetting::Seconds,
@@ -64,6 +76,16 @@ pub async fn read_retention(session: &mut MysqlSession) -> SqlResult<BinlogReten
     let seconds = seconds.unwrap_or(days * SECONDS_PER_DAY) as u64;
     let seconds = (seconds > 0 && purges.as_deref() != Some("OFF")).then_some(seconds);
     Ok(BinlogRetention { seconds, by })
+}
+
+/// Recognizes Azure by a variable that only its servers have, or by the provider's own account.
+async fn is_azure(session: &mut MysqlSession) -> SqlResult<bool> {
+    if global_variable(session, "aad_auth_only").await?.is_some() {
+        return Ok(true);
+    }
+    let sql = "SELECT 1 FROM information_schema.user_privileges WHERE grantee LIKE \
+               '''azure_superuser''@%' LIMIT 1";
+    Ok(session.query_row(sql).await?.is_some())
 }
 
 /// Returns the RDS binlog retention in hours, or `None` if the setting is unavailable. Zero means
