@@ -327,6 +327,21 @@ impl PgServer {
         self.launch();
     }
 
+    /// Crashes the server, copies its data directory and restarts it.
+    pub fn take_disk_snapshot(&self) {
+        self.kill();
+        run_script(r#"cp -a "$DIR/data" "$DIR/snapshot""#, &self.dir, &[]);
+        self.launch();
+    }
+
+    /// Restarts the server with the data of [`PgServer::take_disk_snapshot`].
+    pub fn revert_to_disk_snapshot(&self) {
+        self.kill();
+        let script = r#"rm -r "$DIR/data" && mv "$DIR/snapshot" "$DIR/data""#;
+        run_script(script, &self.dir, &[]);
+        self.launch();
+    }
+
     /// Makes the server reject connections without TLS.
     pub fn require_tls(&self) {
         let port = self.port.to_string();
