@@ -7,6 +7,7 @@ pub(crate) mod grants;
 mod incompatible_keys;
 mod mysql_non_ascii;
 mod object_kinds;
+mod omissions;
 mod partitioned_tables;
 mod partitioned_targets;
 mod ported_objects;

@@ -142,6 +142,7 @@ async fn restores_and_other_engines_withhold_default_privileges() {
     let path = dir.file("shop.db");
     let file = format!("sqlite:{path}");
     let copied = sterna(&["clone", &source, &file, "--table", "profile"])
+        .args(&["--accept", "omitted-protection:profile"])
         .run()
         .await;
     copied.expect_ok();

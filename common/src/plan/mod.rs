@@ -397,8 +397,7 @@ pub fn build_plan_among(
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
-    let mut tables: Vec<TablePlan> = { catalog.tables.into_iter() }
-        .zip(shapes)
+    let mut tables: Vec<TablePlan> = std::iter::zip(catalog.tables, shapes)
         .map(|(table, (shape, (target, columns)))| {
             let bytes = table.schema.bytes_estimate;
             let n = partition_count(bytes, spec.partition_bytes, spec.split_bytes_min, writers);

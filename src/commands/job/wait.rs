@@ -15,6 +15,8 @@ use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
 
+const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(
@@ -51,13 +53,22 @@ pub async fn wait_for_phase(
     let unverified = phase == Phase::Completed
         && status.verify.is_none()
         && status.exit_code == Code::NotVerified.exit();
+    // The coordinator of `sterna clone` exits with its job, and prints the omissions itself.
+    let mut states = common::status::JobStatusExtension::default();
+    if status.phase == Phase::Completed
+        && let Ok(Ok((_, all))) =
+            tokio::time::timeout(INVENTORY_TIMEOUT, Box::pin(client.extended_status(job))).await
+    {
+        states.inventory = all.inventory;
+    }
     match global.output {
-        OutputFormat::Json => output::print_json(&status)?,
+        OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
         OutputFormat::Table if unverified => {
             return Err(crate::output::migration_report::unverified_append(&status));
         }
         OutputFormat::Table => {
-            output::print_note(global.quiet, &format!("{job}: {}", status.phase))
+            let suffix = states.inventory.verdict_suffix();
+            output::print_note(global.quiet, &format!("{job}: {}{suffix}", status.phase))
         }
     }
     Ok(if unverified { status.exit_code } else { 0 })

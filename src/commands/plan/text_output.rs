@@ -389,6 +389,7 @@ mod tests {
             plan: None,
             problems: Vec::new(),
             not_migrated: Vec::new(),
+            inventory: Default::default(),
             unplanned: Vec::new(),
             unused_accepts: Vec::new(),
             failback_check: None,

@@ -1,0 +1,104 @@
+//! Every command reports the same omissions, and a loss of rows or protection needs `--accept`.
+
+use serde_json::Value;
+use test_support::processes::sterna_command::{Sterna, TestDir, read_lossy};
+use test_support::test_env::{Kind, TestEnv};
+
+use crate::cutover::engine_pairs::DatabasePair;
+use crate::cutover::fixture::CutoverFixture;
+use crate::faults::fixture::server_pool::Engine;
+
+const TABLE: &str = "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)";
+const PROTECT: &str = "ALTER TABLE t ENABLE ROW LEVEL SECURITY";
+const ACCEPT: [&str; 2] = ["--accept", "omitted-protection:t"];
+
+/// Returns the reason for which a report lists an item with `consequence`.
+#[track_caller]
+fn reason<'a>(report: &'a Value, name: &str, consequence: &str) -> &'a Value {
+    let mut items = report["inventory"]["items"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let item = items.find(|it| it["name"] == name && it["consequence"] == consequence);
+    &item.unwrap_or_else(|| panic!("{name} is not listed: {report:#}"))["reason"]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_row_security_is_refused_until_accepted_and_then_qualifies_each_verdict() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    source.script(&format!("{TABLE}; {PROTECT}")).await;
+    let target = format!("sqlite:{}", env.dir.file("copy.db"));
+    let sterna = |command: &str| {
+        Sterna::new(
+            env.dir.path(),
+            &[command, &source.url, &target, "-o", "json"],
+        )
+    };
+    for command in ["check", "plan", "clone"] {
+        let refused = sterna(command).run().await;
+        assert_eq!(refused.code, 8, "{refused}");
+        assert!(refused.stdout.contains(ACCEPT[1]), "{refused}");
+    }
+    // This also shows that the refused job has created no table.
+    sterna("check").args(&ACCEPT).ok().await;
+    let planned = sterna("plan").args(&ACCEPT).ok().await.json();
+    let cloned = sterna("clone").args(&ACCEPT).ok().await.json();
+    assert_eq!(cloned["inventory"], planned["inventory"]);
+    assert_eq!(reason(&cloned, "t", "protection"), "no_equivalent");
+    assert_eq!(cloned["report"]["complete"], false);
+    assert!(cloned["report"]["proof"].to_string().contains("omission"));
+    let page = env.dir.file("report.html");
+    let verified = sterna("verify").args(&["--html", &page]).ok().await.json();
+    assert_eq!(reason(&verified, "t", "protection"), "no_equivalent");
+    assert!(read_lossy(page.as_ref()).contains("row level security of t"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_reports_what_the_backup_omitted() {
+    let env = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    source.script(TABLE).await;
+    let copy = env.database(Kind::Sqlite, "copy").await;
+    let whole = env.copy(&source, &copy, &["-o", "json"]).await.json();
+    assert_eq!(whole["report"]["complete"], true, "{whole:#}");
+
+    source.script("CREATE VIEW v AS SELECT id FROM t").await;
+    let (job, archive) = (
+        env.dir.file("job.toml"),
+        format!("file://{}", env.dir.file("archive")),
+    );
+    let text = format!(
+        "name = 'b'\nsource.url = '{}'\ntarget.url = '{archive}'\n\
+         [[table]]\nname = 't'\nrename = 'u'\n",
+        source.url
+    );
+    std::fs::write(&job, text).expect("written");
+    let sterna = |args: &[&str]| Sterna::new(env.dir.path(), args).args(&["-o", "json"]);
+    let saved = sterna(&["clone", "-f", &job]).ok().await.json();
+    assert_eq!(reason(&saved, "v", "behavior"), "missing_dependency");
+    let target = env.database(Kind::Sqlite, "tgt").await;
+    let restored = sterna(&["restore", &archive, &target.url])
+        .ok()
+        .await
+        .json();
+    assert_eq!(reason(&restored, "v", "behavior"), "not_in_backup");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn row_security_that_is_enabled_during_cdc_prevents_the_cutover() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::PostgresPrepared, Engine::Sqlite], &dir)
+        .await
+        .expect("available");
+    pair.source
+        .exec(&["CREATE TABLE t (id int PRIMARY KEY)"])
+        .await;
+    let urls = (pair.source.url.as_str(), pair.target.url.as_str());
+    let fixture = CutoverFixture::start_with(dir, urls, "", &[], &[]).await;
+    fixture.until_ready("cutover").await;
+    pair.source.exec(&[PROTECT]).await;
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
+    assert_ne!(refused.code, 0, "{refused}");
+    assert!(refused.to_string().contains(ACCEPT[1]), "{refused}");
+}
