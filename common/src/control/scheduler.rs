@@ -2,12 +2,12 @@
 //! further commands once its output is applied, and takes time proportional to the changes rather
 //! than to the size of the state.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::cluster_observations::ClusterView;
 use super::failure_detector::WorkerHealth;
 use super::parallelism::connection_budget;
-use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
+use crate::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
 use crate::protocol::task::TaskKind;
 use crate::state::{Command, Ending, Intent, Job, Phase, State, Task, TaskStage};
@@ -285,13 +285,19 @@ fn assign_partitions(
     // extents are known.
     let mut cut_off = VecDeque::new();
     let mut next = PartitionNo(job.partitions().len() as u32);
+    let leased = job.index.by_worker.values().flatten();
+    let mut locked = BTreeSet::from_iter(leased.filter_map(|no| single_writer_table(job, *no)));
     while budget > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
-        let found = match due.next() {
+        let unlocked = due.find(|(_, _, no)| {
+            single_writer_table(job, *no).is_none_or(|table| locked.insert(table))
+        });
+        let found = match unlocked {
             Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
             None => cut_off.pop_front(),
         };
         let Some((no, extent)) = found else { return };
-        let slots = free.total.min(budget);
+        let is_serial = single_writer_table(job, no).is_some();
+        let slots = if is_serial { 1 } else { free.total.min(budget) };
         let Some(worker) = connections.take_reader(free) else {
             return;
         };
@@ -304,7 +310,9 @@ fn assign_partitions(
                 partition: no,
                 kept,
             });
-            cut_off.push_back((next, Some(extent.remainder(kept))));
+            if !is_serial {
+                cut_off.push_back((next, Some(extent.remainder(kept))));
+            }
             next.0 += 1;
             waiting += 1;
         }
@@ -318,12 +326,23 @@ fn assign_partitions(
     }
 }
 
+/// Returns the partition's table if only one transaction at a time can load it. A transaction that
+/// adds a chunk to a hypertable keeps all others from adding one until it commits.
+fn single_writer_table(job: &Job, partition: PartitionNo) -> Option<TableNo> {
+    let plan = job
+        .plan
+        .as_ref()
+        .filter(|plan| plan.target.archive.is_none())?;
+    job.table_of(partition)
+        .filter(|table| plan.table(*table).target.is_hypertable())
+}
+
 /// The free slots of live workers. The worker with the most free slots gets the next unit; ties go
 /// to the lower id.
 struct FreeSlots {
     by_worker: BTreeMap<WorkerId, SlotUsage>,
     /// Workers ordered by (free slots, reversed id), so that the last entry is the best choice.
-    order: std::collections::BTreeSet<(u32, std::cmp::Reverse<WorkerId>)>,
+    order: BTreeSet<(u32, std::cmp::Reverse<WorkerId>)>,
     /// Total number of free slots.
     total: u32,
 }
@@ -381,7 +400,7 @@ impl FreeSlots {
                 }
             }
         }
-        let order: std::collections::BTreeSet<_> = by_worker
+        let order: BTreeSet<_> = by_worker
             .iter()
             .filter(|(_, load)| load.free() > 0)
             .map(|(worker, load)| (load.free(), std::cmp::Reverse(*worker)))
@@ -454,7 +473,7 @@ mod tests {
         };
         let mut free = FreeSlots {
             by_worker: BTreeMap::from([(WorkerId(1), load)]),
-            order: std::collections::BTreeSet::new(),
+            order: BTreeSet::new(),
             total: 0,
         };
         let open = TaskKind::Cutover(Box::new(CutoverTask {

@@ -1,15 +1,19 @@
 //! Recognizes target tables that the user has partitioned. The job treats each as one table, and
 //! reads and writes all its rows through the root.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use super::TablePlan;
-use crate::schema::{CellForm, ExistingObjects, PartitionRole, TableRef};
+use crate::schema::{CellForm, ExistingObjects, PartitionRole, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
 
 impl TablePlan {
-    /// Returns whether the target table has table partitions that are not tables of the job.
+    /// Returns whether the target table has table partitions that are not tables of the job, or is a
+    /// hypertable unlike its source.
     pub fn has_partitioned_target(&self) -> bool {
+        if self.target.is_hypertable() {
+            return !self.source.is_hypertable();
+        }
         self.target.member == Some(PartitionRole::Root)
             && (self.form == CellForm::Canonical || self.source.member.is_none())
     }
@@ -27,19 +31,26 @@ pub(super) fn mark(
         return;
     }
     let earlier = others.iter().filter(|table| table.has_partitioned_target());
-    let roots: BTreeSet<TableRef> = existing
+    let roots: BTreeMap<TableRef, &TableSchema> = existing
         .iter()
-        .filter(|_| !spec.makes_tables())
         .flat_map(|existing| &existing.tables)
+        .filter(|table| table.is_hypertable() || !spec.makes_tables())
         .chain(earlier.map(|table| &table.target))
-        .filter(|table| table.member == Some(PartitionRole::Root))
-        .map(|table| table.place())
+        .filter(|table| table.is_hypertable() || table.member == Some(PartitionRole::Root))
+        .map(|table| (table.place(), table))
         .collect();
     for TablePlan { target, .. } in tables {
-        if target.member.is_none() && roots.contains(&target.place()) {
-            target.member = Some(PartitionRole::Root);
-            // The source's primary key need not include the partition key.
-            target.native_key = None;
+        let Some(root) = roots.get(&target.place()) else {
+            continue;
+        };
+        if target.member.is_some() || (root.is_hypertable() && target.is_hypertable()) {
+            continue;
         }
+        if root.is_hypertable() || target.is_hypertable() {
+            target.native_options.clone_from(&root.native_options);
+        }
+        target.member.clone_from(&root.member);
+        // The source's primary key need not include the partition key.
+        target.native_key = None;
     }
 }

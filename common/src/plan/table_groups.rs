@@ -57,4 +57,6 @@ fn is_small(table: &TablePlan) -> bool {
     table.split == TableSplit::Whole
         && table.source.bytes_estimate <= SMALL_TABLE_BYTES_MAX
         && table.target.member != Some(PartitionRole::Root)
+        && !table.source.is_hypertable()
+        && !table.target.is_hypertable()
 }

@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 pub const UNLOGGED_PARTITIONS: &str = "UNLOGGED PARTITIONS";
 /// The `native_options` of a table with [`LogGap::NoReplicaIdentity`], and of its partitioned tables.
 pub const NO_REPLICA_IDENTITY: &str = "NO REPLICA IDENTITY";
+/// The start of the `native_options` of a hypertable. The calls that define its dimensions follow.
+pub const HYPERTABLE: &str = "HYPERTABLE ";
 
 /// Why the change log does not cover a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +29,8 @@ pub enum LogGap {
     Virtual,
     /// Unique values move between rows so often that no replay after a sync has succeeded.
     MovingUniqueValues,
+    /// The rows are in chunks that an extension creates, compresses and drops without logging rows.
+    Hypertable,
 }
 
 impl LogGap {
@@ -40,6 +44,7 @@ impl LogGap {
             LogGap::SystemVersioned => "system-versioned",
             LogGap::Virtual => "virtual",
             LogGap::MovingUniqueValues => "moving unique values",
+            LogGap::Hypertable => "hypertable",
         }
     }
 }

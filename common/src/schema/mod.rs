@@ -391,6 +391,12 @@ pub enum PartitionRole {
 }
 
 impl TableSchema {
+    /// Returns whether the table is a TimescaleDB hypertable. Its chunks are not tables of a job, so
+    /// all rows are read and written through it.
+    pub fn is_hypertable(&self) -> bool {
+        self.native_options.starts_with(log_gap::HYPERTABLE)
+    }
+
     /// Returns `schema.name`, or just the name in the default schema. Patterns, reports and errors
     /// use this form.
     pub fn full_name(&self) -> String {

@@ -51,6 +51,7 @@ pub fn tokenize_ddl(text: &str) -> Vec<Token<'_>> {
 pub fn for_each_sql_fragment(table: &mut TableSchema, change: impl Fn(&mut String) + Copy) {
     let natives = [&mut table.native_ddl, &mut table.native_key];
     natives.into_iter().flatten().for_each(change);
+    change(&mut table.native_options);
     let indexes = table
         .indexes
         .iter_mut()

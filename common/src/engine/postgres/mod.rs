@@ -33,7 +33,7 @@ use super::{
 use crate::base::error_code::Failure;
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
-use crate::schema::log_gap::{LogGap, NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
+use crate::schema::log_gap::{HYPERTABLE, LogGap, NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
 use crate::schema::server_identity::ServerInstance;
 use crate::schema::{CanonicalType, Column, Index, SchemaObject, TableSchema};
 
@@ -443,11 +443,18 @@ impl Dialect for PostgresDialect {
             .any(|ddl| ddl.contains(") PARTITION BY "))
     }
 
+    fn partitions_in(&self, options: &str) -> Option<usize> {
+        options.starts_with(HYPERTABLE).then_some(0)
+    }
+
     fn allows_early_read_back(&self, table: &TableSchema) -> bool {
         !is_created_unlogged(table)
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
+        if table.is_hypertable() {
+            return Some(LogGap::Hypertable);
+        }
         let is_unlogged = is_created_unlogged(table) && !self.is_partitioned(table);
         if is_unlogged || table.native_options == UNLOGGED_PARTITIONS {
             return Some(LogGap::Unlogged);

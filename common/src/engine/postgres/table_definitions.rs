@@ -17,7 +17,12 @@ pub struct PostgresDefinitions;
 impl TableDefinitions for PostgresDefinitions {
     fn native_properties(&self, table: &TableSchema) -> NativeProperties {
         let mut properties = NativeProperties::default();
-        properties.append(Property::Options, &table.native_options);
+        let options = if table.is_hypertable() {
+            Property::Structure
+        } else {
+            Property::Options
+        };
+        properties.append(options, &table.native_options);
         let scripts = table.native_ddl.iter().chain(&table.native_key);
         for statement in scripts.flat_map(|script| SYNTAX.split(script, ";\n")) {
             read_statement(&top_level_words(SYNTAX, statement), &mut properties);

@@ -120,6 +120,7 @@ pub(super) fn plan_objects(
 fn omitted_hierarchy(engine: Engine, table: &TableSchema) -> Option<Omission> {
     let kind = match table.member {
         Some(_) => "partitioning",
+        None if table.is_hypertable() => "partitioning",
         None => engine
             .dialect()
             .kin(table)?

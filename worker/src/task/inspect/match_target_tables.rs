@@ -1,6 +1,6 @@
 //! Matches the job's tables with tables that already exist on the target.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use common::base::error_code::{Code, Failure};
 use common::plan::naming;
@@ -50,24 +50,26 @@ pub fn missing_tables_failure(names: &[String], occupied: &[TargetTableState]) -
     (!absent.is_empty()).then(|| Failure::new(Code::TargetMissing, format_name_list(&absent)))
 }
 
-/// Returns the `existing` partitioned tables into which the job loads unpartitioned tables of the
-/// same engine, or `None` if there are none.
+/// Returns the `existing` partitioned tables and hypertables into which the job loads tables of another
+/// kind, or `None` if there are none.
 pub fn newly_partitioned_tables(
     spec: &JobSpec,
     tables: &[TableSchema],
     mut existing: Vec<TableSchema>,
-    engine: Engine,
+    (from, to): (Engine, Engine),
 ) -> Option<Vec<TableSchema>> {
-    if spec.makes_tables() {
+    if spec.makes_tables() && spec.target_mode == TargetMode::Recreate {
         return None;
     }
-    let loaded: BTreeSet<TableRef> = tables
+    let loaded: BTreeMap<TableRef, &TableSchema> = tables
         .iter()
         .filter(|table| table.member.is_none())
-        .map(|table| naming::target_table_ref(spec, table, engine, engine))
+        .map(|table| (naming::target_table_ref(spec, table, from, to), table))
         .collect();
     existing.retain(|table| {
-        table.member == Some(PartitionRole::Root) && loaded.contains(&table.place())
+        let is_root = table.member == Some(PartitionRole::Root) && !spec.makes_tables();
+        let source = loaded.get(&table.place());
+        source.is_some_and(|source| is_root || (table.is_hypertable() && !source.is_hypertable()))
     });
     (!existing.is_empty()).then_some(existing)
 }

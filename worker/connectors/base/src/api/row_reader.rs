@@ -127,8 +127,9 @@ impl ReadRequest {
     /// Returns whether the table is partitioned and its table partitions are read through it, because
     /// they are not separate tables of the job.
     pub fn includes_partitions(&self) -> bool {
-        self.table.member == Some(PartitionRole::Root)
-            && (self.form == CellForm::Canonical || self.canonical.member.is_none())
+        self.table.is_hypertable()
+            || (self.table.member == Some(PartitionRole::Root)
+                && (self.form == CellForm::Canonical || self.canonical.member.is_none()))
     }
 
     /// Creates a request for all rows of a table in canonical form.

@@ -22,7 +22,7 @@ use connector_base::{Error, Result, TableSwap};
 
 use crate::catalog::default_privileges::DEFAULT_GRANTEES_QUERY;
 use crate::catalog::objects::CREATE_POLICY;
-use crate::catalog::table_queries::options_sql;
+use crate::catalog::table_queries::{is_chunk, options_sql};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 use crate::ddl::reload_staging_tables::{
@@ -520,7 +520,8 @@ async fn ensure_swappable(
          (y.oid, y.typarray) JOIN pg_class c ON c.oid = a.attrelid WHERE y.typrelid = {old} AND c.relkind IN \
          ('r', 'p', 'c') AND {cascades} \
          UNION ALL SELECT 'r', h.oid::regclass::text FROM pg_inherits JOIN pg_class h ON h.oid = inhrelid \
-         WHERE inhparent = {old} AND NOT h.relispartition ORDER BY 1 LIMIT 1",
+         WHERE inhparent = {old} AND NOT h.relispartition AND NOT {is_chunk} ORDER BY 1 LIMIT 1",
+        is_chunk = is_chunk("h.oid"),
         cascades = recreated.is_some()
     );
     let row = session.row(&sql).await?;

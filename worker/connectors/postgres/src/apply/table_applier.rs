@@ -99,7 +99,8 @@ impl TableApplier {
 
     fn new(plan: &TablePlan, load: CopyInSpec, row: TargetTableRow) -> TableApplier {
         let matcher = RowMatcher::from_plan(plan, &load.fields, &row.indexed);
-        let only = if row.partitioned { "" } else { "ONLY " };
+        let partitioned = row.partitioned || plan.target.is_hypertable();
+        let only = if partitioned { "" } else { "ONLY " };
         let mut target_only = row.writable;
         target_only.retain(|(name, _)| load.fields.iter().all(|field| field.name != *name));
         TableApplier {
@@ -118,7 +119,7 @@ impl TableApplier {
             },
             matcher,
             relation: format!("{only}{}", load.relation),
-            partitioned: row.partitioned,
+            partitioned,
             identity_columns: row.identity_columns,
             load: Arc::new(load),
         }

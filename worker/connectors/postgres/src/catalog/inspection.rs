@@ -15,6 +15,7 @@ use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::objects;
+use super::objects::hypertable_internals::omit_internals;
 use super::objects::missing_deps::{self, MissingDependencies};
 use super::tables::{self, CatalogTable};
 use super::{sequence_links, sequence_privileges, standby_unlogged_tables};
@@ -117,6 +118,7 @@ async fn inspect_source(
     }
     check_unreadable_sequences(session, &found, &excluded, same_engine, &mut notes).await?;
     let mut all = objects::read_objects(session).await?;
+    omit_internals(session, &mut all, &mut excluded, &mut notes).await?;
     if spec.target.is_archive() {
         objects::record_dependencies(session, &mut all, &found).await?;
     }

@@ -76,9 +76,37 @@ impl CatalogQueries {
     }
 }
 
-/// Condition on `n.nspname` that excludes system schemas and Sterna's own schema.
+/// Condition on `n.nspname` that excludes the schemas of the system, Sterna and TimescaleDB.
 pub const USER_SCHEMAS: &str = "n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND \
-     n.nspname <> 'sterna'";
+     n.nspname <> 'sterna' AND n.nspname !~ '^_timescaledb_|^timescaledb_(information|experimental)$'";
+
+/// SQL expression for the array of the OIDs of all hypertables. `query_to_xml` defers parsing, because
+/// the extension's catalog may not exist. The server evaluates it once per statement.
+const HYPERTABLE_OIDS: &str = "coalesce((SELECT substring(pg_catalog.query_to_xml('SELECT \
+    array_agg(c.oid)::text FROM _timescaledb_catalog.hypertable h JOIN pg_catalog.pg_namespace n ON \
+    n.nspname = h.schema_name JOIN pg_catalog.pg_class c ON c.relnamespace = n.oid AND c.relname = \
+    h.table_name', false, true, '')::text, '[{].*[}]')::oid[] FROM pg_catalog.pg_extension WHERE \
+    extname = 'timescaledb'), '{}')";
+
+/// Returns an SQL condition that holds if relation `oid` is a hypertable.
+pub fn is_hypertable(oid: &str) -> String {
+    format!("({oid} = ANY ({HYPERTABLE_OIDS}))")
+}
+
+/// Returns an SQL condition that holds if relation `oid` is a chunk of a hypertable.
+pub fn is_chunk(oid: &str) -> String {
+    format!(
+        "({oid} IN (SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = ANY ({HYPERTABLE_OIDS})))"
+    )
+}
+
+/// Returns an SQL expression for the array of the chunks of the hypertables in the OID array `tables`.
+pub fn chunks_of(tables: &str) -> String {
+    format!(
+        "ARRAY(SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = ANY ({tables}) AND \
+         inhparent = ANY ({HYPERTABLE_OIDS}))"
+    )
+}
 
 /// Returns an SQL condition that holds if the object `oid` in the catalog `class` does not belong
 /// to an extension.
@@ -123,10 +151,11 @@ pub fn partition_tree_sql(oid: &str) -> String {
 /// Returns the query for all ordinary and partitioned user tables.
 pub fn tables_query() -> String {
     let tree = partition_tree_sql("c.oid");
+    let (is_hypertable, is_chunk) = (is_hypertable("c.oid"), is_chunk("c.oid"));
     format!(
         "SELECT c.oid::int8, n.nspname AS schema, c.relname AS name, c.oid::regclass::text AS sql, \
          c.relkind = 'p' AS root, c.relispartition AS partition, c.relpersistence = 'u' AS \
-         unlogged, greatest(c.reltuples, 0)::int8 AS rows, \
+         unlogged, greatest(c.reltuples, 0)::int8 AS rows, {is_hypertable} AS is_hypertable, \
          CASE c.relkind WHEN 'r' THEN pg_table_size(c.oid) ELSE (SELECT \
          coalesce(sum(pg_table_size(p.relid)), 0)::int8 FROM {tree} p WHERE \
          p.isleaf AND p.relid <> c.oid) END AS bytes, \
@@ -144,7 +173,7 @@ pub fn tables_query() -> String {
          concat_ws(', ', {}, {}) AS options, obj_description(c.oid, 'pg_class') AS comment \
          FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
          LEFT JOIN pg_am am ON am.oid = c.relam LEFT JOIN pg_class t ON t.oid = c.reltoastrelid \
-         WHERE c.relkind IN ('r', 'p') AND {USER_SCHEMAS} AND c.relname NOT IN ('sterna_fence', \
+         WHERE NOT {is_chunk} AND c.relkind IN ('r', 'p') AND {USER_SCHEMAS} AND c.relname NOT IN ('sterna_fence', \
          'sterna_ledger', 'sterna_follow') AND {} ORDER BY n.nspname <> current_schema(), n.nspname, c.relname",
         options_sql("c.reloptions", ""),
         options_sql("t.reloptions", "toast."),

@@ -357,6 +357,11 @@ fn check_relation(
     found: &mut CdcBlockers,
 ) -> bool {
     let (name, sets) = (&relation.name, options.sets_identity);
+    if table.is_hypertable() {
+        let what = format!("table {name} is a hypertable, whose chunks cannot be replicated");
+        found.add(what, None);
+        return false;
+    }
     if relation.persistence != "p" {
         let fix = format!("ALTER TABLE {name} SET LOGGED; -- or exclude the table with -x");
         found.add(

@@ -23,7 +23,7 @@ use connector_base::{
 use serde::{Deserialize, Serialize};
 
 use super::{block_function_name, table_names_array};
-use crate::catalog::table_queries::{partition_tree_sql, query_as};
+use crate::catalog::table_queries::{chunks_of, partition_tree_sql, query_as};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::Feature;
@@ -96,7 +96,8 @@ pub fn transaction_writes_sql<'a>(
     format!(
         "(SELECT 0 FROM pg_catalog.pg_stat_force_next_flush()) + (SELECT coalesce(sum({}), 0)::int8 \
          FROM (SELECT unnest(ARRAY[{}]::regclass[]) UNION SELECT p.relid FROM \
-         unnest(ARRAY[{}]::regclass[]) r, pg_catalog.pg_partition_tree(r) p) w(relid))",
+         unnest(ARRAY[{}]::regclass[]) r, LATERAL (SELECT relid::oid FROM pg_catalog.pg_partition_tree(r) \
+         UNION SELECT inhrelid FROM pg_catalog.pg_inherits WHERE inhparent = r) p) w(relid))",
         written_rows_sql("_xact", "w.relid"),
         plain.join(", "),
         partitioned.join(", ")
@@ -110,11 +111,11 @@ async fn read_write_counts(
     host: &PgEndpoint,
     tables: &[TableSchema],
 ) -> Result<Vec<TableWriteCount>> {
-    let tree = partition_tree_sql("v.oid");
+    let (tree, chunks) = (partition_tree_sql("v.oid"), chunks_of("ARRAY[v.oid]"));
     let sql = format!(
         "WITH named AS MATERIALIZED (SELECT t.no, to_regclass(t.name)::oid AS oid FROM unnest({}) WITH ORDINALITY \
          t(name, no)) SELECT v.no::int8 AS no, v.oid::int8 AS oid, (SELECT coalesce(sum({}), 0)::int8 FROM (SELECT \
-         v.oid UNION SELECT p.relid::oid FROM {tree} p WHERE p.relid::oid NOT \
+         v.oid UNION SELECT unnest({chunks}) UNION SELECT p.relid::oid FROM {tree} p WHERE p.relid::oid NOT \
          IN (SELECT n.oid FROM named n WHERE n.oid IS NOT NULL)) w) AS rows FROM named v WHERE v.oid IS NOT NULL",
         table_names_array(host, tables),
         written_rows_sql("", "w.oid")

@@ -6,7 +6,7 @@ use connector_base::api::write_block::ChildTable;
 use connector_base::{Result, WriteBlockRequest};
 use serde::Deserialize;
 
-use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use crate::catalog::table_queries::{USER_SCHEMAS, is_chunk, not_in_extension, query_as};
 use crate::connection::session::{PgEndpoint, PgSession};
 
 #[derive(Deserialize)]
@@ -30,8 +30,9 @@ pub async fn find_unlisted_children(
          ELSE 'ALTER TABLE %2$s NO INHERIT %1$s' END, i.inhparent::regclass, c.oid::regclass) AS detach_sql \
          FROM pg_inherits i JOIN pg_class c ON c.oid = i.inhrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
          WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND i.inhparent IN (TABLE listed) \
-         AND NOT EXISTS (SELECT FROM listed WHERE listed.oid = c.oid) ORDER BY 1, 2",
-        super::table_names_array(host, &work.tables)
+         AND NOT EXISTS (SELECT FROM listed WHERE listed.oid = c.oid) AND NOT {} ORDER BY 1, 2",
+        super::table_names_array(host, &work.tables),
+        is_chunk("c.oid")
     );
     let mut session = super::open_session(host, work).await?;
     let rows: Vec<ChildRow> = query_as(&mut session, &sql).await?;

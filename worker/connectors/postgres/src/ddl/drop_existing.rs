@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::create_objects::{is_same_definition, object_key};
 use super::{DdlSession, object_editor, query_first_column, sql_builder};
 use crate::catalog::objects::{self, CatalogObject};
-use crate::catalog::table_queries::query_as;
+use crate::catalog::table_queries::{chunks_of, is_hypertable, query_as};
 use crate::connection::session::PgSession;
 
 /// `pg_depend` condition that leads from an internal component to its owner, such as from a view's
@@ -58,10 +58,13 @@ pub async fn drop_for_recreate(ddl: &mut DdlSession, work: &DdlRequest) -> Resul
             .filter(move |object| object.stage == stage);
         objects.flat_map(|object| object.undo.clone())
     };
-    // A relation that is now a table on the source may still be a view on the target.
+    // A relation that is now a table on the source may still be a view on the target. A hypertable
+    // cannot be dropped together with other tables.
     let views = format!(
-        "SELECT format('DROP %sVIEW IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED ' END, oid::regclass) FROM \
-         pg_catalog.pg_class WHERE oid = ANY ({oids}) AND relkind IN ('v', 'm')"
+        "SELECT format('DROP %s IF EXISTS %s', CASE relkind WHEN 'm' THEN 'MATERIALIZED VIEW' WHEN 'v' THEN \
+         'VIEW' ELSE 'TABLE' END, oid::regclass) FROM pg_catalog.pg_class WHERE oid = ANY ({oids}) AND \
+         (relkind IN ('v', 'm') OR {})",
+        is_hypertable("oid")
     );
     let views = query_first_column(&mut ddl.session, &views).await?;
     // A statement locks all the tables that it drops, so table partitions go before their parents.
@@ -90,6 +93,7 @@ pub async fn objects_to_drop(
     tables: &str,
     planned: &[SchemaObject],
 ) -> Result<Vec<SchemaObject>> {
+    let tables: &str = &format!("({tables} || {})", chunks_of(tables));
     let planned: BTreeMap<_, _> = planned
         .iter()
         .map(|entry| (object_key(entry), entry))

@@ -335,7 +335,7 @@ async fn truncate_existing<'a>(
             // partitioned table.
             let only = match plan.source.member {
                 Some(PartitionRole::Root) if sql_builder::uses_native_ddl(plan) => continue,
-                _ if is_partitioned => "",
+                _ if is_partitioned || plan.target.is_hypertable() => "",
                 _ => "ONLY ",
             };
             let clause = format!("{only}{name}");

@@ -28,9 +28,15 @@ pub async fn add_key_removing_copies(
     if !has_moved_rows {
         same.push_str(", ROW(t.*)::text");
     }
+    let (only, place) = if plan.target.is_hypertable() {
+        ("", "tableoid, ctid")
+    } else {
+        ("ONLY ", "ctid")
+    };
     let mut delete = format!(
-        "DELETE FROM ONLY {name} WHERE ctid IN (SELECT place FROM (SELECT ctid, pg_catalog.row_number() \
-         OVER (PARTITION BY {same}) FROM ONLY {name} t) AS copies(place, number) WHERE number > 1)"
+        "DELETE FROM {only}{name} WHERE ({place}) IN (SELECT {place} FROM (SELECT {place}, \
+         pg_catalog.row_number() OVER (PARTITION BY {same}) AS number FROM {only}{name} t) AS copies \
+         WHERE number > 1)"
     );
     // A publication on the target forbids deletes until the table has a replica identity.
     let identity = format!(

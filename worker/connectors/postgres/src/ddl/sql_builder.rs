@@ -10,6 +10,7 @@ use common::schema::{
     SchemaObject, TableSchema,
 };
 
+use crate::catalog::hypertables;
 use crate::catalog::tables::ATTACH_SEPARATOR;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 
@@ -128,7 +129,8 @@ fn uses_native_indexes(table: &TablePlan, same_engine: bool) -> bool {
 /// measured at half of the load time.
 pub fn add_primary_key_sql(table: &TablePlan, default_schema: &str) -> Option<String> {
     if uses_native_ddl(table) {
-        return table.target.native_key.clone();
+        let key = table.target.native_key.as_deref()?;
+        return Some(hypertables::adapt_statement(&table.target, key));
     }
     let target = &table.target;
     if target.primary_key.is_empty() || target.member.is_some() {
@@ -168,6 +170,12 @@ fn primary_key_clause(table: &TableSchema) -> String {
 
 /// Returns the CREATE TABLE script, without a primary key that [`add_primary_key_sql`] adds later.
 pub fn create_table_sql(table: &TablePlan, default_schema: &str) -> String {
+    let name = qualified_table_name(&table.target, default_schema);
+    ordinary_table_sql(table, default_schema)
+        + &hypertables::conversion_script(&table.target, &name)
+}
+
+fn ordinary_table_sql(table: &TablePlan, default_schema: &str) -> String {
     if let Some(native) = table
         .target
         .native_ddl
@@ -293,7 +301,7 @@ pub fn index_statements(
             };
             return Some(IndexDdl {
                 name: index.name.clone(),
-                create: create.to_owned(),
+                create: hypertables::adapt_statement(target, create),
                 attach,
             });
         }

@@ -177,7 +177,7 @@ fn settings_query(ddl: &DdlSession, table: Replacement<'_>) -> String {
         )
     };
     format!(
-        "SELECT s.item, format('ALTER TABLE ONLY %s %s', {name}, s.action) FROM pg_class c, LATERAL (\
+        "SELECT s.item, format('ALTER TABLE {only}%s %s', {name}, s.action) FROM pg_class c, LATERAL (\
          SELECT 'its replica identity', 'REPLICA IDENTITY ' || CASE c.relreplident WHEN 'f' THEN 'FULL' WHEN \
          'n' THEN 'NOTHING' WHEN 'i' THEN 'USING INDEX ' || {identity} ELSE 'DEFAULT' END WHERE \
          (c.relreplident <> 'd' AND strpos({planned}, ' REPLICA IDENTITY ') = 0) OR ((c.relreplident <> 'd' \
@@ -186,6 +186,11 @@ fn settings_query(ddl: &DdlSession, table: Replacement<'_>) -> String {
          UNION ALL SELECT 'storage parameter ' || o.option_name, format('SET (%I = %L)', o.option_name, \
          o.option_value) FROM pg_options_to_table(c.reloptions) o WHERE strpos({planned}, format('%I=%L', \
          o.option_name, o.option_value)) = 0) s(item, action) WHERE c.oid = {old} AND s.action IS NOT NULL",
+        only = if table.staging.target.is_hypertable() {
+            ""
+        } else {
+            "ONLY "
+        },
         identity = kept_index("indisreplident"),
         cluster = kept_index("indisclustered"),
         has_key = !table.staging.target.primary_key.is_empty()

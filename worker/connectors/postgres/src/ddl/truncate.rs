@@ -7,6 +7,7 @@ use common::base::limits::BATCH_TABLES_MAX;
 use connector_base::{Error, Result};
 
 use super::{DdlSession, query_each_relation};
+use crate::catalog::table_queries::is_chunk;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
@@ -91,7 +92,8 @@ async fn find_referencing_tables(
          c ON c.confrelid = r.oid AND c.contype = 'f') SELECT format('%I.%I', n.nspname, t.relname), (t.relkind = 'p')::text FROM r JOIN \
          pg_catalog.pg_class t ON t.oid = r.oid JOIN pg_catalog.pg_namespace n ON n.oid = t.relnamespace WHERE r.oid \
          <> ALL ({all}) AND NOT EXISTS (SELECT FROM pg_catalog.pg_partition_ancestors(r.oid) a(relid) WHERE \
-         a.relid::oid = ANY ({all})) ORDER BY 1"
+         a.relid::oid = ANY ({all})) AND NOT {} ORDER BY 1",
+        is_chunk("r.oid")
     );
     let rows = session.rows(&sql).await?;
     let other = |row: Vec<Option<String>>| {

@@ -41,7 +41,8 @@ pub async fn delete_partitions(
         "SELECT relkind::text FROM pg_catalog.pg_class WHERE oid = {}::regclass",
         quote_literal(&name)
     );
-    let is_partitioned = session.scalar(&sql).await?.as_deref() == Some("p");
+    let is_partitioned =
+        rows.table.is_hypertable() || session.scalar(&sql).await?.as_deref() == Some("p");
     let only = if is_partitioned
         && (rows.form == common::schema::CellForm::Canonical || rows.includes_partitions())
     {

@@ -45,8 +45,8 @@ impl RowCounter for PostgresViolationCounter<'_> {
         let name = qualified(self.host.schema_of(table.schema.as_deref()), &table.name);
         // A foreign key covers the rows of table partitions, but not those of inheritance children.
         match table.member {
-            Some(_) => name,
-            None => format!("ONLY {name}"),
+            None if !table.is_hypertable() => format!("ONLY {name}"),
+            _ => name,
         }
     }
 

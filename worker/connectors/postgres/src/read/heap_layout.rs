@@ -25,7 +25,8 @@ pub async fn inspect_heap(
     host: &PgEndpoint,
     table: &InspectedTable,
 ) -> Result<Option<HeapLayout>> {
-    if !session.server.has(Feature::TidRangeScans) {
+    // Compressed chunks have no `ctid`.
+    if !session.server.has(Feature::TidRangeScans) || table.schema.is_hypertable() {
         return Ok(None);
     }
     let is_scattered = if table.key.columns.is_empty() {
@@ -68,6 +69,7 @@ pub async fn inspect_heap(
 pub fn page_sample(host: &PgEndpoint, table: &TableSchema, pages: u32) -> String {
     let only = match table.member {
         Some(PartitionRole::Root) => "",
+        _ if table.is_hypertable() => "",
         _ => "ONLY ",
     };
     format!(
@@ -100,6 +102,10 @@ pub fn evenly_spaced_sample(
 
 /// Returns FROM and WHERE clauses for the relations that store the table's rows, as `c`.
 fn storage_relations(host: &PgEndpoint, table: &TableSchema) -> String {
+    if table.is_hypertable() {
+        let oid = regclass(host, table);
+        return format!("pg_class c JOIN pg_inherits ON inhrelid = c.oid WHERE inhparent = {oid}");
+    }
     format!(
         "pg_class c WHERE c.relkind <> 'p' AND c.oid = ANY ({oid}::oid || ARRAY(SELECT relid::oid FROM \
          pg_partition_tree({oid})))",

@@ -7,6 +7,7 @@ use common::schema::{KeyBound, KeySample, PartitionRole, TableSchema};
 use connector_base::Result;
 
 use super::heap_layout::{evenly_spaced_sample, page_sample};
+use crate::catalog::hypertables;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgSession, TextRow};
 use crate::connection::version::Feature;
@@ -68,7 +69,7 @@ async fn query_quantiles(
     (buckets, pages): (u32, u32),
 ) -> Result<Vec<TextRow>> {
     let deadline = limits::TRANSFER_DEADLINE_MS;
-    let has_storage = !matches!(table.member, Some(PartitionRole::Root));
+    let has_storage = table.member != Some(PartitionRole::Root) && !table.is_hypertable();
     if has_storage && session.server.has(Feature::TidRangeScans) {
         let sample = evenly_spaced_sample(host, table, columns, pages);
         match session
@@ -93,7 +94,7 @@ pub async fn ctid_bounds(
     table: &TableSchema,
     parts: u32,
 ) -> Result<KeySample> {
-    if !session.server.has(Feature::TidRangeScans) {
+    if !session.server.has(Feature::TidRangeScans) || table.is_hypertable() {
         return Ok(KeySample::default());
     }
     let relation = quote_literal(&qualified(
@@ -136,7 +137,7 @@ fn sample_query(sample: &str, columns: &[String], buckets: u32) -> String {
 /// Returns the columns by which to split the table: the primary key, or else a non-partial,
 /// non-deferrable unique index on NOT NULL columns. The key is truncated before the first column
 /// without built-in comparison operators, because extension operators (citext) depend on
-/// `search_path`.
+/// `search_path`. A hypertable without a key is split by its time column.
 async fn find_split_key(
     session: &mut PgSession,
     host: &PgEndpoint,
@@ -174,5 +175,5 @@ async fn find_split_key(
             return Ok(Some(columns));
         }
     }
-    Ok(None)
+    Ok(hypertables::time_column(table).map(|column| vec![column]))
 }

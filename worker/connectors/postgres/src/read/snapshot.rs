@@ -33,6 +33,7 @@ use super::reader::{BEGIN_SNAPSHOT, PostgresReader, row_count};
 use super::table_identity::{
     qualified_name, same_columns_condition, snapshot_oid, with_current_names,
 };
+use crate::catalog::hypertables::same_chunks_condition;
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -169,6 +170,12 @@ impl PostgresSnapshot {
             same_columns_condition(&self.host, planned, &request.table)
         );
         let same_file = "(c.relkind IN ('p', 'f') OR c.relfilenode = coalesce(pg_catalog.pg_relation_filenode(c.oid), 0))";
+        if request.table.is_hypertable() {
+            let same_chunks = same_chunks_condition(planned, &self.host.schema, &oid, same_file);
+            return format!(
+                "SELECT ({same_table} AND {same_chunks})::text, 'true', (SELECT 1 FROM {name} LIMIT 0)"
+            );
+        }
         if !request.includes_partitions() {
             return format!(
                 "SELECT ({same_table} AND {same_file})::text, (c.relkind <> 'f')::text, (SELECT 1 FROM ONLY \

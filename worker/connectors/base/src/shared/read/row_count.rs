@@ -80,6 +80,7 @@ pub fn batches<'a, T>(tables: &'a [T], schema: impl Fn(&'a T) -> &'a TableSchema
             .take_while(|table| {
                 table.bytes_estimate <= BATCH_TABLE_BYTES_MAX
                     && table.member != Some(PartitionRole::Root)
+                    && !table.is_hypertable()
             });
         let (batch, after) = rest.split_at(small.count().max(1));
         batches.push(batch);

@@ -6,7 +6,7 @@ use common::schema::{CheckConstraint, TableRef};
 use connector_base::Result;
 use serde::Deserialize;
 
-use crate::catalog::table_queries::query_as;
+use crate::catalog::table_queries::{is_hypertable, query_as};
 use crate::connection::quote::qualified;
 use crate::ddl::{DdlSession, sql_builder};
 
@@ -95,10 +95,11 @@ pub async fn read_tables(
             &table.name,
         ));
     }
+    let is_hypertable = is_hypertable("c.oid");
     let sql = format!(
         "SELECT n.no - 1 AS position, c.oid::int8 AS oid, c.oid::regclass::text AS name, c.relowner::regrole::text \
          AS owner, c.relkind = 'p' AS is_partitioned, pg_get_expr(c.relpartbound, c.oid) AS bounds, \
-         EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS has_children, \
+         EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AND NOT {is_hypertable} AS has_children, \
          ARRAY(SELECT inhparent::regclass::text FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents, \
          ARRAY(SELECT row_to_json(x) FROM ({COLUMNS_QUERY}) x) AS columns, \
          ARRAY(SELECT json_build_object('name', conname, 'kind', contype, 'definition', pg_get_constraintdef(k.oid)) \

@@ -10,6 +10,7 @@ use connector_base::shared::pending_changes::PendingColumns;
 
 use super::existing_table::{ExistingColumn, ExistingTable};
 use super::native_definition::NativeDefinition;
+use crate::catalog::hypertables::adapt_statement;
 use crate::connection::quote::qualified;
 use crate::connection::session::PgEndpoint;
 use crate::connection::version::ServerVersion;
@@ -66,7 +67,8 @@ impl Script {
     }
 
     pub fn alter_only(&mut self, phase: Phase, table: &AlteredTable<'_>, action: &str) {
-        self.push(phase, format!("ALTER TABLE ONLY {} {action}", table.name()));
+        let sql = format!("ALTER TABLE ONLY {} {action}", table.name());
+        self.push(phase, adapt_statement(&table.change.after.target, &sql));
     }
 
     /// Removes something that child tables may keep, but table partitions may not.

@@ -1,6 +1,7 @@
 //! Reads a database's non-table schema objects with their DDL. On the source, these are the objects
 //! to migrate; on the target, the objects that already exist.
 
+pub(super) mod hypertable_internals;
 pub(super) mod missing_deps;
 mod post_data_queries;
 mod pre_data_queries;

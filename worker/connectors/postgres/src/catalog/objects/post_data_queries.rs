@@ -8,7 +8,8 @@ use super::pre_data_queries::{
     FIRST_USER_OID, ObjectQuery, comment_sql, select_list, strip_default_schema, user_object_filter,
 };
 use crate::catalog::table_queries::{
-    COLUMN_COMPRESSION, COLUMN_STORAGE, INDEX_STATISTICS, index_definition, options_sql,
+    COLUMN_COMPRESSION, COLUMN_STORAGE, INDEX_STATISTICS, index_definition, is_hypertable,
+    options_sql,
 };
 
 /// Returns the queries for objects that are created after the copy, in approximate dependency
@@ -267,8 +268,11 @@ fn not_valid_checks_query() -> String {
 
 /// Returns the query for REPLICA IDENTITY USING INDEX settings, which require the index to exist.
 fn replica_identities_query() -> String {
-    let sql = "format('ALTER TABLE ONLY %s REPLICA IDENTITY USING INDEX %I', c.oid::regclass, \
-               x.relname)";
+    let sql: &str = &format!(
+        "format('ALTER TABLE %s%s REPLICA IDENTITY USING INDEX %I', CASE WHEN NOT {} THEN \
+         'ONLY ' END, c.oid::regclass, x.relname)",
+        is_hypertable("c.oid")
+    );
     format!(
         "SELECT {} FROM pg_index i JOIN pg_class c ON c.oid = i.indrelid JOIN pg_class x ON x.oid \
          = i.indexrelid {} AND i.indisreplident AND c.relreplident = 'i' ORDER BY c.oid",

@@ -13,6 +13,7 @@ pub struct RelationRow {
     pub root: bool,
     pub partition: bool,
     pub unlogged: bool,
+    pub is_hypertable: bool,
     pub rows: u64,
     pub leaf_rows: u64,
     pub bytes: u64,

@@ -17,6 +17,7 @@ use serde::Deserialize;
 
 use self::catalog_rows::{ColumnRow, ConstraintRow, RelationRow};
 use self::native_ddl::TableCatalogRows;
+use super::hypertables;
 use super::sequence_privileges::{self, UnreadableSequence};
 use super::table_queries::{self, CatalogQueries, ENUM_VALUES_QUERY, query_as};
 use super::type_mapping::{PgBaseType, canonical_type, parse_default};
@@ -129,7 +130,10 @@ pub async fn read_tables(
                     .foreign_keys
                     .retain(|key| native_ddl::is_enforced(key, &relation.sql, notes));
             }
-            set_estimates(&mut table, relation, flatten);
+            if flatten || !relation.root {
+                let rows = relation.rows.max(relation.leaf_rows);
+                set_estimates(&mut table, rows, relation.bytes);
+            }
             table.auto_increment = next_auto_increment(columns, &values);
             table.indexes = valid_indexes(indexes.remove(&relation.oid).unwrap_or_default(), notes);
             found.push(CatalogTable {
@@ -144,7 +148,21 @@ pub async fn read_tables(
     if flatten {
         mark_unlogged_partitions(&relations, &mut found);
     }
+    if relations.iter().any(|relation| relation.is_hypertable) {
+        mark_hypertables(session, &mut found).await?;
+    }
     Ok(found)
+}
+
+async fn mark_hypertables(session: &mut PgSession, tables: &mut [CatalogTable]) -> Result<()> {
+    let hypertables = hypertables::read_hypertables(session).await?;
+    for found in tables {
+        if let Some(hypertable) = hypertables.get(&found.oid) {
+            found.table.native_options = hypertable.native_options();
+            set_estimates(&mut found.table, hypertable.rows, hypertable.bytes);
+        }
+    }
+    Ok(())
 }
 
 /// Marks each table with a virtual generated column whose replica identity is not a key, and the
@@ -232,7 +250,7 @@ fn migration_notes(
         notes.extend(
             relations
                 .iter()
-                .filter(|r| r.root && !r.partition)
+                .filter(|r| r.is_hypertable || (r.root && !r.partition))
                 .map(partitioning_note),
         );
         let all = relations
@@ -462,15 +480,11 @@ fn build_table(
 
 /// Sets a table's row and size estimates. For a table that was never analyzed, the row count is
 /// derived from its size and column count.
-fn set_estimates(table: &mut TableSchema, relation: &RelationRow, flatten: bool) {
-    if relation.root && !flatten {
-        return;
-    }
-    table.bytes_estimate = relation.bytes;
-    table.rows_estimate = relation.rows.max(relation.leaf_rows);
+fn set_estimates(table: &mut TableSchema, rows: u64, bytes: u64) {
+    (table.rows_estimate, table.bytes_estimate) = (rows, bytes);
     if table.rows_estimate == 0 {
         let width = 28 + 8 * table.columns.len() as u64;
-        table.rows_estimate = relation.bytes / width;
+        table.rows_estimate = bytes / width;
     }
 }
 

@@ -5,7 +5,7 @@ use common::base::id::TableNo;
 use common::plan::TablePlan;
 
 use super::includes_partitions;
-use crate::catalog::table_queries::partition_tree_sql;
+use crate::catalog::table_queries::{is_hypertable, partition_tree_sql};
 use crate::cdc::decode::tuple_decoder::source_key;
 use crate::cdc::external_publication::ExternalPublication;
 use crate::cdc::position::{is_later_snapshot, snapshot_age_sql};
@@ -137,6 +137,7 @@ pub fn poll_query(
     ]
     .join(", ");
     let (has_key, missing) = (key_condition(), missing_values());
+    let is_hypertable = is_hypertable("t.oid");
     let (files, may_have_new_file) = file_tracking_sql(version);
     format!(
         "WITH RECURSIVE w AS MATERIALIZED (SELECT {age} AS age, {seen}::pg_snapshot AS seen, \
@@ -148,7 +149,7 @@ pub fn poll_query(
          (SELECT coalesce(json_agg(o), '[]') FROM (SELECT t.no, t.oid IS NOT NULL AS found, \
          coalesce(t.touched, false) AS is_touched, t.renamed AS is_renamed, t.made AS is_made, \
          coalesce(t.relispartition, false) AS is_partition, {published} AS is_published, \
-         {may_have_new_file} AS may_have_new_file, {rewrites} AS rewrites, \
+         {may_have_new_file} AS may_have_new_file, {rewrites} AS rewrites, {is_hypertable} IS TRUE AS is_hypertable, \
          t.no IN (SELECT h.no FROM h WHERE h.relkind = 'r' AND h.relpersistence <> 'p') AS is_unlogged, \
          {has_key} AS has_key, coalesce(a.rewritten, false) AS rewritten, CASE WHEN a.no IS NOT NULL THEN \
          {missing} END AS altered_columns, CASE WHEN t.oid IS NOT NULL AND ({all} OR a.no IS NOT NULL OR \
@@ -156,7 +157,7 @@ pub fn poll_query(
          LEFT JOIN a ON a.no = t.no LEFT JOIN y ON y.no = t.no LEFT JOIN l ON l.no = t.no \
          LEFT JOIN m ON m.no = t.no OFFSET 0) o WHERE \
          NOT o.found OR o.is_touched OR NOT o.is_published OR o.version IS NOT NULL OR o.types IS NOT \
-         NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged OR o.rewrites IS NOT NULL) AS tables",
+         NULL OR o.now IS NOT NULL OR NOT o.has_key OR o.is_unlogged OR o.is_hypertable OR o.rewrites IS NOT NULL) AS tables",
         list.join(", ")
     )
 }

@@ -40,6 +40,7 @@ pub struct PolledTable {
     is_published: bool,
     /// True if any relation that stores the table's rows is unlogged.
     is_unlogged: bool,
+    is_hypertable: bool,
     /// True if the table may have been truncated on a server that does not publish TRUNCATE.
     may_have_new_file: bool,
     /// See [`super::query::rewritten_relations`].
@@ -327,6 +328,9 @@ fn detect_row_change(
 ) -> ChangeVerdict {
     if !seen.found || seen.is_made {
         return detect_definition_change(plan, seen, None);
+    }
+    if seen.is_hypertable && !plan.source.is_hypertable() {
+        return rows("the table became a hypertable");
     }
     let was_unlogged = Engine::Postgres.dialect().log_gap(&plan.source) == Some(LogGap::Unlogged);
     match (was_unlogged, seen.is_unlogged) {
