@@ -212,14 +212,11 @@ fn extra_child_tables(
             schema: parent.source.schema.clone(),
             ..TableSchema::default()
         };
-        // A table's pattern selects its table partitions, but not its inheritance children.
         let (kind, found) = match part.member {
             Some(_) if plan.source.engine == engine && parent.source.member.is_some() => {
                 ("partition", "a partition")
             }
-            None if plan.source.engine == engine && spec.chooses(&at_source.full_name()) => {
-                ("inheritance", "a child table")
-            }
+            None if plan.source.engine == engine => ("inheritance", "a child table"),
             _ => return None,
         };
         let is_left_out = spec.excludes(&name) || spec.excludes(&at_source.full_name());

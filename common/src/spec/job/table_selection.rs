@@ -24,16 +24,17 @@ fn is_included(patterns: &PatternSet<'_>, names: &[&str]) -> bool {
 }
 
 impl TableFilter<'_> {
-    /// Returns whether a table is selected. Include patterns are matched against `own`, and the
-    /// other patterns against `line`: the table and its partitioned ancestors.
-    fn selects(&self, own: &[&str], line: &[&str]) -> bool {
-        is_included(&self.include, own) && self.allows(line)
+    /// Returns whether a table is selected by its own name.
+    fn selects(&self, table: &str) -> bool {
+        is_included(&self.include, &[table]) && self.allows(&[table], &[])
     }
 
     /// Returns whether a table is within the parent job's selection and not excluded, ignoring the
-    /// include patterns.
-    fn allows(&self, line: &[&str]) -> bool {
-        is_included(&self.parent_include, line) && !is_match(&self.exclude, line)
+    /// include patterns. `line` has the table and its partitioned ancestors, and `inherited` the
+    /// tables from which it inherits.
+    fn allows(&self, line: &[&str], inherited: &[&str]) -> bool {
+        (is_included(&self.parent_include, line) || is_match(&self.parent_include, inherited))
+            && !is_match(&self.exclude, line)
     }
 }
 
@@ -49,7 +50,8 @@ impl JobSpec {
     }
 
     /// Returns the full names of the source tables that the job selects. A pattern that matches a
-    /// partitioned table also selects its table partitions.
+    /// partitioned table also selects its table partitions. An include pattern also selects
+    /// inheritance children, because queries on their parent return their rows.
     pub fn choose<'a>(
         &self,
         engine: Engine,
@@ -91,21 +93,18 @@ impl JobSpec {
                 lineage.len()
             }]
                 .to_vec();
-            if with_children {
-                own.extend(
-                    hierarchy
-                        .ancestors(*at)
-                        .iter()
-                        .map(|at| names[*at].as_str()),
-                );
+            let ancestors = hierarchy.ancestors(*at).into_iter();
+            let inherited = Vec::from_iter(ancestors.map(|at| names[at].as_str()));
+            if with_children || (self.reload.is_none() && self.reverse.is_none()) {
+                own.extend_from_slice(&inherited);
             }
             if hierarchy
                 .line(*at)
                 .any(|above| new_parents.contains(&above))
             {
-                return choice.allows(&lineage);
+                return choice.allows(&lineage, &inherited);
             }
-            choice.selects(&own, &lineage)
+            is_included(&choice.include, &own) && choice.allows(&lineage, &inherited)
         };
         let taken = (0..names.len()).filter(is_taken);
         taken.map(|at| names[at].clone()).collect()
@@ -116,7 +115,7 @@ impl JobSpec {
     pub fn select<'a>(&self, tables: &[&'a str]) -> (Vec<&'a str>, Vec<String>) {
         let choice = self.table_filter();
         let unmatched = unmatched_patterns(&self.include, tables);
-        let is_selected = |table: &&str| choice.selects(&[table], &[table]);
+        let is_selected = |table: &&str| choice.selects(table);
         (
             tables.iter().copied().filter(is_selected).collect(),
             unmatched,
@@ -131,7 +130,7 @@ impl JobSpec {
     /// Like [`JobSpec::chooses`], but compiles the patterns once for many names.
     pub(crate) fn chooser(&self) -> impl Fn(&str) -> bool {
         let filter = self.table_filter();
-        move |table: &str| filter.selects(&[table], &[table])
+        move |table: &str| filter.selects(table)
     }
 
     /// Returns whether an exclude pattern matches the table.

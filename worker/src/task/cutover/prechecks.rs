@@ -483,13 +483,7 @@ pub async fn unreplicated_children(
         .unlisted_children(&old.work)
         .await?;
     children.retain(|child| {
-        let name = child.table.to_string();
-        match (child.is_partition, old.side) {
-            (true, _) if via_root => false,
-            // An include pattern selects a table's partitions, but not its inheritance children.
-            (false, Side::Source) => spec.chooses(&name),
-            _ => !spec.excludes(&name),
-        }
+        !((child.is_partition && via_root) || spec.excludes(&child.table.to_string()))
     });
     if children.is_empty() {
         return Ok(None);
