@@ -377,6 +377,23 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Decides whether a non-transactional table gets its storage engine back after loading, and lists
+    /// the change otherwise. The sides are the source and the target.
+    fn plan_storage_engine(
+        &self,
+        _table: &mut TableSchema,
+        _is_wanted: bool,
+        _sides: (&EndpointFacts, &EndpointFacts),
+        _mapping: &mut MappingDiagnostics,
+    ) {
+    }
+
+    /// Returns the definition with which a target table is loaded, if the transactional storage engine
+    /// cannot hold its planned columns.
+    fn loading_definition(&self, _table: &TableSchema) -> Option<TableSchema> {
+        None
+    }
+
     /// Returns why the change log does not cover a source table or one of its table partitions.
     fn log_gap(&self, _table: &TableSchema) -> Option<LogGap> {
         None

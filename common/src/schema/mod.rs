@@ -356,7 +356,7 @@ pub struct TableSchema {
     #[serde(deserialize_with = "crate::engine::deserialize_native_ddl")]
     pub native_ddl: Option<String>,
     /// In PostgreSQL, the statement that adds the primary key after loading, if `native_ddl` omits
-    /// it.
+    /// it. For a non-transactional table, the options that restore its storage engine after loading.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub native_key: Option<String>,
     /// The source keeps the table in a storage engine that its snapshots and change marker do not cover.
@@ -391,6 +391,11 @@ pub enum PartitionRole {
 }
 
 impl TableSchema {
+    /// Returns whether a target table may have a non-transactional storage engine after loading.
+    pub fn keeps_storage_engine(&self) -> bool {
+        self.non_transactional && self.native_key.is_some()
+    }
+
     /// Returns whether the table is a TimescaleDB hypertable. Its chunks are not tables of a job, so
     /// all rows are read and written through it.
     pub fn is_hypertable(&self) -> bool {

@@ -7,7 +7,7 @@ use common::base::error_code::Code;
 use common::plan::build_plan;
 use common::plan::naming::shell_word;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::{Catalog, EndpointFacts, SchemaObject};
+use common::schema::{Catalog, EndpointFacts, SchemaObject, TableSchema};
 use common::spec::job::{self, JobSpec};
 use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
@@ -23,19 +23,35 @@ pub fn is_required(
     (from, to): (&EndpointFacts, &EndpointFacts),
     objects: &[SchemaObject],
 ) -> bool {
-    let creates = spec.purpose.is_migration() && spec.reload.is_none() && spec.makes_tables();
     let excludes = objects
         .iter()
         .any(|object| spec.excluding(object).is_some());
-    creates
+    creates_tables(spec, to) && (from.engine != to.engine || from.version != to.version || excludes)
+}
+
+/// Returns whether the DDL must be tested because some of `tables` are loaded in another storage engine.
+fn changes_storage_engine<'a>(
+    spec: &JobSpec,
+    to: &EndpointFacts,
+    mut tables: impl Iterator<Item = &'a TableSchema>,
+) -> bool {
+    creates_tables(spec, to) && tables.any(|table| table.non_transactional)
+}
+
+fn creates_tables(spec: &JobSpec, to: &EndpointFacts) -> bool {
+    spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && spec.makes_tables()
         && to.archive.is_none()
-        && (from.engine != to.engine || from.version != to.version || excludes)
 }
 
 /// Tests the planned DDL on the target. Returns `None` if no test is needed or possible, or if
 /// planning fails, which is reported elsewhere.
 pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
-    if !is_required(spec, (&catalog.source, &catalog.target), &catalog.objects) {
+    let tables = catalog.tables.iter().map(|table| &table.schema);
+    if !changes_storage_engine(spec, &catalog.target, tables)
+        && !is_required(spec, (&catalog.source, &catalog.target), &catalog.objects)
+    {
         return None;
     }
     let mut plan = build_plan(catalog.clone(), &spec.accepting_all(), 0, 1).ok()?;

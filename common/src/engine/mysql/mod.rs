@@ -8,6 +8,7 @@ mod object_syntax;
 mod predicate_syntax;
 mod split_syntax;
 pub mod sql_dialect;
+mod storage_engine;
 pub mod table_definitions;
 mod target_table_mapping;
 mod types;
@@ -388,6 +389,20 @@ impl Dialect for MysqlDialect {
     /// Write detection covers only InnoDB tables.
     fn marks(&self, table: &TableSchema) -> bool {
         !table.non_transactional
+    }
+
+    fn plan_storage_engine(
+        &self,
+        table: &mut TableSchema,
+        is_wanted: bool,
+        sides: (&EndpointFacts, &EndpointFacts),
+        mapping: &mut MappingDiagnostics,
+    ) {
+        storage_engine::plan_storage_engine(table, is_wanted, sides, mapping);
+    }
+
+    fn loading_definition(&self, table: &TableSchema) -> Option<TableSchema> {
+        storage_engine::loading_definition(table)
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {

@@ -20,10 +20,10 @@ const VARCHAR_MAX: u32 = 4_096;
 /// Usable row size. The limit of 65,535 bytes also includes length prefixes and NULL flags.
 const ROW_BYTES_MAX: u32 = 60_000;
 /// Usable in-page row size. The limit of 8,126 bytes also includes the row header and NULL flags.
-const PAGE_BYTES_MAX: u32 = 8_050;
+pub const PAGE_BYTES_MAX: u32 = 8_050;
 /// In-page size, as MariaDB counts it, of a value that can exceed 255 bytes and so be stored
 /// off-page.
-const POINTER_BYTES: u32 = 21;
+pub const POINTER_BYTES: u32 = 21;
 /// Maximum length of an ENUM value in MySQL. The next constant limits the number of values.
 const ENUM_CHARS_MAX: usize = 255;
 const ENUM_VALUES_MAX: usize = 3_000;
@@ -372,7 +372,7 @@ fn row_bytes(column: &Column) -> u32 {
 }
 
 /// Returns a column's maximum contribution to the in-page row size.
-fn page_bytes(column: &Column) -> u32 {
+pub fn page_bytes(column: &Column) -> u32 {
     match (&column.canonical, row_bytes(column)) {
         (CanonicalType::Bool, _) => 1,
         (CanonicalType::Int { bits, .. }, _) => u32::from(*bits) / 8,

@@ -38,7 +38,15 @@ pub fn jdbc_query(scheme: &str, query: &str) -> String {
 
 pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
     let value = option.value;
-    if ["socket", "ssl-mode", "ssl-ca", "local-infile"].contains(&option.typed) {
+    if [
+        "socket",
+        "ssl-mode",
+        "ssl-ca",
+        "local-infile",
+        "storage-engine",
+    ]
+    .contains(&option.typed)
+    {
         return OptionTranslation::Ours;
     }
     let lower = value.to_ascii_lowercase();

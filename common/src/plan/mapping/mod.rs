@@ -100,6 +100,7 @@ pub(super) fn map_planned_tables(
     let default = naming::default_schema(&spec.target);
     name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
     let existing = &TableIndex::new(&existing.tables);
+    plan_storage_engines(&mut tables, existing, (source, target), spec, &mut mapping);
     let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
     let mut converted_defaults = BTreeSet::new();
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
@@ -224,6 +225,28 @@ fn needs_existing_definition(
         || (origin.rule.is_some() && table.member.is_none())
         || (flavors_differ(source, target)
             && existing_tables::existing_table_differs(table, existing, target))
+}
+
+/// Decides which non-transactional tables keep their storage engine. A backup leaves that to the restore.
+fn plan_storage_engines(
+    tables: &mut [TableSchema],
+    existing: &TableIndex<'_>,
+    (source, target): (&EndpointFacts, &EndpointFacts),
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) {
+    for table in tables.iter_mut().filter(|table| table.non_transactional) {
+        if source.engine != target.engine {
+            table.native_key = None;
+        } else if target.archive.is_none() {
+            let found = find_existing_table(table, existing, target);
+            let is_wanted = spec.keeps_storage_engines()
+                || spec.reverse.is_some()
+                || found.is_some_and(|found| found.non_transactional);
+            let dialect = target.engine.dialect();
+            dialect.plan_storage_engine(table, is_wanted, (source, target), mapping);
+        }
+    }
 }
 
 /// Withdraws the reports of defaults that were not valid for the target before their conversion.

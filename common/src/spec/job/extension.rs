@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Endpoint, JobSpec};
 use crate::base::id::JobUid;
 use crate::cdc::lineage::SourceOrigin;
-use crate::engine::server_url::{names_same_database, shares_host};
+use crate::engine::server_url::{ServerUrl, names_same_database, shares_host};
 
 /// Further options of a job. The default is not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,6 +90,14 @@ impl Endpoint {
 }
 
 impl JobSpec {
+    /// Returns whether the target URL requests the source's storage engines. Tables with other writers
+    /// are never converted.
+    pub fn keeps_storage_engines(&self) -> bool {
+        let option =
+            ServerUrl::parse(&self.target.url).and_then(|url| url.option("storage-engine"));
+        option.as_deref() == Some("keep") && !self.shares_tables()
+    }
+
     /// Returns whether this job migrates from the target of `other` to the source of `other`.
     pub fn is_opposite_of(&self, other: &JobSpec) -> bool {
         self.purpose.is_migration()

@@ -228,6 +228,7 @@ impl Job {
         if !self.is_verifiable()
             || self.shares_table(table)
             || plan.follow == FollowMode::Live
+            || plan.table(table).target.keeps_storage_engine()
             || !dialect.allows_early_read_back(&plan.table(table).target)
             || kinds.any(|kind| INTRUSIVE_OBJECT_KINDS.contains(&kind))
         {

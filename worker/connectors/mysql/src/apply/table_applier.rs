@@ -104,8 +104,9 @@ impl MysqlTableApplier {
             matcher,
             mariadb: server.mariadb,
             galera: server.galera,
-            // A table that is created from a non-transactional one inherits the flag but uses InnoDB.
-            is_transactional: !plan.target.non_transactional || plan.source.non_transactional,
+            // A table that is created from a non-transactional one inherits the flag even with InnoDB.
+            is_transactional: !plan.target.non_transactional
+                || (plan.source.non_transactional && !plan.target.keeps_storage_engine()),
             has_unique_index: false,
             is_key_indexed: false,
             upsert: None,

@@ -15,6 +15,7 @@ use connector_base::shared::connection::server_instance_pin::number_column;
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::columns::{read_database_columns, read_table_columns};
+use super::table_options::engine_options;
 use super::{
     create_table_parser, database_name_rewrite, garbled_definition_repair, schema_objects,
 };
@@ -334,9 +335,7 @@ fn adapt_storage_options(
         table.native_options = options;
     }
     if !engine.eq_ignore_ascii_case("InnoDB") {
-        notes.push(format!(
-            "table {name}: uses {engine} on the source and InnoDB on the target"
-        ));
+        table.native_key = Some(engine_options(table, engine));
         table.non_transactional = true;
         table.native_options =
             sql_builder::innodb_options(&table.native_options, collation, comment);

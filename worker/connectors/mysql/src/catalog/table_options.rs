@@ -20,6 +20,22 @@ pub fn split_options(table: &TableSchema) -> (Vec<&str>, &str) {
     (options, clause.trim_end().trim_end_matches("*/").trim_end())
 }
 
+/// Returns the table options that restore the storage `engine` of a table that was loaded as InnoDB.
+pub fn engine_options(table: &TableSchema, engine: &str) -> String {
+    const NAMES: &str = "AVG_ROW_LENGTH CHECKSUM DELAY_KEY_WRITE KEY_BLOCK_SIZE MAX_ROWS MIN_ROWS \
+        PACK_KEYS PAGE_CHECKSUM ROW_FORMAT TRANSACTIONAL";
+    let mut options = format!("ENGINE={engine}");
+    for option in split_options(table).0 {
+        if NAMES
+            .split(' ')
+            .any(|name| option.split('=').next() == Some(name))
+        {
+            options.extend([" ", option]);
+        }
+    }
+    options
+}
+
 /// A partitioning clause, split into the method and the definition of each table partition.
 pub fn split_partitions(table: &TableSchema) -> (&str, Vec<&str>) {
     let (syntax, clause) = (Engine::Mysql.syntax(), split_options(table).1);

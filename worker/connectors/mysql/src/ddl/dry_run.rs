@@ -27,6 +27,7 @@ const DEFINITION_ERRORS: &[u16] = &[
     3814, // a construct that is not allowed in an expression
     1069, 1070, 1117, 1118, // too many keys, key parts, columns or bytes per row
     1071, 1089, 1170, // a key that is too long or unsupported for its column
+    1286, 3161, // an unknown or disabled storage engine
 ];
 
 /// Tests the plan's definitions and returns those that the target rejects.
@@ -114,7 +115,8 @@ fn probe_statements(database: &str, table: &TableSchema) -> Vec<String> {
     let temporary = create.replacen("CREATE TABLE", "CREATE TEMPORARY TABLE", 1);
     let items = table.indexes.iter().map(sql_builder::index_sql);
     let items = items.filter(|item| !create.contains(item.as_str()));
-    let changes = sql_builder::add_index_clauses(&table, items.collect());
+    let mut changes = Vec::from_iter(sql_builder::restore_engine_clauses(&table));
+    changes.extend(sql_builder::add_index_clauses(&table, items.collect()));
     let alters = { changes.iter() }.map(|change| format!("ALTER TABLE {name} {change}"));
     std::iter::once(temporary).chain(alters).collect()
 }

@@ -13,7 +13,7 @@ use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::{CellForm, Column, Engine, ObjectStage, TableSchema};
-use common::spec::job::{FollowMode, TargetMode};
+use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::shared::recovery::{self, table_creation_lock};
@@ -50,6 +50,9 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,
         TaskKind::Index { .. } | TaskKind::EarlyIndexes { .. } => {
             register_session(&mut ddl, host, &work).await?;
+            if matches!(work.kind.first_member(), TaskKind::Index { .. }) {
+                Box::pin(restore_engines(&mut ddl, database, &tables, &work.spec)).await?;
+            }
             if work.spec.shares_tables() {
                 indexes_and_keys::create_shared_indexes(
                     &mut ddl,
@@ -93,6 +96,40 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Gives loaded tables the source's storage engine, if the job requests it or their columns were widened
+/// for InnoDB. CDC defers such tables, so only idempotent table syncs write to them afterwards.
+async fn restore_engines(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
+    tables: &[&TableSchema],
+    spec: &JobSpec,
+) -> Result<()> {
+    let mut tables = tables.to_vec();
+    tables.retain(|table| table.keeps_storage_engine());
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let engines = look_up(&mut ddl.session, database, &tables, STORAGE_ENGINE).await?;
+    let columns = inspection::existing_columns_of_each(&mut ddl.session, database, &tables).await?;
+    for ((table, engine), existing) in tables.into_iter().zip(engines).zip(columns) {
+        if engine == ["InnoDB"]
+            && (spec.keeps_storage_engines() || is_widened(table, &existing))
+            && let Some(clauses) = sql_builder::restore_engine_clauses(table)
+        {
+            let sql = format!("ALTER TABLE {} {clauses}", table_name(database, table));
+            let altered = ddl.run_ddl(&sql).await;
+            altered.map_err(|failed| with_table_context(failed, table))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an existing table has the longer columns with which `table` is loaded.
+fn is_widened(table: &TableSchema, existing: &[Column]) -> bool {
+    let loaded = Engine::Mysql.dialect().loading_definition(table);
+    loaded.is_some_and(|loaded| validate_table(&loaded, "InnoDB", existing).is_ok())
 }
 
 async fn create_all(
@@ -304,7 +341,10 @@ async fn validate_existing_tables(
     let engines = look_up(session, database, tables, STORAGE_ENGINE).await?;
     let columns = inspection::existing_columns_of_each(session, database, tables).await?;
     for ((table, engine), existing) in tables.iter().zip(&engines).zip(&columns) {
-        validate_table(table, engine.first().map_or("", String::as_str), existing)?;
+        let engine = engine.first().map_or("", String::as_str);
+        if engine != "InnoDB" || !is_widened(table, existing) {
+            validate_table(table, engine, existing)?;
+        }
     }
     Ok(())
 }

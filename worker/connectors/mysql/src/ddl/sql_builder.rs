@@ -2,7 +2,7 @@
 //! still matches the table's planned columns.
 
 use common::plan::{Plan, TablePlan};
-use common::schema::{Column, ColumnDefault, ForeignKey, Index, ObjectStage, TableSchema};
+use common::schema::{Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage, TableSchema};
 
 use crate::catalog::create_table_parser::definition_lines;
 use crate::catalog::database_name_rewrite::fill_placeholder;
@@ -73,6 +73,7 @@ pub fn plan_statements(database: &str, plan: &Plan) -> Vec<String> {
         let items = table.indexes.iter().map(index_sql);
         let items = items.filter(|item| !native_ddl.contains(item.as_str()));
         let changes = add_index_clauses(table, items.collect());
+        sql.extend(restore_engine_clauses(table).map(|change| alter(table, &change)));
         sql.extend(changes.iter().map(|change| alter(table, change)));
     }
     for table in plan.tables.iter().map(|table| &table.target) {
@@ -161,6 +162,8 @@ fn matches_columns(body: &str, table: &TableSchema) -> bool {
 /// Returns the `CREATE TABLE` statement without foreign keys and secondary indexes, except an index
 /// that `AUTO_INCREMENT` requires.
 pub fn create_table_sql(database: &str, table: &TableSchema) -> String {
+    let loaded = Engine::Mysql.dialect().loading_definition(table);
+    let table = loaded.as_ref().unwrap_or(table);
     let name = table_name(database, table);
     let options = match table.native_options.as_str() {
         "" => "ENGINE=InnoDB DEFAULT CHARSET=utf8mb4",
@@ -197,6 +200,44 @@ pub fn create_table_sql(database: &str, table: &TableSchema) -> String {
         "CREATE TABLE {name} (\n  {}\n) {engine}{options}{comment}",
         items.join(",\n  ")
     )
+}
+
+/// Returns the body of the `ALTER TABLE` statement that gives a loaded table the source's storage engine,
+/// and undoes what only InnoDB required.
+pub fn restore_engine_clauses(table: &TableSchema) -> Option<String> {
+    let options = table
+        .native_key
+        .clone()
+        .filter(|_| table.non_transactional)?;
+    let body = table
+        .native_ddl
+        .as_deref()
+        .filter(|body| matches_columns(body, table));
+    let lines = definition_lines(body.unwrap_or_default());
+    let loaded = Engine::Mysql.dialect().loading_definition(table);
+    let mut clauses = Vec::new();
+    for (column, widened) in table
+        .columns
+        .iter()
+        .zip(&loaded.as_ref().unwrap_or(table).columns)
+    {
+        let name = quote_ident(&column.name);
+        let line = |start: String| lines.iter().find(|line| line.starts_with(&start));
+        if column.native_type != widened.native_type {
+            let native =
+                line(format!("  {name} ")).map(|line| line.trim().trim_end_matches(',').to_owned());
+            clauses.push(format!(
+                "MODIFY {}",
+                native.unwrap_or_else(|| column_sql(column))
+            ));
+        }
+        // With this index, MyISAM would not count per value of the preceding key columns.
+        if column.auto_increment && line(format!("  KEY ({name})")).is_some() {
+            clauses.push(format!("DROP KEY {name}"));
+        }
+    }
+    clauses.push(options);
+    Some(clauses.join(", "))
 }
 
 /// Returns a column definition for `CREATE TABLE` or `ADD COLUMN`.

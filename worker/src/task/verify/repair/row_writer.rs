@@ -60,11 +60,11 @@ impl<'a> RepairWriter<'a> {
     pub fn new(range: &RangeReader<'a>, lane: u32) -> RepairWriter<'a> {
         let (ctx, hasher) = (range.ctx, range.hasher());
         let mut table = range.table.clone();
-        // Only reverse replication writes to such a table: the original one.
+        // Reverse replication writes to the original table.
         let inherited = ctx.plan().ok().map(|plan| &plan.strategy.assigned_log_gaps);
-        table.target.non_transactional = inherited
-            .and_then(|gaps| gaps.get(&table.source.full_name()))
-            == Some(&LogGap::NonTransactional);
+        table.target.non_transactional = table.target.keeps_storage_engine()
+            || inherited.and_then(|gaps| gaps.get(&table.source.full_name()))
+                == Some(&LogGap::NonTransactional);
         RepairWriter {
             ctx,
             table,

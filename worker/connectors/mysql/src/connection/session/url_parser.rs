@@ -72,7 +72,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
         match (key.as_ref(), value.as_ref()) {
             ("socket", path) => socket = Some(path.to_owned()),
             ("local-infile", "off") => no_infile = true,
-            ("local-infile", "on") => {}
+            ("local-infile", "on") | ("storage-engine", "keep" | "innodb") => {}
             ("compress", "on" | "off") => compress = value == "on",
             ("ssl-mode", text) => mode = MysqlSslMode::parse(text).map_err(usage)?,
             ("ssl-ca", path) => roots.push(PathBuf::from(path)),
@@ -83,7 +83,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
                 return Err(usage(&format!(
                     "option {other:?} is unknown or has an invalid value; supported options \
                      are socket, local-infile and compress (on or off), ssl-mode, ssl-ca, \
-                     ssl-cert and ssl-key"
+                     ssl-cert, ssl-key and storage-engine (keep or innodb)"
                 )));
             }
         }
