@@ -363,3 +363,18 @@ async fn changed_column_order_of_a_child_table_is_reported() {
     );
     assert_all_true(&target, &["SELECT own = 2 AND later = 3 FROM early"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn selecting_a_parent_selects_its_child_tables() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "src").await;
+    let target = lab.database(Kind::Postgres, "tgt").await;
+    source.exec(&[
+        "CREATE TABLE place (id int); CREATE TABLE village () INHERITS (place)",
+        "CREATE TABLE city () INHERITS (place); CREATE TABLE capital () INHERITS (city)",
+        "INSERT INTO city VALUES (1); INSERT INTO capital VALUES (2); INSERT INTO village VALUES (4)",
+    ]).await;
+    lab.copy(&source, &target, &["-t", "place", "-x", "village"])
+        .await;
+    assert_all_true(&target, &["SELECT coalesce(sum(id), 0) = 3 FROM place"]).await;
+}
