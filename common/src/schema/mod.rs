@@ -7,6 +7,7 @@ pub mod access_limits;
 pub mod difference;
 pub mod history;
 pub mod inventory;
+pub mod locale;
 pub mod log_gap;
 pub mod object_dependencies;
 mod omission;

@@ -14,6 +14,7 @@ mod deferred_tables;
 pub(crate) mod direction;
 pub mod hazard_notes;
 mod index_and_key_name_conflicts;
+mod locale;
 pub(crate) mod lock_waits;
 pub(crate) mod overwrite_after_cutover;
 mod overwritten_tables;
@@ -111,6 +112,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
+        checks.extend(locale::check(from, to, spec).await);
         checks.extend(lock_waits::check_index_builds(spec, &checks));
         checks.push(same_database::check(&**source, &**target, spec, &tables).await);
         checks.extend(direction::check(from.0, to.0, spec, &tables, opposite).await);
@@ -221,6 +223,7 @@ pub async fn before_job(
     checks.extend(at_target);
     checks.extend(host_checks);
     checks.extend(exposure);
+    checks.extend(locale::check((source, from), (target, to), spec).await);
     checks.extend(versioning_columns::check(spec, tables));
     checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);

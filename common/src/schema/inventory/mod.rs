@@ -4,6 +4,7 @@
 //! the list. No code reads a note.
 
 mod notes;
+pub mod reconcile;
 mod summary;
 mod transport;
 
@@ -244,7 +245,7 @@ impl Inventory {
     }
 
     /// Lists `items`, which were counted as migrated.
-    pub(crate) fn withdraw(&mut self, items: impl IntoIterator<Item = Item>) {
+    pub fn withdraw(&mut self, items: impl IntoIterator<Item = Item>) {
         let known = self.items.len();
         self.extend(items);
         for item in &self.items[known..] {
@@ -256,7 +257,7 @@ impl Inventory {
     }
 
     /// Marks the omitted parts of excluded tables as excluded.
-    pub(crate) fn inherit_exclusions(&mut self) {
+    pub fn inherit_exclusions(&mut self) {
         let tables = self
             .items
             .iter()

@@ -365,7 +365,10 @@ impl Job {
             // This task outlives its attempt.
             return Ok(Ok(()));
         }
-        let result = self.with_omissions_check(result);
+        let result = match step.act {
+            CutoverOperation::CheckDefinitions => self.with_omissions_check(result),
+            _ => result,
+        };
         let attempt = self.cutover.as_deref_mut();
         let Some(cutover) = attempt.filter(|cutover| cutover.round == step.round) else {
             return Err(wrong_state("that cutover attempt has already ended"));

@@ -1,6 +1,7 @@
 //! The inventory of a job: that of its plan, and the omissions that tasks find later.
 
 use crate::base::error_code::Failure;
+use crate::cutover::CutoverOperation;
 use crate::plan::Plan;
 use crate::protocol::task::{TaskKind, TaskResult};
 use crate::schema::inventory::{Inventory, Item, Reason};
@@ -12,7 +13,7 @@ use crate::verify::schema_drift_and_failures::drift_note;
 const STATUS_KIND: &str = "inventory";
 
 impl Plan {
-    /// Adds the omissions that a `Catalogue`, `Objects` or `ForeignKeys` task has found to its
+    /// Adds the omissions that a schema check, `Objects` or `ForeignKeys` task has found to its
     /// result. They replace those of the task's last run.
     pub fn attach_items(&self, result: TaskResult, mut items: Vec<Item>) -> TaskResult {
         if items.is_empty() || !self.strategy.lists_omissions {
@@ -75,6 +76,9 @@ impl Job {
     pub(super) fn record_late_items(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
         let task = match kind {
             TaskKind::Catalogue { .. } => "schema check".to_owned(),
+            TaskKind::Cutover(step) if step.act == CutoverOperation::CheckDefinitions => {
+                "schema check".to_owned()
+            }
             TaskKind::Objects => "objects".to_owned(),
             TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),
             _ => return result,

@@ -18,6 +18,7 @@ use common::protocol::lease::TxnId;
 use common::protocol::task::TaskKind;
 use common::schema::access_control::AccessRule;
 use common::schema::inventory::{Item, Notes};
+use common::schema::locale::DatabaseLocale;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{
     CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, PartitionRole,
@@ -40,7 +41,8 @@ use crate::backup::backup_catalog::{self, current_time};
 use crate::backup::change_staging_applier::{self, ArchiveApplier};
 use crate::backup::partition_writer::ArchivePartitionWriter;
 use crate::backup::two_phase_commit_records::{
-    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, SCHEMA_OBJECTS_PATH,
+    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
+    SCHEMA_OBJECTS_PATH,
 };
 use crate::backup::{finalize, merge_changes};
 use crate::incremental::parent_validation;
@@ -362,6 +364,10 @@ impl Connector for ArchiveConnector {
         }
     }
 
+    async fn locale(&self, spec: &JobSpec) -> Result<Option<DatabaseLocale>> {
+        Ok(self.open_backup_for(Some(spec)).await?.locale)
+    }
+
     async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
         self.read_source(spec).await
     }
@@ -525,6 +531,11 @@ impl TargetConnector for ArchiveConnector {
             // Keys and other definitions are already in the schema file.
             _ => Ok(()),
         }
+    }
+
+    async fn record_locale(&self, locale: &DatabaseLocale) -> Result<()> {
+        let records = BackupJobRecords(self.backup_folder()?);
+        records.put_encrypted(LOCALE_PATH, locale).await
     }
 
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {

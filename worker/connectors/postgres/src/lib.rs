@@ -31,6 +31,8 @@ use common::schema::access_control::AccessRule;
 use common::schema::access_limits::AccessLimits;
 use common::schema::history::{SchemaHistory, SchemaTrace};
 use common::schema::inventory::Item;
+use common::schema::inventory::reconcile::CatalogEntry;
+use common::schema::locale::DatabaseLocale;
 use common::schema::{
     Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema, WriteCounters,
 };
@@ -105,6 +107,14 @@ impl Connector for Postgres {
 
     async fn inspect(&self, role: Role, spec: &JobSpec) -> Result<Inspection> {
         inspection::inspect(&self.host, role, spec).await
+    }
+
+    async fn enumerate(&self, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
+        Box::pin(catalog::inventory::enumerate(&self.host, spec)).await
+    }
+
+    async fn locale(&self, _: &JobSpec) -> Result<Option<DatabaseLocale>> {
+        Box::pin(catalog::inventory::read_locale(&self.host)).await
     }
 
     async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {

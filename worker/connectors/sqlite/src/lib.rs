@@ -33,6 +33,7 @@ use common::protocol::lease::TxnId;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::protocol::task::TaskKind;
 use common::schema::inventory::Item;
+use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
     WriteCounters,
@@ -315,6 +316,13 @@ impl Connector for SqliteConnector {
             Role::Source => Ok(self.read_source(spec).await?.0),
             Role::Target => self.inspect_target().await,
         }
+    }
+
+    async fn enumerate(&self, _: &JobSpec) -> Result<Vec<CatalogEntry>> {
+        let mut session = self.open_source().await?;
+        let entries = catalog::inventory::enumerate(&mut session).await;
+        session.close().await;
+        entries
     }
 
     async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {

@@ -8,19 +8,21 @@ use common::base::id::TableNo;
 use common::cdc::refresh_planned_objects::former_objects;
 use common::cutover::{CutoverTask, Side, schema_changes};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::protocol::task::TaskResult;
 use common::schema::access_limits::AccessLimits;
 use common::schema::{ObjectStage, TableRef, TableSchema};
-use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
+use crate::task::inspect::inventory;
 use crate::task::verify::schema_check;
 
-/// Runs the checks that need the replication job's plan.
-pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+/// Runs the checks that need the replication job's plan, and lists the source's current omissions.
+pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
     checks.extend(check_created_tables(ctx, step)?);
     // Otherwise the coordinator's check remains, which has the planned sizes.
@@ -29,7 +31,16 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> 
     {
         checks.extend(current);
     }
-    Ok(checks)
+    let mut omitted = Vec::new();
+    if ctx.job.spec.reverse.is_none() {
+        match Box::pin(inventory::inspect_again(ctx)).await {
+            Ok((_, found)) => omitted = found,
+            Err(error) => checks.push(check_not_run("new-omissions", CheckScope::Source, error)),
+        }
+    }
+    Ok(ctx
+        .plan()?
+        .attach_items(TaskResult::Checked(checks), omitted))
 }
 
 /// Names the tables that reverse replication has created in another dialect, without privileges.

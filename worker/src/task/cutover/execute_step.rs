@@ -65,9 +65,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
     let old = step.to.other();
     Ok(match step.act {
         CutoverOperation::Look => TaskResult::Checked(Box::pin(prechecks::run(ctx, &step)).await?),
-        CutoverOperation::CheckDefinitions => {
-            TaskResult::Checked(Box::pin(definitions::check(ctx, &step)).await?)
-        }
+        CutoverOperation::CheckDefinitions => Box::pin(definitions::check(ctx, &step)).await?,
         CutoverOperation::Probe => TaskResult::Checked(Vec::from_iter(
             Box::pin(probe::check(ctx, &step, true)).await?,
         )),

@@ -2,6 +2,7 @@
 
 mod added_tables;
 pub(super) mod backup_base;
+pub(super) mod inventory;
 mod key_sampling;
 pub(super) mod lineage;
 mod match_target_tables;

@@ -12,6 +12,7 @@ use common::cdc::FollowMode;
 use common::plan::preflight_result::Check;
 use common::plan::{mapping, naming, unlogged_cascades};
 use common::protocol::task::TaskResult;
+use common::schema::inventory::{Inventory, Item};
 use common::schema::{
     Catalog, CdcAvailability, EndpointFacts, Engine, ExistingObjects, InspectedTable, SchemaObject,
     TableRef, TableSchema,
@@ -26,7 +27,7 @@ use super::match_target_tables::{
     map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
 };
 use super::table_selection::{self, remove_dangling_keys};
-use super::{added_tables, backup_base, lineage};
+use super::{added_tables, backup_base, inventory, lineage};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
@@ -128,6 +129,7 @@ pub struct InspectedPair {
     external_cascades: Option<Vec<String>>,
     /// The names of all tables on the target.
     target_tables: Vec<TableRef>,
+    inventory: Inventory,
     notes: Vec<String>,
     /// Notes about target properties that affect how the job runs.
     pub target_notes: Vec<String>,
@@ -144,16 +146,17 @@ pub async fn inspect_both(
     spec: &JobSpec,
 ) -> Result<InspectedPair> {
     let spec = &spec.known_ends();
-    let (mut at_source, mut at_target) = read_catalogs(source, target, spec).await?;
+    let ((mut at_source, left_out), mut at_target) = read_catalogs(source, target, spec).await?;
     at_target.facts = at_target.facts.after(&at_source.facts);
     let spec = &spec.reading(&at_source.facts);
+    let inventory = Box::pin(inventory::take(source, spec, &at_source, left_out)).await?;
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::selectable_tables(std::mem::take(&mut at_source.tables), from, to);
     notes.extend(table_selection::unmatched_exclude_notes(
         spec,
         &tables,
-        &at_source.objects,
+        (&at_source.objects, &inventory.items),
     ));
     let others = table_selection::parent_job_tables(spec, from, &tables);
     let other_flavour = mapping::flavors_differ(&at_source.facts, &at_target.facts);
@@ -192,6 +195,7 @@ pub async fn inspect_both(
         tables,
         external_cascades: cascaded,
         target_tables,
+        inventory,
         notes,
         target_notes: if spec.purpose.is_migration() {
             at_target.notes
@@ -208,9 +212,9 @@ async fn read_catalogs(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-) -> Result<(Inspection, Inspection)> {
+) -> Result<((Inspection, Vec<Item>), Inspection)> {
     let at_source = async {
-        let inspection = source.inspect(Role::Source, spec).await?;
+        let inspection = source.inspect_source(spec).await?;
         fault_injection::point(Fault::InspectMidway).await?;
         Ok(inspection)
     };
@@ -446,6 +450,7 @@ impl InspectedPair {
             notes,
             servers: None,
         };
+        self.inventory.record(&mut catalog);
         if sampled.omits_cascades {
             let children = self.external_cascades.unwrap_or_default();
             catalog.notes.extend(children.iter().map(|child| {

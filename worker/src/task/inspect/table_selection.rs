@@ -7,6 +7,8 @@ use common::base::error_code::Code;
 use common::cdc::{FollowMode, foreign_key_cascade};
 use common::plan::naming;
 use common::plan::unlogged_cascades::other_database_note;
+use common::schema::inventory::Item;
+use common::schema::inventory::reconcile::names_item;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
@@ -17,7 +19,7 @@ use connector_base::{Error, Result};
 pub fn unmatched_exclude_notes(
     spec: &JobSpec,
     tables: &[TableSchema],
-    objects: &[SchemaObject],
+    (objects, items): (&[SchemaObject], &[Item]),
 ) -> Vec<String> {
     let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -27,6 +29,11 @@ pub fn unmatched_exclude_notes(
         .collect();
     let idle = spec.idle_excludes(&names).into_iter();
     let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
+    let idle = idle.filter(|glob| {
+        !items
+            .iter()
+            .any(|it| it.name == *glob || names_item(glob, it))
+    });
     idle.map(|glob| format!("exclude pattern {glob:?} has no effect: no source table matches it"))
         .collect()
 }

@@ -53,6 +53,9 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     Box::pin(saved_access::record_initial(ctx)).await?;
     if plan.target.archive.is_some() {
         Box::pin(back_up_accounts(ctx)).await?;
+        if let Some(locale) = ctx.source()?.locale(&ctx.job.spec).await? {
+            ctx.target()?.writable()?.record_locale(&locale).await?;
+        }
     }
     Ok(result)
 }

@@ -25,13 +25,13 @@ use tokio::time::Instant;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
-use crate::task::inspect::{schema_drift, table_selection};
+use crate::task::inspect::{inventory, schema_drift, table_selection};
 use crate::throttle::rate_limiter::UnitThrottle;
 
 pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
     let (plan, source) = (ctx.plan()?, ctx.source()?);
-    let (seen, definitions) = tokio::try_join!(
-        source.inspect(Role::Source, &ctx.job.spec),
+    let ((seen, omitted), definitions) = tokio::try_join!(
+        Box::pin(inventory::inspect_again(ctx)),
         target_definitions(ctx)
     )?;
     let checkpoint = load_checkpoint(ctx).await?;
@@ -68,13 +68,14 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     } else {
         Vec::new()
     };
-    Ok(TaskResult::Surveyed(SchemaCheckResult {
+    let result = TaskResult::Surveyed(SchemaCheckResult {
         changed,
         unmoved,
         missing_keys,
         row_counts,
         grown_tables,
-    }))
+    });
+    Ok(plan.attach_items(result, omitted))
 }
 
 /// Returns the estimated rows and bytes of the tables that exceed one partition and have more than

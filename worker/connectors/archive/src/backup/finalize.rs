@@ -19,8 +19,8 @@ use connector_base::{Error, ResolveRequest, Result};
 
 use super::backup_catalog::{self, current_time};
 use super::two_phase_commit_records::{
-    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, PLAIN_OBJECTS_PATH,
-    PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
+    ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
+    PLAIN_OBJECTS_PATH, PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
 };
 use super::{change_staging_applier, schema_cache};
 use crate::error::unless_denied;
@@ -301,6 +301,7 @@ async fn write_schema(
         epoch => format!("schema-{epoch}.json"),
     };
     let mut notes = Vec::new();
+    let locale = records.get_encrypted(LOCALE_PATH).await?;
     let (text, format) = match change_staging_applier::read_timeline(records).await? {
         Some(mut timeline) => {
             let names =
@@ -317,11 +318,11 @@ async fn write_schema(
                 why.map(|why| format!("times near schema changes may not be restorable: {why}")),
             );
             (
-                to_schema_file(schema, Some(&timeline), omitted)?,
+                to_schema_file(schema, Some(&timeline), omitted, locale)?,
                 timeline.affects_rows().then_some(archive::IN_PLACE_FORMAT),
             )
         }
-        None => (to_schema_file(schema, None, omitted)?, None),
+        None => (to_schema_file(schema, None, omitted, locale)?, None),
     };
     Ok((records.0.write(&path, text.into()).await?, format, notes))
 }

@@ -45,6 +45,8 @@ pub const SCHEMA_OBJECTS_PATH: &str = "job/final-objects";
 pub const PLAIN_OBJECTS_PATH: &str = "job/objects";
 /// Path of the encrypted record of the source's accounts, owners and privileges.
 pub const ACCOUNTS_PATH: &str = "job/accounts";
+/// Path of the encrypted record of the source's locale.
+pub const LOCALE_PATH: &str = "job/locale";
 /// Maximum number of job records read concurrently.
 const CONCURRENT_READS: usize = 16;
 

@@ -11,6 +11,7 @@ use common::base::id::{JobUid, PartitionNo, TableNo};
 use common::engine::archive::{self, BackupRef};
 use common::protocol::task::PartitionRun;
 use common::schema::inventory::Item;
+use common::schema::locale::DatabaseLocale;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
@@ -56,6 +57,7 @@ pub struct OpenBackup {
     pub gaps: Arc<SchemaGaps>,
     /// The items of the source that the backup lacks.
     pub(super) omitted: Arc<Vec<Item>>,
+    pub(crate) locale: Option<DatabaseLocale>,
 }
 
 /// A [`common::archive::TableCopy`] with its manifest.
@@ -126,6 +128,7 @@ impl OpenBackup {
                 copies: Arc::default(),
                 gaps: Arc::default(),
                 omitted: Arc::default(),
+                locale: None,
             });
         }
         let backup = Box::pin(OpenBackup::open_chain(archive, BackupRef { backup, part })).await?;
@@ -184,6 +187,7 @@ impl OpenBackup {
             schema: Arc::new(schema),
             gaps: Arc::new(gaps),
             omitted: Arc::new(extension.omitted),
+            locale: extension.locale,
             folder: full.folder,
             manifest: Some(Arc::new(full.manifest)),
             incrementals: Arc::new(links),

@@ -9,6 +9,7 @@ use common::base::error_code::Code;
 use common::schema::difference::ColumnOrigins;
 use common::schema::history::TableHistory;
 use common::schema::inventory::Item;
+use common::schema::locale::DatabaseLocale;
 use common::schema::{ObjectStage, TableSchema};
 use connector_base::{Error, Result};
 use serde::{Deserialize, Serialize};
@@ -122,6 +123,7 @@ pub(crate) struct SchemaExtension {
     /// The items of the source that the backup lacks.
     #[serde(default)]
     pub omitted: Vec<Item>,
+    pub locale: Option<DatabaseLocale>,
 }
 
 pub(crate) async fn read_schema_file(
@@ -137,6 +139,7 @@ pub(crate) fn to_schema_file(
     schema: &BackupSchema,
     timeline: Option<&SchemaTimeline>,
     omitted: &[Item],
+    locale: Option<DatabaseLocale>,
 ) -> Result<Vec<u8>> {
     #[derive(Serialize)]
     struct File<'a> {
@@ -146,11 +149,14 @@ pub(crate) fn to_schema_file(
         timeline: Option<&'a SchemaTimeline>,
         #[serde(skip_serializing_if = "<[Item]>::is_empty")]
         omitted: &'a [Item],
+        #[serde(skip_serializing_if = "Option::is_none")]
+        locale: Option<DatabaseLocale>,
     }
     serde_json::to_vec_pretty(&File {
         schema,
         timeline,
         omitted,
+        locale,
     })
     .map_err(damaged)
 }

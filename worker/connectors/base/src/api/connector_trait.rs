@@ -11,6 +11,8 @@ use common::plan::preflight_result::Check;
 use common::row::digest::Digest;
 use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::inventory::Item;
+use common::schema::inventory::reconcile::CatalogEntry;
+use common::schema::locale::DatabaseLocale;
 use common::schema::{
     EndpointFacts, Engine, InspectedTable, KeySample, SchemaObject, TableRef, TableSchema,
     WriteCounters,
@@ -44,6 +46,17 @@ pub trait Connector: Send + Sync {
     /// Inspects a source, and also returns the items that the inspection has left out.
     async fn inspect_source(&self, spec: &JobSpec) -> Result<(Inspection, Vec<Item>)> {
         Ok((self.inspect(Role::Source, spec).await?, Vec::new()))
+    }
+
+    /// Lists everything that a source's catalogs hold, without relying on the queries of
+    /// [`Connector::inspect`]. An archive has no catalogs.
+    async fn enumerate(&self, _spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the locale of the database or backup, if it has one.
+    async fn locale(&self, _spec: &JobSpec) -> Result<Option<DatabaseLocale>> {
+        Ok(None)
     }
 
     /// Returns whether this database rejected a row because it conflicts with another row.

@@ -14,6 +14,7 @@ use common::protocol::task::{ResolveUnit, TaskKind};
 use common::row::batch::RowBatch;
 use common::schema::access_limits::AccessLimits;
 use common::schema::inventory::Notes;
+use common::schema::locale::DatabaseLocale;
 use common::schema::{SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use common::verify::SchemaDifference;
@@ -79,6 +80,11 @@ pub trait TargetConnector: Send + Sync {
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {
         let _ = request;
         Ok(Vec::new())
+    }
+
+    /// Stores the source's locale in a backup, for the comparison before a restore.
+    async fn record_locale(&self, _locale: &DatabaseLocale) -> Result<()> {
+        Ok(())
     }
 
     /// Writes the large object chunks that are missing or different on the target. Returns whether

@@ -71,12 +71,12 @@ pub async fn inspect_with_items(
                 schema_objects::read_objects(&mut session, &database, spec, &tables).await?;
             objects = collected.objects;
             notes.merge(collected.notes);
-            let left = if spec.grants {
-                "server-wide privileges"
+            let note = if spec.grants {
+                "server-wide privileges are not migrated"
             } else {
-                "accounts and privileges"
+                super::inventory::PRIVILEGES_NOTE
             };
-            notes.push(format!("{left} are not migrated"));
+            notes.push(note.to_owned());
             tables
         }
         Role::Target => {
@@ -251,7 +251,7 @@ async fn read_tables_once(
     notes: &mut Notes,
 ) -> Result<(Vec<TableSchema>, bool)> {
     let listed = "table_name, table_rows, data_length, auto_increment, engine, table_collation, \
-                  table_comment, table_type";
+                  table_comment";
     let rows = session.query_rows(&tables_query(listed, database)).await?;
     let mut columns = read_database_columns(session, database).await?;
     let (mut tables, mut agrees) = (Vec::with_capacity(rows.len()), true);
@@ -271,11 +271,6 @@ async fn read_tables_once(
         table.rows_estimate = number(1).unwrap_or(0);
         table.bytes_estimate = number(2).unwrap_or(0);
         table.auto_increment = number(3);
-        if cell(7).as_deref() == Some("SYSTEM VERSIONED") {
-            notes.push(format!(
-                "table {name} is system-versioned: its current rows are copied, not its history"
-            ));
-        }
         let create = match show_create_table(session, &mut definitions, database, &mut table).await
         {
             // The table was dropped concurrently.

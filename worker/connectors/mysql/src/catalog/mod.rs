@@ -6,6 +6,7 @@ pub(crate) mod create_table_parser;
 pub(crate) mod database_name_rewrite;
 pub(crate) mod garbled_definition_repair;
 pub(crate) mod inspection;
+pub(crate) mod inventory;
 pub(crate) mod object_visibility;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;

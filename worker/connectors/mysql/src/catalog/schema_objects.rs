@@ -2,7 +2,7 @@
 //! them, including their original session settings.
 //!
 //! An object that depends on an excluded or restructured table is omitted with a note, as are
-//! histograms and JSON duality views. Definers are checked later, when the objects are created on
+//! JSON duality views. Definers are checked later, when the objects are created on
 //! the target.
 
 use std::collections::BTreeSet;
@@ -57,7 +57,7 @@ pub async fn read_objects(
     collect_views(session, listings, database, &missing, &mut found).await?;
     collect_triggers(session, listings, database, &missing, &mut found).await?;
     collect_events(session, listings, database, &mut found).await?;
-    note_unsupported_objects(session, database, &mut found).await?;
+    omit_duality_views(session, database, &mut found).await?;
     if is_migrated && !found.definers.is_empty() {
         let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
         found.notes.push(format!(
@@ -529,25 +529,12 @@ pub fn unqualify_libraries(create: &str, database: &str) -> String {
     format!("{head}{USING}{list}{body}")
 }
 
-/// Adds notes for histograms and JSON duality views, which are not migrated.
-pub async fn note_unsupported_objects(
+/// Leaves out and lists the JSON duality views.
+async fn omit_duality_views(
     session: &mut MysqlSession,
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    let histograms = ("column_statistics", "DISTINCT table_name", "schema_name");
-    for name in list_optional_catalog(session, database, histograms).await? {
-        found.notes.list(
-            Item::omitted(
-                "histogram",
-                &name,
-                Reason::Unsupported,
-                Consequence::Performance,
-            )
-            .with_parent(&name)
-            .with_note(format!("the histogram of table {name} is not migrated")),
-        );
-    }
     let views = ("json_duality_views", "table_name", "table_schema");
     for name in list_optional_catalog(session, database, views).await? {
         // The server may also list a duality view as an ordinary view.

@@ -114,7 +114,13 @@ async fn inspect_source(
     }
     let mut excluded = excluded_table_oids(spec, &found);
     if session.server.in_recovery {
-        standby_unlogged_tables::exclude_unlogged(&mut found, &mut excluded, spec, same_engine)?;
+        standby_unlogged_tables::exclude_unlogged(
+            &mut found,
+            &mut excluded,
+            spec,
+            same_engine,
+            &mut notes,
+        )?;
     }
     check_unreadable_sequences(session, &found, &excluded, same_engine, &mut notes).await?;
     let mut all = objects::read_objects(session).await?;

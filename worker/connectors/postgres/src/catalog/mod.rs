@@ -3,6 +3,7 @@
 pub(crate) mod default_privileges;
 pub(crate) mod hypertables;
 pub(crate) mod inspection;
+pub(crate) mod inventory;
 pub(crate) mod objects;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;

@@ -1,11 +1,12 @@
 //! Handles unlogged tables on a standby, which has their definitions but none of their rows.
 //!
-//! They are excluded and reported, just as `pg_dump` omits their data. They never count as empty,
+//! They are listed as omitted, just as `pg_dump` omits their data. They never count as empty,
 //! because a repair would then delete their rows on the target.
 
 use common::base::error_code::Code;
 use common::base::remedy::{Remedy, StepKind};
 use common::plan::naming::shell_word;
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::spec::job::{self, JobSpec};
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, NotVisible, Result, Role};
@@ -26,6 +27,7 @@ pub fn exclude_unlogged(
     excluded: &mut Vec<u32>,
     spec: &JobSpec,
     same_engine: bool,
+    notes: &mut Notes,
 ) -> Result<()> {
     let is_selected = |entry: &mut CatalogTable| entry.unlogged && !excluded.contains(&entry.oid);
     let unlogged: Vec<CatalogTable> = tables.extract_if(.., is_selected).collect();
@@ -50,6 +52,10 @@ pub fn exclude_unlogged(
                 .remedy(Remedy::new(StepKind::ExcludeTable, exclude));
             return Err(error);
         }
+        let item = Item::omitted("table", &name, Reason::Invalid, Consequence::Rows);
+        notes.list(item.with_note(format!(
+            "table {name} is unlogged, so a standby does not have its rows"
+        )));
         excluded.push(oid);
     }
     Ok(())

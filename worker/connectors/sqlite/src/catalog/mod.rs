@@ -3,6 +3,7 @@
 pub(crate) mod adapt_source_tables;
 pub(crate) mod canonical_text_validation;
 pub(crate) mod inspection;
+pub(crate) mod inventory;
 pub(crate) mod rowid;
 pub(crate) mod schema_objects;
 pub(crate) mod type_inference;

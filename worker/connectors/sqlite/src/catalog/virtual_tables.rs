@@ -113,10 +113,15 @@ pub async fn read_virtual_objects(
         let Some((module, options)) = parse_module(&create) else {
             continue;
         };
-        let mut omit = |reason, note: String| notes.list(omitted_table(&name, reason, note));
+        let mut omit = |reason, consequence, note: String| {
+            notes.list(
+                Item::omitted(VIRTUAL_TABLE_KIND, &name, reason, consequence).with_note(note),
+            );
+        };
         if !known.contains(&module) {
             omit(
                 Reason::Unsupported,
+                Consequence::Behavior,
                 format!(
                     "virtual table {name} is not migrated: Sterna's SQLite build lacks the module \
                  {module}; its shadow tables are copied as ordinary tables"
@@ -143,6 +148,7 @@ pub async fn read_virtual_objects(
             VirtualContent::IndexOf(table) => {
                 omit(
                     Reason::MissingDependency,
+                    Consequence::Behavior,
                     format!(
                         "virtual table {name} is not migrated: it indexes table {table}, which is \
                      not copied"
@@ -153,6 +159,7 @@ pub async fn read_virtual_objects(
             VirtualContent::Hidden => {
                 omit(
                     Reason::Unsupported,
+                    Consequence::Rows,
                     format!(
                         "virtual table {name} is not migrated: it is a contentless index or uses \
                      languageid, so its data cannot be read; recreate it on the target, or \
@@ -173,10 +180,6 @@ pub async fn read_virtual_objects(
         });
     }
     Ok((objects, notes))
-}
-
-fn omitted_table(name: &str, reason: Reason, note: String) -> Item {
-    Item::omitted(VIRTUAL_TABLE_KIND, name, reason, Consequence::Behavior).with_note(note)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ mod native_ddl;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::schema::inventory::{Consequence, Item, Notes, Reason};
+use common::schema::inventory::Notes;
 use common::schema::log_gap::{NO_REPLICA_IDENTITY, UNLOGGED_PARTITIONS};
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ForeignKey, GeneratedExpression, Index, IndexColumn,
@@ -135,7 +135,7 @@ pub async fn read_tables(
                 set_estimates(&mut table, rows, relation.bytes);
             }
             table.auto_increment = next_auto_increment(columns, &values);
-            table.indexes = valid_indexes(indexes.remove(&relation.oid).unwrap_or_default(), notes);
+            table.indexes = valid_indexes(indexes.remove(&relation.oid).unwrap_or_default());
             found.push(CatalogTable {
                 oid: relation.oid,
                 unlogged: relation.unlogged && !relation.root,
@@ -212,22 +212,9 @@ async fn read_batch_columns(
     Ok(columns)
 }
 
-/// Returns a table's valid indexes, and adds a note for each invalid one.
-fn valid_indexes(mut rows: Vec<IndexRow>, notes: &mut Notes) -> Vec<Index> {
-    for index in rows.extract_if(.., |index| !index.valid) {
-        notes.list(
-            Item::omitted(
-                "index",
-                &index.sql,
-                Reason::Invalid,
-                Consequence::Performance,
-            )
-            .with_note(format!(
-                "index {} is invalid: invalid indexes are not migrated",
-                index.sql
-            )),
-        );
-    }
+/// Returns a table's valid indexes. The inventory lists the others.
+fn valid_indexes(mut rows: Vec<IndexRow>) -> Vec<Index> {
+    rows.retain(|index| index.valid);
     let mut indexes: Vec<Index> = rows.into_iter().map(build_index).collect();
     indexes.shrink_to_fit();
     indexes

@@ -1,0 +1,90 @@
+//! Accounts for a source's contents when a job is planned, and again before CDC ends.
+
+use std::collections::BTreeSet;
+
+use common::cdc::FollowMode;
+use common::plan::naming::is_shadow_table;
+use common::schema::TableSchema;
+use common::schema::inventory::reconcile::{Reconciliation, reconcile};
+use common::schema::inventory::{Consequence, Inventory, Item, Reason};
+use common::spec::job::JobSpec;
+use connector_base::{Connector, Inspection, Result};
+
+use crate::runtime::work_unit_context::TaskContext;
+
+/// How often inspection must overlook a table again before the table counts as omitted. An
+/// application may create and drop the same table all the time.
+const TABLE_CONFIRMATIONS: u32 = 8;
+
+/// Accounts for everything in the source's catalogs. `seen` and `left_out` are the result of
+/// [`Connector::inspect_source`].
+pub async fn take(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    seen: &Inspection,
+    left_out: Vec<Item>,
+) -> Result<Inventory> {
+    let mut found = enumerate(source, spec, seen, left_out).await?;
+    // The two readings share no snapshot. What was created between them is a schema change.
+    for round in 0..TABLE_CONFIRMATIONS {
+        let mut unexplained = found.unexplained.iter();
+        if !unexplained.any(|item| round == 0 || item.kind == "table") {
+            break;
+        }
+        let (seen, left_out) = source.inspect_source(spec).await?;
+        let again = enumerate(source, spec, &seen, left_out).await?.unexplained;
+        let again = BTreeSet::from_iter(again.iter().map(Item::title));
+        found.unexplained.retain(|it| again.contains(&it.title()));
+    }
+    found.inventory.extend(found.unexplained);
+    Ok(found.inventory)
+}
+
+async fn enumerate(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    seen: &Inspection,
+    left_out: Vec<Item>,
+) -> Result<Reconciliation> {
+    let entries = if has_parent_job(spec) {
+        Vec::new()
+    } else {
+        source.enumerate(spec).await?
+    };
+    let inspected = (&seen.tables[..], &seen.objects[..], left_out);
+    Ok(reconcile(entries, inspected, spec, seen.facts.engine))
+}
+
+/// Returns whether another job accounts for the source.
+fn has_parent_job(spec: &JobSpec) -> bool {
+    spec.reload.is_some() || spec.reverse.is_some()
+}
+
+/// Inspects the source again. For a job that has replicated changes, also returns what it omits of
+/// the source's current contents.
+pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)> {
+    let (plan, spec, source) = (ctx.plan()?, &ctx.job.spec, ctx.source()?);
+    let (seen, left_out) = source.inspect_source(spec).await?;
+    let mut omitted = Vec::new();
+    if plan.follow == FollowMode::Off || has_parent_job(spec) {
+        return Ok((seen, omitted));
+    }
+    if plan.follow == FollowMode::Live {
+        let mut inventory = Box::pin(take(&*source, spec, &seen, left_out)).await?;
+        inventory.inherit_exclusions();
+        omitted.extend(inventory.omitted().cloned());
+    }
+    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
+    for name in seen.tables.iter().map(TableSchema::full_name) {
+        let is_skipped =
+            !planned.contains(&name) && is_shadow_table(&name, |it| planned.contains(it));
+        if is_skipped && spec.chooses(&name) {
+            let item = Item::omitted("table", &name, Reason::ChangedLater, Consequence::Behavior);
+            omitted.push(item.with_note(format!(
+                "table {name} is not migrated: it is named like the work table of an online schema \
+                 change tool"
+            )));
+        }
+    }
+    Ok((seen, omitted))
+}
