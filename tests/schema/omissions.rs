@@ -69,7 +69,7 @@ async fn a_restore_reports_what_the_backup_omitted() {
         format!("file://{}", env.dir.file("archive")),
     );
     let text = format!(
-        "name = 'b'\nsource.url = '{}'\ntarget.url = '{archive}'\n\
+        "version = 1\nname = 'b'\nsource.url = '{}'\ntarget.url = '{archive}'\n\
          [[table]]\nname = 't'\nrename = 'u'\n",
         source.url
     );

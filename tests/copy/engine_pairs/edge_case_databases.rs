@@ -135,10 +135,14 @@ impl EdgeCaseSource {
         }
     }
 
-    /// Returns the `-x` arguments for the excluded tables.
+    /// Returns the `-x` arguments for the excluded tables, and accepts the loss of row security.
     pub fn exclude_args(&self) -> Vec<&str> {
         let globs = self.globs.iter();
-        globs.flat_map(|glob| ["-x", glob.as_str()]).collect()
+        let mut args = Vec::from_iter(globs.flat_map(|glob| ["-x", glob.as_str()]));
+        if self.source.kind == Postgres {
+            args.extend(["--accept", "omitted-protection:rls"]);
+        }
+        args
     }
 
     /// Asserts that every table that is not excluded has the same values in `target`.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::unsupported_kind_reason;
 use crate::plan::Plan;
-use crate::schema::Omission;
 use crate::schema::inventory::{Disposition, Inventory, Item, Notes, Reason};
 use crate::schema::ported_object::PortState;
+use crate::schema::{Omission, SchemaObject};
 use crate::spec::job::JobSpec;
 
 impl Plan {
@@ -22,6 +22,22 @@ impl Plan {
             is_omitted.then(|| item.with_note(object.note().unwrap_or_default()))
         });
         inventory.withdraw(ported.chain(self.omissions.iter().map(Omission::to_item)));
+        inventory
+    }
+
+    /// Lists those of the source's current `objects` that are new and cannot be ported.
+    pub fn new_unported_objects(&self, spec: &JobSpec, objects: &[SchemaObject]) -> Inventory {
+        let known = BTreeSet::from_iter(self.ported.iter().map(|it| it.source.title()));
+        let new = objects.iter().filter(|it| {
+            !it.is_state()
+                && !known.contains(&it.title())
+                && spec.excluding(it).is_none()
+                && unsupported_kind_reason(self, it).is_some()
+        });
+        let mut inventory = Inventory::default();
+        inventory.extend(
+            new.map(|it| Item::omitted_definition(&it.kind, &it.name, Reason::NoEquivalent)),
+        );
         inventory
     }
 
