@@ -146,7 +146,7 @@ async fn inspect_source(
             ));
         }
     }
-    objects::add_unmigrated_notes(session, spec, &mut notes).await?;
+    objects::add_role_notes(session, spec, &mut notes).await?;
     let writers_max = capacity::connections_max(session).await?;
     let inspection = Inspection {
         facts: endpoint_facts(session, writers_max),

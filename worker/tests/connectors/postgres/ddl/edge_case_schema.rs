@@ -18,7 +18,7 @@ async fn assert_schema_recreated(schema: &str) {
     let (source, target) = (server.url("s"), server.url("t"));
     let job = SchemaOnlyJob::new(&format!("{source}{schema}"), &format!("{target}{schema}")).await;
     let notes = &job.inspection.notes;
-    assert_eq!(notes.len(), 2, "large objects, and roles: {notes:?}");
+    assert_eq!(notes.len(), 1, "roles: {notes:?}");
     job.create(1).await.expect("created");
     job.create(2).await.expect("created again");
     server.sql("t", &pg_dump::rows(&server, "s"));

@@ -14,20 +14,16 @@ use common::schema::object_dependencies::unselected_table_item;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::Result;
-use connector_base::shared::connection::query_batch::QueryBatch;
 use serde::Deserialize;
 
 use self::missing_deps::MissingDependencies;
 pub use self::post_data_queries::CREATE_POLICY;
-use self::pre_data_queries::{IS_PLAIN_AGGREGATE, IS_SUPERUSER_CAST, ObjectQuery};
+use self::pre_data_queries::ObjectQuery;
 use super::sequence_privileges::IS_READABLE;
 use super::table_queries::{CatalogQueries, USER_SCHEMAS, not_in_extension, query_as};
 use super::tables::CatalogTable;
 use crate::connection::quote::quote_literal;
-use crate::connection::session::{PgSession, TextRow};
-
-/// Maximum number of object names that a note lists per kind.
-const NAMES_SHOWN_MAX: i64 = 10;
+use crate::connection::session::PgSession;
 
 #[derive(Debug, Deserialize)]
 struct ObjectRow {
@@ -75,13 +71,6 @@ struct SequenceStateRow {
     is_called: bool,
     /// Set only if the server has no catalog that reports the cache size.
     cache_value: Option<i64>,
-}
-
-#[derive(Debug, Deserialize)]
-struct UnmigratedKindRow {
-    kind: String,
-    count: u64,
-    names: String,
 }
 
 /// Reads all non-table objects in approximate dependency order. Retries during creation resolve the
@@ -333,174 +322,24 @@ pub fn filter_by_dependencies(
     retained
 }
 
-/// Adds one note for each kind of object that exists on the source but is not migrated.
-pub async fn add_unmigrated_notes(
+/// Adds the notes about roles for a job without `--grants`.
+pub async fn add_role_notes(
     session: &mut PgSession,
     spec: &JobSpec,
     notes: &mut Notes,
 ) -> Result<()> {
-    let kinds: Vec<UnmigratedKindRow> = query_as(session, &unmigrated_objects_query()).await?;
-    for UnmigratedKindRow { kind, count, names } in kinds {
-        let more = match u64::try_from(NAMES_SHOWN_MAX) {
-            Ok(shown) if count > shown => format!(" and {} more", count - shown),
-            _ => String::new(),
-        };
-        notes.push(format!("not migrated: {kind} {names}{more}"));
+    if spec.grants {
+        return Ok(());
     }
-    let mut queries = QueryBatch::new(["SELECT x.extname::text, k.id::regclass::text, k.condition FROM pg_extension x CROSS JOIN LATERAL \
-                unnest(x.extconfig, x.extcondition) AS k(id, condition) JOIN pg_class c ON c.oid = k.id AND \
-                c.relkind IN ('r', 'p') ORDER BY 1, 2",
-"SELECT count(*)::text FROM pg_largeobject_metadata",
-"SELECT string_agg(DISTINCT quote_ident(r.rolname), ', ') FROM pg_policy p JOIN \
-                 pg_roles r ON r.oid = ANY (p.polroles)"].map(str::to_owned));
-    let tables = queries.next_rows(session).await?;
-    notes.extend(extension_data_note(session, tables).await?);
-    let objects = queries.next_rows(session).await?.concat().pop().flatten();
-    if let Some(count) = objects.filter(|count| count != "0") {
-        let what = if spec.target.is_archive() {
-            "not in the backup, which stores only the columns that hold their OIDs"
-        } else if spec.large_objects {
-            "copied separately from the tables: CDC does not include them"
-        } else {
-            "not copied without --large-objects: only the columns that hold their OIDs are \
-             copied"
-        };
-        notes.push(format!("{count} large objects are {what}"));
-    }
-    let roles = queries.next_rows(session).await?.concat().pop().flatten();
-    if let Some(roles) = roles.filter(|_| !spec.grants) {
+    let sql = "SELECT string_agg(DISTINCT quote_ident(r.rolname), ', ') FROM pg_policy p JOIN \
+               pg_roles r ON r.oid = ANY (p.polroles)";
+    if let Some(roles) = session.scalar(sql).await? {
         notes.push(format!(
             "row-level security policies refer to roles that must exist on the target: {roles}"
         ));
     }
-    notes.push(if spec.grants || spec.target.is_archive() {
-        "security labels, tablespaces and the database's comment are not migrated".to_owned()
-    } else {
-        "roles, owners, privileges, security labels, tablespaces, and the database's comment and \
-         settings are not migrated: the target user owns all created objects"
-            .to_owned()
-    });
-    Ok(())
-}
-
-/// Returns a note about user data in extension configuration tables, such as PostGIS reference
-/// systems or pg_cron jobs. Those rows are not copied, because the extension is newly created on
-/// the target.
-async fn extension_data_note(
-    session: &mut PgSession,
-    tables: Vec<TextRow>,
-) -> Result<Option<String>> {
-    let mut found = Vec::new();
-    for row in tables {
-        let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-        let (extension, table) = (cell(0), cell(1));
-        let any = format!("SELECT EXISTS (SELECT FROM {table} {})::text", cell(2));
-        let any = match session.scalar(&any).await {
-            // Assume that an unreadable table contains rows.
-            Err(_) if session.is_alive() => true,
-            any => any?.as_deref() == Some("true"),
-        };
-        if any {
-            found.push(format!("{table} (extension {extension})"));
-        }
+    if !spec.target.is_archive() {
+        notes.push(super::inventory::PRIVILEGES_NOTE.to_owned());
     }
-    let found = found.join(", ");
-    Ok((!found.is_empty())
-        .then(|| format!("not migrated: user data in extension configuration tables: {found}")))
-}
-
-fn unmigrated_objects_query() -> String {
-    let scoped = |kind: &str, class: &str, prefix: &str, rest: &str| {
-        let own = not_in_extension(class, "x.oid");
-        format!(
-            "SELECT '{kind}' AS kind, x.{prefix}name::text AS name FROM {class} x JOIN \
-             pg_namespace n ON n.oid = x.{prefix}namespace WHERE {USER_SCHEMAS} AND {own}{rest}"
-        )
-    };
-    let aggregate = format!(
-        " AND x.prokind = 'a' AND NOT EXISTS (SELECT FROM pg_aggregate g, pg_proc p WHERE \
-         g.aggfnoid = x.oid AND p.oid = x.oid AND {IS_PLAIN_AGGREGATE})"
-    );
-    let range = " AND x.typtype = 'r' AND EXISTS (SELECT FROM pg_range r WHERE r.rngtypid = x.oid \
-                 AND r.rngcanonical <> 0)";
-    let base = " AND x.typtype = 'b' AND x.typelem = 0";
-    let mut queries = vec![
-        scoped("foreign table", "pg_class", "rel", " AND x.relkind = 'f'"),
-        scoped("base type", "pg_type", "typ", base),
-        // WITH OIDS was removed in PostgreSQL 12.
-        scoped(
-            "hidden oid column of table",
-            "pg_class",
-            "rel",
-            " AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = x.oid AND attname = 'oid' AND attnum < 0)",
-        ),
-        scoped(
-            "range type with a canonical function",
-            "pg_type",
-            "typ",
-            range,
-        ),
-        scoped("aggregate", "pg_proc", "pro", &aggregate),
-        scoped("operator class", "pg_opclass", "opc", ""),
-        scoped("operator family", "pg_opfamily", "opf", ""),
-        scoped("conversion", "pg_conversion", "con", ""),
-        scoped("text search parser", "pg_ts_parser", "prs", ""),
-        scoped("text search template", "pg_ts_template", "tmpl", ""),
-    ];
-    queries.extend(unmigrated_global_queries());
-    format!(
-        "SELECT kind, count(*) AS count, (array_to_string((array_agg(name ORDER BY name))\
-         [1:{NAMES_SHOWN_MAX}], ', ')) AS names FROM ({}) AS things(kind, name) GROUP BY kind \
-         ORDER BY kind",
-        queries.join(" UNION ALL ")
-    )
-}
-
-/// Returns the queries for unmigrated object kinds that do not belong to a schema.
-fn unmigrated_global_queries() -> Vec<String> {
-    let global = |kind: &str, class: &str, name: &str, rest: &str| {
-        let own = not_in_extension(class, "x.oid");
-        format!(
-            "SELECT '{kind}', {name} FROM {class} x WHERE x.oid >= 16384 AND {own}{rest} AND NOT EXISTS \
-             (SELECT FROM pg_depend i WHERE i.classid = '{class}'::regclass AND i.objid = x.oid \
-             AND i.deptype = 'i')"
-        )
-    };
-    vec![
-        global(
-            "cast",
-            "pg_cast",
-            "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))",
-            &format!(" AND ({IS_SUPERUSER_CAST})"),
-        ),
-        global("language", "pg_language", "x.lanname::text", ""),
-        global(
-            "foreign data wrapper",
-            "pg_foreign_data_wrapper",
-            "x.fdwname::text",
-            "",
-        ),
-        global("foreign server", "pg_foreign_server", "x.srvname::text", ""),
-        global(
-            "publication",
-            "pg_publication",
-            "x.pubname::text",
-            // Exclude Sterna's own publications.
-            " AND x.pubname !~ '^sterna_[0-9a-f]{32}$'",
-        ),
-        global(
-            "subscription",
-            "pg_subscription",
-            "x.subname::text",
-            " AND x.subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())",
-        ),
-        global("event trigger", "pg_event_trigger", "x.evtname::text", ""),
-        global("access method", "pg_am", "x.amname::text", ""),
-        global(
-            "transform",
-            "pg_transform",
-            "format_type(x.trftype, NULL)",
-            "",
-        ),
-    ]
+    Ok(())
 }
