@@ -88,6 +88,8 @@ pub enum Setup {
     LostIndex,
     /// `AddColumn` adds, fills, renames and constrains its column, with writes between the steps.
     MultiStepMigration,
+    /// The target keeps the storage engine of the deferred table.
+    KeepEngine,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

@@ -23,10 +23,8 @@ const CONTENTS: &str = "SELECT * FROM timescaledb_information.dimensions ORDER B
     SELECT count(*), md5(string_agg(t::text, '' ORDER BY t)) FROM tick t;";
 
 fn start_server() -> Option<PgServer> {
-    let server = PgServer::start_with_extensions(&[
-        "wal_level = logical",
-        "max_prepared_transactions = 32",
-    ])?;
+    let server =
+        PgServer::start_with_extensions(&["wal_level=logical", "max_prepared_transactions=32"])?;
     server.create("shop");
     server.create("copy");
     server.sql("shop", SCHEMA);

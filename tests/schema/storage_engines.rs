@@ -20,7 +20,7 @@ async fn create_source() -> (TestEnv, Database) {
     source.exec(&[
         "CREATE TABLE grouped (g int, id int AUTO_INCREMENT, PRIMARY KEY (g, id)) ENGINE = MyISAM CHECKSUM = 1",
         "INSERT INTO grouped (g) VALUES (1), (1), (2)",
-        "CREATE TABLE log (id int PRIMARY KEY, line text) ENGINE = Aria TRANSACTIONAL = 1",
+        "CREATE TABLE log (id int PRIMARY KEY, line text) ENGINE = Aria PAGE_CHECKSUM = 1 TRANSACTIONAL = 1",
         "INSERT INTO log VALUES (1, 'a')",
     ]).await;
     (lab, source)

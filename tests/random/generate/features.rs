@@ -57,6 +57,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::CastRule, 30, "follow|apply same-engine !from-sqlite !append !truncate !random-tables"),
     (Setup::LostIndex, 50, "repair !append"),
     (Setup::MultiStepMigration, 60, "add-column apply|restore !from-sqlite !to-sqlite !truncate"),
+    (Setup::KeepEngine, 40, "deferred-table from-mariadb to-mariadb !truncate"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

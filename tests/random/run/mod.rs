@@ -79,10 +79,15 @@ pub async fn run_story(story: &Story, dir: &Path) -> Checked<Passed> {
     let source = Box::pin(Site::open(story, Side::Source, &dir.join("source.db"))).await;
     let target = Box::pin(Site::open(story, Side::Target, &dir.join("target.db"))).await;
     let shop = Box::pin(create_tables(story, &source.database, &target.database)).await;
+    let mut target_url = target.url.clone();
+    if story.has(Setup::KeepEngine) {
+        target_url.push(if target.url.contains('?') { '&' } else { '?' });
+        target_url.push_str("storage-engine=keep");
+    }
     let mut run = Run {
         story,
         dir,
-        job: Job::new(story, dir, [&source.url, &target.url]).configured(),
+        job: Job::new(story, dir, [&source.url, &target_url]).configured(),
         application: Application::new(&source.database, shop, story.seed),
         sites: Sites([source, target]),
         active: Side::Source,

@@ -291,7 +291,7 @@ impl Run<'_> {
             source.exec(&[retype]).await;
         }
         // Target tables use InnoDB. The source must still have its original engine.
-        if story.has(Setup::DeferredTable) {
+        if story.has(Setup::DeferredTable) && !story.has(Setup::KeepEngine) {
             let engine = application_model::basket_engine(story);
             target.exec(&[format!("ALTER TABLE basket {engine}")]).await;
         }

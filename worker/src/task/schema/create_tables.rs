@@ -32,9 +32,11 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         }
         table
     };
-    // Reverse replication applies no changes to these tables, so they need no transactions.
+    // Without a copy, only table syncs write to these tables, so they need no transactions.
     let is_validated = |table: &&TablePlan| {
-        ctx.job.spec.reverse.is_none() || plan.log_gap(table) != Some(LogGap::NonTransactional)
+        let is_kept = ctx.job.spec.has_rows() && table.target.keeps_storage_engine();
+        (ctx.job.spec.reverse.is_none() && !is_kept)
+            || plan.log_gap(table) != Some(LogGap::NonTransactional)
     };
     let tables = plan
         .tables
