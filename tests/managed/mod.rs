@@ -19,6 +19,9 @@ const WRITES: &[&str] = &[
     "UPDATE customer SET name = concat(name, '.')",
 ];
 
+/// The warning for a target that cannot receive changes once it has its keys and triggers.
+const ACTIVE_TRIGGERS: &str = "replication-role";
+
 /// A source and a target, with the URLs of their superusers.
 struct Imitation([Database; 2]);
 
@@ -106,7 +109,12 @@ impl Imitation {
         }
         job.switch("cutover").await;
         target.exec(WRITES).await;
-        job.switch("reverse").await;
+        if warnings.contains(&ACTIVE_TRIGGERS) {
+            let failback = ["reverse", "--no-reverse", "--yes", "--wait"];
+            job.run(&failback).await.expect_ok();
+        } else {
+            job.switch("reverse").await;
+        }
         job.complete().await;
         row_diff::assert_same(&self.0[0], &self.0[1], &[]).await;
     }
@@ -136,7 +144,15 @@ async fn cloud_sql_postgres() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn azure_postgres() {
-    on_postgres(include_str!("imitations/azure_postgres.sql")).await;
+    let Some((imitation, servers)) =
+        Imitation::postgres(include_str!("imitations/azure_postgres.sql"))
+    else {
+        return;
+    };
+    imitation.check(&[], &["way-back-triggers"]).await;
+    let fix = "GRANT SET ON PARAMETER session_replication_role TO administrator";
+    servers[0].sql("shop", fix);
+    Box::pin(imitation.migrate_and_fail_back(&[], &[ACTIVE_TRIGGERS])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -33,6 +33,7 @@ impl AccessMigration<'_> {
         if self.plan.is_none() {
             // The target has no tables yet, but their owners and grantees can already be checked.
             rules.retain(|rule| rule.table.is_none() || !rule.is_for_columns());
+            rules.retain(|rule| !rule.table.iter().any(|name| self.spec.excludes(name)));
             rules.iter_mut().for_each(|rule| rule.table = None);
         }
         Ok(rules_for_job(rules, self.engine, self.plan, self.spec))

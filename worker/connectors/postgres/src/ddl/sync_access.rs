@@ -162,8 +162,12 @@ impl AccessSync {
             }
             self.run(std::slice::from_ref(&join)).await?;
             if self.failed.contains(&join.grant) {
-                let is_lost =
-                    |rule: &AccessRule| rule.account == join.account && needs_membership(rule);
+                // A default privilege that already holds must stay wanted, or it would be revoked.
+                let is_lost = |rule: &AccessRule| {
+                    rule.account == join.account
+                        && needs_membership(rule)
+                        && (rule.kind == AccessKind::Owner || pending.contains(rule))
+                };
                 // An owner rule also marks its object as one of the job's.
                 for rule in self.wanted.iter_mut().filter(|rule| is_lost(rule)) {
                     rule.grant.clear();

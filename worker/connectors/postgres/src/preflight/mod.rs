@@ -6,6 +6,7 @@
 
 mod check_context;
 pub(crate) mod constraint_violations;
+mod failback;
 mod failover;
 mod leftover_slots;
 mod logical_replication;
@@ -52,6 +53,7 @@ pub async fn run_preflight(host: &PgEndpoint, request: &CheckRequest) -> Vec<Che
         Role::Source => {
             checks.extend(source::run_source_checks(&mut checker).await);
             checks.extend(logical_replication::run_cdc_checks(&mut checker).await);
+            checks.extend(failback::predict_refusal(&mut checker).await);
             let result = leftover_slots::check_leftovers(&mut checker).await;
             checks.push(checker.finish_advisory_check("left-behind", result).await);
         }
