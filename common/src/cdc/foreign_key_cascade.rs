@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::net_changes::OwnedRow;
 use crate::base::id::TableNo;
 use crate::plan::TablePlan;
+use crate::plan::foreign_keys::ParentSet;
 use crate::plan::partitioner::TableSplit;
 use crate::plan::scope::identifying_filter;
 use crate::schema::difference::{TableChange, TableDifference};
@@ -90,6 +91,30 @@ pub fn cascading_clause(key: &ForeignKey) -> Option<String> {
     Some(format!("ON {on} {rule}"))
 }
 
+/// Returns the names of those `tables` that a cascade from any other table can reach.
+pub fn reached_from_outside(tables: &[&TableSchema]) -> BTreeSet<String> {
+    let own = ParentSet::of(tables.iter().copied());
+    reached_through(tables, |key| !own.has_parent_of(key))
+}
+
+/// Returns the names of the tables with a cascading key that `is_origin`, and of their descendants.
+pub fn reached_through(
+    tables: &[&TableSchema],
+    is_origin: impl Fn(&ForeignKey) -> bool,
+) -> BTreeSet<String> {
+    let (mut reached, mut others) = (Vec::<&TableSchema>::new(), tables.to_vec());
+    loop {
+        let (parents, count) = (ParentSet::of(reached.iter().copied()), reached.len());
+        let reaches = |key: &ForeignKey| {
+            cascading_clause(key).is_some() && (is_origin(key) || parents.has_parent_of(key))
+        };
+        reached.extend(others.extract_if(.., |it| it.foreign_keys.iter().any(reaches)));
+        if reached.len() == count {
+            return reached.into_iter().map(TableSchema::full_name).collect();
+        }
+    }
+}
+
 /// Returns whether the cascading foreign keys differ between two definitions of a table.
 pub fn cascades_differ(before: &TableSchema, now: &TableSchema) -> bool {
     TableDifference::for_any_engine(before, now).has(changes_cascade)
@@ -113,7 +138,7 @@ pub fn unsupported_cascade_reason(
     child: &TableSchema,
     key: &ForeignKey,
 ) -> Option<&'static str> {
-    let parent = find_table_index(tables.iter(), &key.references_table).map(|at| &tables[at]);
+    let parent = find_table_index(tables.iter(), key).map(|at| &tables[at]);
     let mut sides = vec![(child, &key.columns)];
     sides.extend(parent.map(|parent| (parent, &key.references_columns)));
     let is_changed = |(table, names): &(&TableSchema, &Vec<String>)| {
@@ -204,14 +229,19 @@ fn contains_column(column: &str, names: &[String]) -> bool {
     names.iter().any(|name| name.eq_ignore_ascii_case(column))
 }
 
-/// Returns the index of the table called `name`. Falls back to a case-insensitive match, as some
-/// servers do.
+/// Returns the index of the table that `key` references. Falls back to a case-insensitive match, as
+/// some servers do.
 fn find_table_index<'a>(
     tables: impl Iterator<Item = &'a TableSchema> + Clone,
-    name: &str,
+    key: &ForeignKey,
 ) -> Option<usize> {
-    let exact = tables.clone().position(|table| table.name == name);
-    exact.or_else(|| { tables }.position(|table| table.name.eq_ignore_ascii_case(name)))
+    let (schema, name) = (&key.references_schema, &key.references_table);
+    let exact = tables
+        .clone()
+        .position(|it| it.schema == *schema && it.name == *name);
+    exact.or_else(|| {
+        { tables }.position(|it| it.schema == *schema && it.name.eq_ignore_ascii_case(name))
+    })
 }
 
 /// Returns the indexes of the named source columns in the rows written to the target.
@@ -296,7 +326,7 @@ impl Cascades {
                 cascading_clause(key).filter(|_| is_wanted(table))?;
                 let similar = by_folded_name.get(&key.references_table.to_ascii_lowercase())?;
                 let sources = similar.iter().map(|at| &tables[*at].source);
-                let parent = similar[find_table_index(sources, &key.references_table)?];
+                let parent = similar[find_table_index(sources, key)?];
                 Some(Cascade {
                     parent: TableNo(parent as u32),
                     referenced: column_indexes(&tables[parent], &key.references_columns)?,

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use super::foreign_key_cascade::{Cascade, Cascades, cascading_clause, unsupported_cascade_reason};
 use crate::base::id::TableNo;
 use crate::plan::Plan;
+use crate::plan::foreign_keys::ParentSet;
 use crate::schema::ForeignKey;
 use crate::schema::log_gap::LogGap;
 use crate::spec::job::{FollowMode, JobSpec};
@@ -25,11 +26,14 @@ impl Plan {
     /// Defers the children of the keys that cannot be reproduced, the `conflicting` tables, and the
     /// descendants of both.
     pub(crate) fn defer_cascades(&mut self, spec: &JobSpec, conflicting: &BTreeSet<TableNo>) {
-        if self.strategy.untraced_children.is_none()
-            || self.follow == FollowMode::Off
-            || self.target.archive.is_some()
-        {
+        if self.strategy.untraced_children.is_none() || self.follow == FollowMode::Off {
             return;
+        }
+        if self.target.archive.is_some() {
+            // An archive cannot be synced, so each backup of a chain copies these tables.
+            let names = self.strategy.untraced_children.iter().flatten();
+            let gaps = names.map(|name| (name.clone(), LogGap::Cascades));
+            return self.strategy.assigned_log_gaps.extend(gaps);
         }
         let (cascades, mut reached) = (Cascades::of(&self.tables), BTreeSet::new());
         let exact = cascades
@@ -37,12 +41,11 @@ impl Plan {
             .iter()
             .filter(|key| self.reproduces(spec, key));
         let exact = BTreeSet::from_iter(exact.map(|key| (key.child, &key.key.name)));
-        let planned =
-            BTreeSet::from_iter(self.tables.iter().map(|it| it.source.name.to_lowercase()));
+        let planned = ParentSet::of(self.tables.iter().map(|it| &it.source));
         for (no, table) in (0u32..).map(TableNo).zip(&self.tables) {
             let is_lost = |key: &ForeignKey| {
                 cascading_clause(key).is_some()
-                    && planned.contains(&key.references_table.to_lowercase())
+                    && planned.has_parent_of(key)
                     && !exact.contains(&(no, &key.name))
             };
             if conflicting.contains(&no) || table.source.foreign_keys.iter().any(is_lost) {
@@ -60,7 +63,7 @@ impl Plan {
     /// Returns the tables that a cascade can reach along a path that the job cannot follow.
     pub fn untraced_tables(&self) -> BTreeSet<TableNo> {
         let mut reached = BTreeSet::new();
-        let Some(named) = &self.strategy.untraced_children else {
+        let (Some(named), None) = (&self.strategy.untraced_children, &self.target.archive) else {
             return reached;
         };
         let cascades = Cascades::of(&self.tables);

@@ -151,7 +151,10 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
         .map(|no| plan.table(*no).source.bytes_estimate)
         .sum();
     let counters_ms = plan.tables.len() as u64 * DOWNTIME_PER_TABLE_MS;
-    let sync_ms = plan.final_sync_ms(&job.final_sync_tables());
+    let mut sync_ms = plan.final_sync_ms(&job.final_sync_tables());
+    if plan.fires_triggers() {
+        sync_ms += plan.tables_with_cutover_keys().len() as u64 * KEYS_PER_TABLE_MS;
+    }
     Some(BASE_DOWNTIME_MS + lag_ms + sync_ms + bytes / VERIFIED_BYTES_PER_MS + counters_ms)
 }
 
@@ -159,5 +162,7 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
 const BASE_DOWNTIME_MS: u64 = 500;
 /// Additional write downtime per table.
 const DOWNTIME_PER_TABLE_MS: u64 = 1;
+/// Assumed time to add the foreign keys of a table without validating them.
+const KEYS_PER_TABLE_MS: u64 = 5;
 /// Assumed verification throughput, in bytes per millisecond.
 const VERIFIED_BYTES_PER_MS: u64 = 40_000;

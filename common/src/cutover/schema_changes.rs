@@ -200,7 +200,7 @@ pub fn is_unchanged(check: &Check) -> bool {
 /// Returns the planned events and triggers that would write to the target while it still receives
 /// replicated changes.
 pub fn writing_objects(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {
-    let fire = plan.target.engine.facts().objects.triggers_see_applied;
+    let fire = plan.target.engine.facts().objects.triggers_see_applied || plan.fires_triggers();
     let acts = move |one: &&SchemaObject| one.kind == "event" || (fire && one.kind == "trigger");
     plan.objects
         .iter()

@@ -394,6 +394,11 @@ pub trait Dialect: Sync {
         None
     }
 
+    /// Returns whether the change log of this server version never has the effects of cascades.
+    fn omits_cascades(&self, _version: &str) -> bool {
+        false
+    }
+
     /// Returns why the change log does not cover a source table or one of its table partitions.
     fn log_gap(&self, _table: &TableSchema) -> Option<LogGap> {
         None

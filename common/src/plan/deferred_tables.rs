@@ -59,9 +59,14 @@ impl Plan {
         tables
     }
 
+    /// Returns the tables whose foreign keys are created only at cutover or completion.
+    pub fn tables_with_postponed_keys(&self) -> BTreeSet<TableNo> {
+        &self.tables_with_keys_after_sync() | &self.tables_with_cutover_keys()
+    }
+
     /// Returns the tables whose foreign keys wait for the final sync, because the target would
     /// validate them against outdated rows.
-    pub fn tables_with_postponed_keys(&self) -> BTreeSet<TableNo> {
+    pub(crate) fn tables_with_keys_after_sync(&self) -> BTreeSet<TableNo> {
         let synced = self.final_sync_tables();
         if synced.is_empty()
             || self.target.archive.is_some()
@@ -125,7 +130,7 @@ impl Plan {
             SYNC_PER_TABLE_MS + self.table(*no).source.bytes_estimate / SYNCED_BYTES_PER_MS
         };
         tables
-            .union(&self.tables_with_postponed_keys())
+            .union(&self.tables_with_keys_after_sync())
             .map(cost_ms)
             .sum()
     }

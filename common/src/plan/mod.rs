@@ -6,6 +6,7 @@ mod converted_columns;
 pub mod data_loss;
 mod deferred_tables;
 pub mod definition_policy;
+pub mod foreign_keys;
 mod generated_columns;
 pub mod hash_split;
 pub mod mapping;
@@ -393,6 +394,7 @@ pub fn build_plan_among(
     notes.extend(shaping.notes.into_iter().chain(mapped.notes));
     let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
     strategy.untraced_children = unlogged_cascades::take(&mut catalog);
+    strategy.cutover_keys = foreign_keys::CutoverKeys::take(&mut catalog);
     strategy.claimed_tables = scope::take_claims(&mut catalog);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);

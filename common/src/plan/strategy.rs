@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
 use crate::base::limits::COMPARISON_SLICES_MAX;
+use crate::plan::foreign_keys::CutoverKeys;
 use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{Catalog, TableSchema};
@@ -61,6 +62,9 @@ pub struct PlanStrategy {
     /// inexact text keys. `None` if the source logs cascades, or no table has such an action.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub untraced_children: Option<BTreeSet<String>>,
+    /// The foreign keys that wait for the cutover or completion, apart from those of deferred tables.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cutover_keys: Option<CutoverKeys>,
     /// The source names of the tables of unknown ownership.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub shared_tables: BTreeSet<String>,
@@ -98,6 +102,7 @@ impl PlanStrategy {
             ports_objects: false,
             table_groups: Vec::new(),
             assigned_log_gaps: BTreeMap::new(),
+            cutover_keys: None,
             untraced_children: None,
             claimed_tables: BTreeSet::new(),
             shared_tables: BTreeSet::new(),

@@ -7,11 +7,6 @@ use crate::schema::{Catalog, ObjectStage, SchemaObject};
 /// [`Catalog`] is a released type, so the finding travels as an object without statements.
 const OBJECT_KIND: &str = "unlogged cascades";
 
-/// Returns the inspection note for a table with a cascading key that its definition does not list.
-pub fn other_database_note(table: &str) -> String {
-    format!("foreign key cascades from another database can change table {table}")
-}
-
 /// Records that the source does not log cascades, and which tables have a parent outside the job.
 pub fn record(catalog: &mut Catalog, children: Vec<String>) {
     catalog.objects.push(SchemaObject {

@@ -78,6 +78,19 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
         .map_err(|error| advise_full_backup(error.failure, spec))?;
     let deferred = schema.deferred_tables().map(|it| it.source().full_name());
     let deferred = BTreeSet::from_iter(deferred);
+    let mut outdated = last.manifest.table_changes.outdated.clone();
+    if let [.., previous, _] = &chain[..]
+        && schema.engine.dialect().omits_cascades(&schema.version)
+    {
+        // A table needs a copy when unlogged cascades start or stop reaching it.
+        let earlier = BackupSchema::read(&previous.folder, &previous.manifest)
+            .await
+            .map_err(|error| advise_full_backup(error.failure, spec))?;
+        let changed = &earlier.cascaded_tables() ^ &schema.cascaded_tables();
+        let changed = &changed - &last.manifest.table_changes.dropped;
+        let names = schema.tables.iter().map(|it| it.source().full_name());
+        outdated.extend(names.filter(|it| changed.contains(it)));
+    }
     Ok(ParentBackup {
         deferred: &deferred - &last.manifest.table_changes.dropped,
         base: IncrementalBase {
@@ -87,7 +100,7 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
             superseded_by: None,
         },
         chain_began: first.manifest.began,
-        outdated: last.manifest.table_changes.outdated.clone(),
+        outdated,
     })
 }
 

@@ -9,8 +9,8 @@ use common::assessment::planning::{ScannableJob, make_scannable, one_time_copy};
 use common::assessment::report::collect_findings;
 use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
-use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
-use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -80,7 +80,7 @@ pub async fn run(
             return Ok(Ok((checks, None)));
         }
     };
-    require_disabled_foreign_keys(&mut checks, &input.spec, &job, &scanned);
+
     let mut findings = collect_findings(
         &input.catalog,
         &input.spec,
@@ -149,30 +149,6 @@ async fn scan(
         .map(|table| table.name)
         .zip(results)
         .collect()))
-}
-
-/// Tables are loaded in any order, so rows cannot be copied into existing tables whose foreign keys
-/// the account cannot disable. Without a scan, that is only a warning, because they may be empty.
-fn require_disabled_foreign_keys(
-    checks: &mut [Check],
-    spec: &JobSpec,
-    job: &ScannableJob,
-    scanned: &BTreeMap<String, TableVerdict>,
-) {
-    let is_needed = spec.target_mode == TargetMode::Truncate
-        && job.plan.tables.iter().any(|table| {
-            !table.target.foreign_keys.is_empty()
-                && scanned
-                    .get(&table.source.full_name())
-                    .is_some_and(|it| it.at_source.rows > 0)
-        });
-    for check in checks.iter_mut().filter(|it| {
-        is_needed && it.name == "replication-role" && it.code == Some(Code::Privileges)
-    }) {
-        check.grade = CheckOutcome::Failed;
-        check.means =
-            "the target's foreign keys would reject rows whose parents are copied later".to_owned();
-    }
 }
 
 fn incomplete_scan(failure: Failure) -> Check {

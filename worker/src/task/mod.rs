@@ -43,9 +43,9 @@ use self::schema::{
     create_foreign_keys, create_indexes, create_objects, create_tables, replicate_drop_table,
 };
 use self::verify::compare_views::run as compare_views;
+use self::verify::missing_parents::with_schema_check;
 use self::verify::{
-    compare_after_cdc, lost_commits, range_comparison, range_coverage, repair, schema_check,
-    table_digest,
+    compare_after_cdc, lost_commits, range_comparison, range_coverage, repair, table_digest,
 };
 use crate::connector;
 use crate::runtime::loaded_job::{LoadedJob, TablePlans};
@@ -277,7 +277,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             let part = table_digest::DigestScope::new(written, cut, spec, expected.rows);
             table_digest::run(ctx, table, at_source, part).boxed().await
         }
-        TaskKind::Catalogue { mark } => schema_check::run(ctx, mark).boxed().await,
+        TaskKind::Catalogue { mark } => with_schema_check(ctx, mark).boxed().await,
         TaskKind::Compare {
             table,
             at,

@@ -405,6 +405,10 @@ impl Dialect for MysqlDialect {
         storage_engine::loading_definition(table)
     }
 
+    fn omits_cascades(&self, version: &str) -> bool {
+        is_mariadb(version) || flavor::parse_version(version) < (9, 6)
+    }
+
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
         if table.non_transactional {
             return Some(LogGap::NonTransactional);

@@ -175,6 +175,10 @@ impl Job {
             || !self.apart.aside.is_empty()
             || self.needs_sync()
             || !self.final_sync_tables().is_empty()
+            || self
+                .plan
+                .iter()
+                .any(|it| !it.tables_with_cutover_keys().is_empty())
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.

@@ -16,6 +16,7 @@ use crate::protocol::task::{CdcStopPoint, TaskKind};
 use crate::schema::TableSchema;
 use crate::state::table::transition::TableEvent;
 use crate::state::{Job, Phase, State};
+use crate::verify::missing_key_constraints::BEFORE_CUTOVER;
 
 impl State {
     /// Returns the job that creates indexes and objects on the new side in the current attempt of
@@ -75,7 +76,9 @@ impl State {
             _ => return false,
         };
         if !has_more {
-            job.add_task(TaskKind::Catalogue { mark: None });
+            job.add_task(TaskKind::Catalogue {
+                mark: Some(BEFORE_CUTOVER),
+            });
         }
         true
     }

@@ -48,7 +48,14 @@ impl Job {
     /// Adds the tasks for the foreign keys that have waited for the final sync. Returns false if
     /// there are none or they were already added.
     pub(crate) fn add_postponed_foreign_keys(&mut self) -> bool {
-        let tables = self.present_tables(Plan::tables_with_postponed_keys);
+        let tables = if self.is_cutting_over() {
+            // The cutover's own tasks add the other keys.
+            self.present_tables(|it| {
+                &it.tables_with_keys_after_sync() - &it.tables_with_cutover_keys()
+            })
+        } else {
+            self.present_tables(Plan::tables_with_postponed_keys)
+        };
         if tables.is_empty()
             || !self
                 .plan

@@ -158,6 +158,13 @@ impl Job {
     /// Records keys that the target lacks. They fail the final verification, but only cause a
     /// warning in a cutover, since the operator may have postponed them.
     fn record_missing_keys(&mut self, mut missing: Vec<SchemaDifference>) -> Result<(), Failure> {
+        // These notes can concern tables outside the job.
+        const NO_TABLE: TableNo = TableNo(u32::MAX);
+        let violations = missing_key_constraints::take_violation_notes(&mut missing);
+        self.noted.remove(&NO_TABLE);
+        if !violations.is_empty() {
+            self.noted.insert(NO_TABLE, violations);
+        }
         // For these tables, the report already explains which foreign keys could not be created.
         let tables = self
             .plan
@@ -191,6 +198,12 @@ impl Job {
     pub(crate) fn record_schema_changes(&mut self, mut changed: Vec<SchemaDifference>) {
         let dropped = self.tables_dropped_on_source();
         changed.retain(|change| change.kind != "table" || !dropped.contains(&change.object));
+        if let Some(plan) = self.plan.as_ref().filter(|_| self.is_cutting_over()) {
+            let later = plan.source_names(plan.tables_with_cutover_keys());
+            changed.retain(|it| {
+                it.kind != "foreign_key" || it.found.is_some() || !later.contains(&it.object)
+            });
+        }
         self.changed = changed;
     }
 

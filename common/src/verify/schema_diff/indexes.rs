@@ -164,10 +164,13 @@ fn compare_foreign_keys(
         );
         found.push(context.differs("foreign_key", &key.name, expected, actual));
     }
-    // The plan omits foreign keys to tables outside the job.
+    // The plan may omit foreign keys to tables outside the job.
     let points_in = |key: &&ForeignKey| {
-        let mut tables = context.tables.iter().map(|table| &table.target.name);
-        tables.any(|table| same_name(context.engine, table, &key.references_table))
+        let mut tables = context.tables.iter().map(|table| &table.target);
+        tables.any(|table| {
+            same_name(context.engine, &table.name, &key.references_table)
+                && (key.references_schema.is_none() || key.references_schema == table.schema)
+        })
     };
     let is_planned = |key: &&ForeignKey| planned.foreign_keys.iter().any(|known| over(known, key));
     let extra = other.foreign_keys.iter().filter(|key| !is_planned(key));

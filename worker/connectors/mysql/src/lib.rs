@@ -42,6 +42,7 @@ use common::spec::job::{Endpoint, JobSpec};
 use common::verify::SchemaDifference;
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::foreign_keys::ParentTable;
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
@@ -356,6 +357,11 @@ impl TargetConnector for MysqlConnector {
 
     async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
         ddl::target_only::run_task(&self.host, &work, live).await
+    }
+
+    async fn parent_tables(&self, tables: &[TableRef]) -> Result<Vec<ParentTable>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Ddl).await?;
+        apply::alter_table::parent_tables(&mut session, &self.host.database, tables).await
     }
 
     async fn definitions(&self) -> Result<Vec<TableSchema>> {

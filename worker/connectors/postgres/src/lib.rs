@@ -39,6 +39,7 @@ use common::schema::{
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::ObjectEditor;
@@ -340,6 +341,18 @@ impl TargetConnector for Postgres {
     async fn keep_target_only(&self, work: DdlRequest, live: &[TablePlan]) -> Result<()> {
         let mut session = ddl::open_session(&self.host, &work).await?;
         ddl::target_only::run_task(&mut session, &work, live).await
+    }
+
+    async fn parent_tables(&self, tables: &[TableRef]) -> Result<Vec<ParentTable>> {
+        foreign_keys::parent_tables(&self.host, tables, &self.definitions().await?).await
+    }
+
+    async fn fires_triggers(&self) -> Result<bool> {
+        foreign_keys::fires_triggers(&self.host).await
+    }
+
+    async fn alter_foreign_keys(&self, work: DdlRequest, operation: KeyOperation) -> Result<()> {
+        foreign_keys::alter_foreign_keys(&self.host, &work, operation).await
     }
 
     async fn definitions(&self) -> Result<Vec<TableSchema>> {

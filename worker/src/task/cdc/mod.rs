@@ -57,6 +57,7 @@ use self::stream_reader::BackgroundReader;
 pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::schema::create_foreign_keys::drop_acting_keys;
 
 /// Interval between checkpoints during a cutover, while other tenants keep the stream from idling.
 const CUTOVER_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
@@ -135,6 +136,10 @@ pub async fn run(
     unreplicated: UnreplicatedTables,
     checkpoint_when_idle: bool,
 ) -> Result<TaskResult> {
+    // During a cutover, the keys may be final.
+    if !checkpoint_when_idle {
+        Box::pin(drop_acting_keys(ctx)).await?;
+    }
     let source: Arc<dyn Connector> = ctx.source()?.into();
     let end = match to {
         CdcStopPoint::Open => {

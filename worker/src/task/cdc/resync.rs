@@ -27,7 +27,7 @@ use super::schema_change::state::SchemaState;
 use super::{difference_from_plan, spool, start_position, unlogged_cascades};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::inspect::{lineage, table_selection};
+use crate::task::inspect::lineage;
 use crate::task::schema::sync_definitions;
 use crate::task::verify::repair::resync_part;
 
@@ -213,8 +213,7 @@ async fn suspend_changed_tables(
 ) -> Result<()> {
     let (mut seen, dropped) = inspect_source_tables(ctx, source, stale).await?;
     let (plan, logs_cascades) = (ctx.plan()?, source.followable()?.logs_cascades().await?);
-    let names = Vec::from_iter(plan.tables.iter().map(|it| it.source.name.clone()));
-    table_selection::remove_dangling_keys(&mut seen, &names);
+    plan.remove_omitted_keys(&mut seen, &plan.tables);
     let present = TableIndex::new(&seen);
     let (mut altered, alters) = (BTreeSet::new(), alters_stale_tables(ctx));
     // A plan with fixed tables is derived from the forward plan instead of this catalog.

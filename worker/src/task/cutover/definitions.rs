@@ -19,11 +19,12 @@ use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
 use crate::task::inspect::inventory;
-use crate::task::verify::schema_check;
+use crate::task::verify::{missing_parents, schema_check};
 
 /// Runs the checks that need the replication job's plan, and lists the source's current omissions.
 pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
+    checks.extend(Box::pin(missing_parents::check(ctx, step.to.end())).await?);
     checks.extend(check_created_tables(ctx, step)?);
     // Otherwise the coordinator's check remains, which has the planned sizes.
     if step.dry_run

@@ -3,17 +3,18 @@
 
 use std::time::Duration;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::cdc::Position;
 use common::cutover::sequence_values::map_sequence_values;
 use common::cutover::translated_schema::can_translate_schema;
 use common::cutover::{
-    CutoverOperation, CutoverTask, HookKind, InstalledBlocks, reverse_replication_plan,
+    CutoverOperation, CutoverTask, HookKind, InstalledBlocks, Side, reverse_replication_plan,
 };
 use common::plan::naming;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
+use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
@@ -22,6 +23,7 @@ use super::{definitions, prechecks, probe, recovery};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::schema::create_foreign_keys::alter_cutover_keys;
 use crate::task::schema::create_objects;
 use crate::task::verify::schema_check;
 
@@ -103,16 +105,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
                 .await?;
             TaskResult::Done
         }
-        CutoverOperation::Disarm { side } => {
-            let end = CutoverEndpoint::open(ctx, &step, side)?;
-            let guard = end.connector.guardable()?;
-            if step.drops_only_triggers() {
-                guard.drop_triggers(&end.work).await?;
-            } else {
-                guard.disarm(&end.work).await?;
-            }
-            TaskResult::Done
-        }
+        CutoverOperation::Disarm { side } => Box::pin(disarm(ctx, &step, side)).await?,
         CutoverOperation::Lift { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
             let guard = end.connector.guardable()?;
@@ -128,6 +121,43 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
     })
 }
 
+/// Removes a write block or its triggers. No application waits for this on an active target, so it also
+/// validates the keys that the cutover has added.
+async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
+    let end = CutoverEndpoint::open(ctx, step, side)?;
+    let guard = end.connector.guardable()?;
+    if step.drops_only_triggers() {
+        guard.drop_triggers(&end.work).await?;
+    } else {
+        guard.disarm(&end.work).await?;
+    }
+    if side == Side::Target && !step.is_first {
+        match alter_cutover_keys(ctx, ctx.plan()?, KeyOperation::Validate, &step.dropped).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                tracing::warn!(lease = %ctx.lease, %error, "foreign keys of the target remain NOT VALID");
+            }
+            validated => validated?,
+        }
+    }
+    Ok(TaskResult::Done)
+}
+
+/// Adds the keys that have waited for the first cutover. Those that would act on replicated changes
+/// wait until the target `is_sealed`.
+async fn add_keys(ctx: &TaskContext, step: &CutoverTask, is_sealed: bool) -> Result<()> {
+    let plan = ctx.plan()?;
+    if !step.is_first || plan.fires_triggers() != is_sealed {
+        return Ok(());
+    }
+    Box::pin(alter_cutover_keys(
+        ctx,
+        plan,
+        KeyOperation::Add,
+        &step.dropped,
+    ))
+    .await
+}
+
 async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<InstalledBlocks> {
     let (old, new) = (
         CutoverEndpoint::open(ctx, step, step.to.other())?,
@@ -140,6 +170,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         .guardable()?
         .raise_fencing_token(&new.work)
         .await?;
+    add_keys(ctx, step, false).await?;
     fault_injection::point(Fault::CutoverArmMidway).await?;
     let blocked = old.install_write_block(ctx, step, false).await?;
     // Synchronize sequences now, so that only those that advance later add to the write downtime.
@@ -226,6 +257,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
         recovery::ensure_not_abandoned(&*new.connector, &new.work)
     )?;
     preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;
+    add_keys(ctx, step, true).await?;
     fault_injection::point(Fault::CutoverSettleMidway).await?;
     match new.connector.followable()?.log_end().await {
         // Only reverse replication needs the new side to have a change log.

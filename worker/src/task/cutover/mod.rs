@@ -8,7 +8,6 @@ pub(super) mod endpoint;
 pub mod execute_step;
 pub mod hooks;
 mod late_writes;
-mod missing_parents;
 mod prechecks;
 mod probe;
 pub mod recovery;

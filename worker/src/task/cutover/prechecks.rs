@@ -21,7 +21,7 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
-use super::{continuity, hooks, missing_parents, probe};
+use super::{continuity, hooks, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -64,7 +64,6 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     found.extend(continuity::check(ctx, &new, None).await);
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);
-    found.extend(Box::pin(missing_parents::check(ctx, &new)).await);
     if step.is_first {
         found.extend(schema_changes::check_reverse_ddl(
             ctx.plan()?,

@@ -15,8 +15,6 @@ use connector_archive::incremental::parent_validation::{
 use connector_archive::store::schema_file::source_definition;
 use connector_base::{Error, Result};
 
-use super::table_selection::remove_dangling_keys;
-
 /// Describes how the source table `now` differs from its `planned` layout, if it does.
 pub fn layout_change(
     spec: &JobSpec,
@@ -62,7 +60,6 @@ pub fn restore_changed(catalog: &mut Catalog, mut base: Vec<TableSchema>) {
             table.clone_from(now);
         }
     }
-    remove_dangling_keys(&mut base, &[]);
     // An incremental backup copies no rows, so it needs no key samples.
     let unsampled = |schema| InspectedTable {
         schema,

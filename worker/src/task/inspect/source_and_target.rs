@@ -17,16 +17,17 @@ use common::schema::{
     Catalog, CdcAvailability, EndpointFacts, Engine, ExistingObjects, InspectedTable, SchemaObject,
     TableRef, TableSchema,
 };
-use common::spec::job::{BackupChainRole, JobPurpose, JobSpec, TargetMode};
+use common::spec::job::{JobPurpose, JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
 
+use super::foreign_keys::{InspectedKeys, resolve_keys};
 use super::key_sampling::{sample_tables, try_join_prioritized};
 use super::match_target_tables::{
     map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
 };
-use super::table_selection::{self, remove_dangling_keys};
+use super::table_selection;
 use super::{added_tables, backup_base, inventory, lineage};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
@@ -73,6 +74,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     ))
     .await?;
     if let Some(base) = &base {
+        seen.keys.continue_chain(base);
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
     let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
@@ -125,8 +127,7 @@ pub struct InspectedPair {
     at_source: Inspection,
     target: EndpointFacts,
     tables: Vec<TableSchema>,
-    /// See [`table_selection::external_cascades`].
-    external_cascades: Option<Vec<String>>,
+    keys: InspectedKeys,
     /// The names of all tables on the target.
     target_tables: Vec<TableRef>,
     inventory: Inventory,
@@ -149,7 +150,7 @@ pub async fn inspect_both(
     let ((mut at_source, left_out), mut at_target) = read_catalogs(source, target, spec).await?;
     at_target.facts = at_target.facts.after(&at_source.facts);
     let spec = &spec.reading(&at_source.facts);
-    let inventory = Box::pin(inventory::take(source, spec, &at_source, left_out)).await?;
+    let mut inventory = Box::pin(inventory::take(source, spec, &at_source, left_out)).await?;
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::selectable_tables(std::mem::take(&mut at_source.tables), from, to);
@@ -169,8 +170,9 @@ pub async fn inspect_both(
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
     same_database::ensure_distinct(source, target, spec, &tables).await?;
-    let cascaded = table_selection::external_cascades(&tables, &others, &notes);
-    notes.extend(remove_dangling_keys(&mut tables, &others));
+    let resolving = resolve_keys((target, &at_target), &at_source, spec, &mut tables, others);
+    let keys = Box::pin(resolving).await?;
+    inventory.withdraw(keys.omitted.clone());
     let spec = &map_to_existing_names(spec, &tables, &at_target.tables, from, to, &mut notes);
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
     let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
@@ -193,7 +195,7 @@ pub async fn inspect_both(
         at_source,
         target: at_target.facts,
         tables,
-        external_cascades: cascaded,
+        keys,
         target_tables,
         inventory,
         notes,
@@ -415,12 +417,15 @@ impl InspectedPair {
         };
         // During continuous CDC, the source may add its first cascade.
         let omits_cascades = log == Some(CdcAvailability::Usable)
-            && (self.external_cascades.is_some() || spec.follow == FollowMode::Live)
+            && (self.keys.cascaded.is_some() || spec.follow == FollowMode::Live)
             && !source.followable()?.logs_cascades().await?;
-        let is_full_backup =
-            spec.target.is_archive() && matches!(spec.chain, None | Some(BackupChainRole::Begins));
-        let child = self.external_cascades.iter().flatten().next();
-        if let Some(child) = child.filter(|_| omits_cascades && is_full_backup) {
+        let facts = &self.at_source.facts;
+        // A chain defers such tables, provided that a restore can tell from the server's version.
+        let is_deferrable =
+            spec.chain.is_some() && facts.engine.dialect().omits_cascades(&facts.version);
+        let needs_log = spec.target.is_archive() && !is_deferrable;
+        let child = self.keys.cascaded.iter().flatten().next();
+        if let Some(child) = child.filter(|_| omits_cascades && needs_log) {
             // An archive cannot be synced, so the backup needs snapshot mode.
             let what =
                 format!("the change log omits cascades to {child} from a table outside the backup");
@@ -452,11 +457,14 @@ impl InspectedPair {
         };
         self.inventory.record(&mut catalog);
         if sampled.omits_cascades {
-            let children = self.external_cascades.unwrap_or_default();
+            let children = self.keys.cascaded.unwrap_or_default();
             catalog.notes.extend(children.iter().map(|child| {
                 format!("the change log omits cascades to {child} from a table outside the job")
             }));
             unlogged_cascades::record(&mut catalog, children);
+        }
+        if let Some(keys) = self.keys.at_cutover {
+            keys.record(&mut catalog);
         }
         catalog
     }

@@ -1,16 +1,13 @@
-//! Selects the job's tables by its include and exclude patterns, and handles partitions, child
-//! tables and foreign keys that depend on unselected tables.
-
-use std::collections::BTreeSet;
+//! Selects the job's tables by its include and exclude patterns, and handles partitions and child
+//! tables that depend on unselected tables.
 
 use common::base::error_code::Code;
-use common::cdc::{FollowMode, foreign_key_cascade};
+use common::cdc::FollowMode;
 use common::plan::naming;
-use common::plan::unlogged_cascades::other_database_note;
 use common::schema::inventory::Item;
 use common::schema::inventory::reconcile::names_item;
 use common::schema::table_hierarchy::TableHierarchy;
-use common::schema::{Engine, SchemaObject, TableSchema};
+use common::schema::{Engine, SchemaObject, TableRef, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Error, Result};
@@ -147,7 +144,7 @@ pub fn ensure_parents_exist(
 
 /// Returns the names of all tables of the job to which a reload belongs. Empty if the job is not a
 /// reload.
-pub fn parent_job_tables(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<String> {
+pub fn parent_job_tables(spec: &JobSpec, engine: Engine, tables: &[TableSchema]) -> Vec<TableRef> {
     let Some(reload) = &spec.reload else {
         return Vec::new();
     };
@@ -158,86 +155,18 @@ pub fn parent_job_tables(spec: &JobSpec, engine: Engine, tables: &[TableSchema])
     };
     let chosen = parent_spec.choose(engine, tables);
     let chosen = { tables.iter() }.filter(|table| chosen.contains(&table.full_name()));
-    chosen.map(|table| table.name.clone()).collect()
-}
-
-/// Returns the lower-case names of the tables that foreign keys may reference. Case is ignored
-/// because some engines ignore it; a key kept by mistake fails later with a specific error.
-fn lowercase_table_names(tables: &[TableSchema], others: &[String]) -> BTreeSet<String> {
-    let names = tables.iter().map(|table| &table.name).chain(others);
-    names.map(|name| name.to_lowercase()).collect()
-}
-
-/// Returns the tables with a cascading foreign key to a table outside the job, or `None` if no
-/// cascade can change any of `tables`. `notes` are those of the source's inspection.
-pub fn external_cascades(
-    tables: &[TableSchema],
-    others: &[String],
-    notes: &[String],
-) -> Option<Vec<String>> {
-    let (names, notes) = (
-        lowercase_table_names(tables, others),
-        BTreeSet::from_iter(notes),
-    );
-    let mut children: Option<Vec<String>> = None;
-    for table in tables {
-        let mut is_external = notes.contains(&other_database_note(&table.name));
-        for key in &table.foreign_keys {
-            if foreign_key_cascade::cascading_clause(key).is_some() {
-                children.get_or_insert_default();
-                is_external |= !names.contains(&key.references_table.to_lowercase());
-            }
-        }
-        if is_external {
-            children.get_or_insert_default().push(table.full_name());
-        }
-    }
-    children
-}
-
-/// Removes the foreign keys that reference tables outside the job. Returns a note for each.
-pub fn remove_dangling_keys(tables: &mut [TableSchema], others: &[String]) -> Vec<String> {
-    let names = lowercase_table_names(tables, others);
-    let mut notes = Vec::new();
-    for table in tables {
-        let name = table.name.clone();
-        table.foreign_keys.retain(|key| {
-            let is_copied = names.contains(&key.references_table.to_lowercase());
-            if !is_copied {
-                notes.push(format!(
-                    "foreign key {} of {name} references {}, which is not copied: the foreign \
-                     key is not created",
-                    key.name, key.references_table
-                ));
-            }
-            is_copied
-        });
-    }
-    notes
+    chosen.map(TableSchema::place).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use common::schema::ForeignKey;
     use common::spec::job::Endpoint;
 
     use super::*;
 
-    fn table(name: &str, references: &[&str]) -> TableSchema {
-        let key = |to: &&str| ForeignKey {
-            deferred: false,
-            references_schema: None,
-            native: None,
-            name: format!("{name}_{to}"),
-            columns: vec!["a".to_owned()],
-            references_table: (*to).to_owned(),
-            references_columns: vec!["a".to_owned()],
-            on_delete: "NO ACTION".to_owned(),
-            on_update: "NO ACTION".to_owned(),
-        };
+    fn table(name: &str) -> TableSchema {
         TableSchema {
             name: name.to_owned(),
-            foreign_keys: references.iter().map(key).collect(),
             ..TableSchema::default()
         }
     }
@@ -250,7 +179,7 @@ mod tests {
 
     #[test]
     fn unmatched_patterns_are_reported() {
-        let tables = || vec![table("orders", &[]), table("users", &[])];
+        let tables = || vec![table("orders"), table("users")];
         let chosen =
             select_tables(&spec(&["ord*"]), Engine::Sqlite, tables(), 0).expect("one matches");
         assert_eq!(chosen.len(), 1);
@@ -264,18 +193,5 @@ mod tests {
         let views = select_tables(&spec(&[]), Engine::Sqlite, Vec::new(), 2)
             .expect("a database with only views can be migrated");
         assert!(views.is_empty());
-    }
-
-    #[test]
-    fn foreign_key_to_an_unselected_table_is_removed_with_a_note() {
-        let mut tables = vec![
-            table("orders", &["Users", "regions"]),
-            table("users", &["users"]),
-        ];
-        let notes = remove_dangling_keys(&mut tables, &[]);
-        assert_eq!(notes.len(), 1);
-        assert!(notes[0].contains("regions"), "{notes:?}");
-        assert_eq!(tables[0].foreign_keys.len(), 1);
-        assert_eq!(tables[1].foreign_keys.len(), 1);
     }
 }

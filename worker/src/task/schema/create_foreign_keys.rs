@@ -1,5 +1,7 @@
 //! Creates the foreign keys of tables, after all tables have their rows and indexes.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
 use common::engine::mapping::indexes_and_keys;
@@ -7,6 +9,7 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{ForeignKey, TableSchema};
 use connector_base::Result;
+use connector_base::api::foreign_keys::KeyOperation;
 
 use super::table_ddl;
 use crate::runtime::progress_meter::WaitOn;
@@ -32,6 +35,45 @@ pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> 
         }
         result => result,
     }
+}
+
+/// Applies `operation` to the keys that wait for the cutover, except those from or to `dropped` tables.
+pub async fn alter_cutover_keys(
+    ctx: &TaskContext,
+    plan: &Plan,
+    operation: KeyOperation,
+    dropped: &BTreeSet<TableNo>,
+) -> Result<()> {
+    let numbers = &plan.tables_with_cutover_keys() - dropped;
+    if numbers.is_empty() {
+        return Ok(());
+    }
+    let mut tables = Vec::from_iter(numbers.iter().map(|no| plan.table(*no).definitions()));
+    let dropped = target_schemas(plan, dropped.iter());
+    for table in &mut tables {
+        remove_keys_to(table, &dropped);
+    }
+    if ctx.job.spec.adopt {
+        Box::pin(omit_adopted_keys(ctx, &mut tables)).await?;
+    }
+    let members = numbers
+        .into_iter()
+        .map(|table| TaskKind::ForeignKeys { table });
+    let work = ctx.ddl_request(TaskKind::Batch(members.collect()), tables, Vec::new())?;
+    let target = ctx.target()?;
+    let altering = target.writable()?.alter_foreign_keys(work, operation);
+    ctx.meter.timed(WaitOn::Target, altering).await
+}
+
+/// Drops the keys that would act on replicated changes, which a reload, a failed completion or a
+/// cutover that was rolled back may have created.
+pub async fn drop_acting_keys(ctx: &TaskContext) -> Result<()> {
+    if !ctx.plan()?.fires_triggers() {
+        return Ok(());
+    }
+    let checkpoint = schema_check::load_checkpoint(ctx).await?;
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    alter_cutover_keys(ctx, &plan, KeyOperation::Drop, &BTreeSet::new()).await
 }
 
 /// Omits the foreign keys that the target has under another name.

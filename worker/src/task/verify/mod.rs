@@ -7,6 +7,7 @@ mod hash_spool;
 mod in_flight_changes;
 pub(super) mod lost_commits;
 mod mismatch_list;
+pub(super) mod missing_parents;
 pub(super) mod range_comparison;
 pub(super) mod range_coverage;
 pub(super) mod range_hashing;

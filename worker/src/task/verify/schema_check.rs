@@ -227,7 +227,7 @@ pub fn replan(ctx: &TaskContext, mut seen: Inspection) -> Result<(Plan, JobSpec)
     let (from, to) = (plan.source.engine, plan.target.engine);
     let tables = naming::selectable_tables(std::mem::take(&mut seen.tables), from, to);
     let mut tables = table_selection::filter_selected(spec, from, tables);
-    table_selection::remove_dangling_keys(&mut tables, &[]);
+    plan.remove_omitted_keys(&mut tables, &[]);
     let present: Vec<&TableSchema> = tables.iter().collect();
     let spec = &plan::with_planned_rules(spec, &plan.tables, &present);
     let unsplit = |schema| InspectedTable {

@@ -1,11 +1,12 @@
 //! The `schema.json` file of a backup: the source's tables and other schema objects, as planned for
 //! a target of the same engine.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::archive::{Manifest, SchemaChange, excerpt, sha256};
 use common::base::error_code::Code;
 use common::base::limits::MESSAGE_BYTES_MAX;
+use common::cdc::foreign_key_cascade::reached_from_outside;
 use common::plan::capabilities::log_gap;
 use common::plan::{TablePlan, naming};
 use common::schema::access_control::AccessRule;
@@ -79,9 +80,21 @@ impl ArchivedTable {
 impl BackupSchema {
     /// Returns the tables that the source's change log does not cover. Each backup copies them.
     pub fn deferred_tables(&self) -> impl Iterator<Item = &ArchivedTable> {
-        self.tables
-            .iter()
-            .filter(|table| log_gap(self.engine, table.source(), table.form).is_some())
+        let cascaded = self.cascaded_tables();
+        self.tables.iter().filter(move |table| {
+            log_gap(self.engine, table.source(), table.form).is_some()
+                || cascaded.contains(&table.source().full_name())
+        })
+    }
+
+    /// Returns the source names of the tables that unlogged cascades from outside the backup reach.
+    pub fn cascaded_tables(&self) -> BTreeSet<String> {
+        if !self.engine.dialect().omits_cascades(&self.version) {
+            return BTreeSet::new();
+        }
+        reached_from_outside(&Vec::from_iter(
+            self.tables.iter().map(ArchivedTable::source),
+        ))
     }
 
     /// Reads the schema file of the complete backup in `folder`.

@@ -10,6 +10,7 @@ pub(crate) mod endpoint_role_and_diagnostics;
 pub(crate) mod error;
 pub mod external_write_check;
 pub mod foreign_key_row_search;
+pub mod foreign_keys;
 mod inspection;
 pub mod large_objects;
 pub mod load_probe;

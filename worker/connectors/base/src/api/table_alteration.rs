@@ -95,6 +95,17 @@ impl TableAlteration {
     /// key after its table and position, so such a key is created again if those change.
     pub fn drops_foreign_key(&self, position: usize) -> bool {
         let key = &self.before.target.foreign_keys[position];
+        // A key that the source has only validated is validated in place.
+        let validated = key
+            .native
+            .as_deref()
+            .and_then(|it| it.strip_suffix(" NOT VALID"));
+        let mut keys = self.after.target.foreign_keys.iter();
+        if validated.is_some()
+            && keys.any(|it| it.name == key.name && it.native.as_deref() == validated)
+        {
+            return false;
+        }
         let is_dropped = |change: &TableChange| matches!(change, TableChange::DropForeignKey(other) if other.name == key.name && other.columns == key.columns);
         let keeps_name = self.before.target.name == self.after.target.name
             && self.after.target.foreign_keys.get(position) == Some(key);

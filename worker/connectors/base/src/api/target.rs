@@ -23,6 +23,7 @@ use super::access_control::{AccessGap, AccessRequest};
 use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
+use super::foreign_keys::{KeyOperation, ParentTable};
 use super::large_objects::LargeObjectChunk;
 use super::object_editor::ObjectEditor;
 use super::row_reader::{BatchSize, ReadRequest};
@@ -108,6 +109,29 @@ pub trait TargetConnector: Send + Sync {
             notes.push(self.broken_keys(table).await?);
         }
         Ok(notes)
+    }
+
+    /// Looks up each of `tables`, which the job does not create, as the parent of a foreign key.
+    async fn parent_tables(&self, tables: &[TableRef]) -> Result<Vec<ParentTable>> {
+        let existing = self.definitions().await?;
+        let find = |name: &TableRef| match existing.iter().find(|it| it.place() == *name) {
+            Some(table) => ParentTable::Found(Box::new(table.clone())),
+            None => ParentTable::Missing,
+        };
+        Ok(tables.iter().map(find).collect())
+    }
+
+    /// Returns whether the account lacks the privilege to disable foreign keys and triggers.
+    async fn fires_triggers(&self) -> Result<bool> {
+        Ok(false)
+    }
+
+    /// Applies `operation` to the tables of a batch of foreign key tasks.
+    async fn alter_foreign_keys(&self, work: DdlRequest, operation: KeyOperation) -> Result<()> {
+        match operation {
+            KeyOperation::Add => self.define(work).await,
+            KeyOperation::Validate | KeyOperation::Drop => Ok(()),
+        }
     }
 
     /// Returns the definitions of the target's tables, including keys. Empty for an archive, which

@@ -4,8 +4,7 @@
 //! are preserved. Secondary indexes and foreign keys are separated out, because they are created
 //! after the data is loaded.
 
-use common::cdc::foreign_key_cascade::cascading_clause;
-use common::plan::unlogged_cascades::other_database_note;
+use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, IndexColumn,
     TableSchema,
@@ -159,8 +158,8 @@ pub fn is_foreign_key(item: &str) -> bool {
         })
 }
 
-/// Returns the foreign keys in `SHOW CREATE TABLE`, ordered by name, and adds a note for each key
-/// that is not copied.
+/// Returns the foreign keys in `SHOW CREATE TABLE`, ordered by name, and lists each key that
+/// cannot be parsed. Only a key to another database has a `references_schema`.
 ///
 /// `information_schema` cannot be used, because MariaDB hides constraints from accounts with only
 /// `SELECT`.
@@ -168,28 +167,27 @@ pub fn parse_foreign_keys(
     create: &str,
     database: &str,
     table: &str,
-    notes: &mut Vec<String>,
+    notes: &mut Notes,
 ) -> Vec<ForeignKey> {
     let mut keys = Vec::new();
     let items = definition_lines(create).into_iter().map(str::trim_start);
     for item in items.filter(|item| is_foreign_key(item)) {
         let Some(mut key) = parse_foreign_key(item) else {
-            notes.push(format!(
-                "a foreign key of table {table} is not copied: cannot parse {item}"
-            ));
+            let name = split_identifier(item).unwrap_or_default().0;
+            let name = format!("{name} on {table}");
+            let note = format!("a foreign key of table {table} is not copied: cannot parse {item}");
+            let omitted = Item::omitted(
+                "foreign key",
+                &name,
+                Reason::Unsupported,
+                Consequence::Integrity,
+            );
+            notes.list(omitted.with_parent(table).with_note(note));
             continue;
         };
-        match key.references_schema.take() {
-            Some(other) if !other.eq_ignore_ascii_case(database) => {
-                notes.push(format!(
-                    "foreign key {} of table {table} is not copied: it references another \
-                 database, {other}",
-                    key.name
-                ));
-                notes.extend(cascading_clause(&key).map(|_| other_database_note(table)));
-            }
-            _ => keys.push(key),
-        }
+        key.references_schema
+            .take_if(|it| it.eq_ignore_ascii_case(database));
+        keys.push(key);
     }
     keys.sort_by_key(|key| key.name.to_uppercase());
     keys

@@ -340,8 +340,11 @@ async fn find_unsupported_storage(
 /// not log the child rows that a cascade changes.
 fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut CdcBlockers) {
     let mut explained = BTreeSet::new();
+    // Each backup of a chain copies these tables again.
+    let copied = foreign_key_cascade::reached_from_outside(&Vec::from_iter(tables));
     for table in tables
         .iter()
+        .filter(|table| spec.chain.is_none() || !copied.contains(&table.full_name()))
         .filter(|table| !foreign_key_cascade::can_defer_child(spec, table))
     {
         for key in &table.foreign_keys {
@@ -366,12 +369,13 @@ fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut
                 let quoted: Vec<String> = names.iter().map(|name| quote_ident(name)).collect();
                 quoted.join(", ")
             };
+            let parent = key.references_schema.iter().chain([&key.references_table]);
             let fix = format!(
                 "ALTER TABLE {0} DROP FOREIGN KEY {1}, ADD FOREIGN KEY ({2}) REFERENCES {3} ({4})",
                 quote_ident(&table.name),
                 quote_ident(&key.name),
                 columns(&key.columns),
-                quote_ident(&key.references_table),
+                Vec::from_iter(parent.map(|it| quote_ident(it))).join("."),
                 columns(&key.references_columns),
             );
             found.add_for_table(name, what, Some(fix));

@@ -164,8 +164,7 @@ impl ApplyBackend for PostgresApplier {
             Ok(_) => Ok(()),
             Err(failed) if failed.error.failure.code == Code::Privileges => {
                 self.fires_triggers = true;
-                let tables = Vec::from_iter(self.tables.iter());
-                ensure_no_triggers(session, &self.host, &tables).await
+                Ok(())
             }
             Err(failed) => Err(failed.into()),
         }
@@ -176,7 +175,11 @@ impl ApplyBackend for PostgresApplier {
         session: &mut PgSession,
         tables: &[TableNo],
     ) -> Result<Vec<TableApplier>> {
-        TableApplier::open_all(session, &self.host, &self.plans(tables)?).await
+        let plans = self.plans(tables)?;
+        if self.fires_triggers && !plans.is_empty() {
+            ensure_no_triggers(session, &self.host, &plans).await?;
+        }
+        TableApplier::open_all(session, &self.host, &plans).await
     }
 
     async fn open_wide_tables(
@@ -184,12 +187,8 @@ impl ApplyBackend for PostgresApplier {
         session: &mut PgSession,
         tables: &[TableNo],
     ) -> Result<Vec<(TableNo, TableApplier)>> {
-        let plans = self.plans(tables)?;
-        if self.fires_triggers {
-            // A foreign key that was added meanwhile would cascade the delete of a reinserted row.
-            ensure_no_triggers(session, &self.host, &plans).await?;
-        }
-        let writers = TableApplier::open_all(session, &self.host, &plans).await?;
+        // This also detects a new foreign key, which would cascade the delete of a reinserted row.
+        let writers = self.open_tables(session, tables).await?;
         let numbered = tables.iter().zip(writers);
         Ok(numbered
             .filter_map(|(no, writer)| Some((*no, writer.into_wide()?)))
@@ -218,7 +217,11 @@ impl ApplyBackend for PostgresApplier {
         self.tables
             .replace(|plan| plan.target.place() == table.target.place(), table);
         let mut ddl = self.ddl_session(session, table.keeps_definition());
-        alter_table::create_table(&mut ddl, table, &self.tables).await?;
+        let mut table = table.definitions();
+        if self.fires_triggers {
+            table.target.foreign_keys.clear();
+        }
+        alter_table::create_table(&mut ddl, &table, &self.tables).await?;
         Ok(ddl.session)
     }
 

@@ -1,14 +1,17 @@
 //! Creates and validates foreign keys after all tables are loaded, and reports the keys that the
 //! copied rows violate.
 
+use common::base::error_code::Code;
 use common::base::fault_injection::Fault;
+use common::base::limits::DDL_DEADLINE_MS;
 use common::plan::TablePlan;
-use common::schema::PartitionRole;
+use common::schema::{PartitionRole, TableRef, TableSchema};
+use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::shared::fault_injection;
-use connector_base::{Result, Role};
+use connector_base::{DdlRequest, Result, Role};
 
-use super::{DdlSession, existing_relations, query_each_relation, sql_builder};
-use crate::connection::quote::{ident, qualified};
+use super::{DdlSession, existing_relations, open_session, query_each_relation, sql_builder};
+use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::FOREIGN_KEY_VIOLATION;
 
@@ -41,15 +44,118 @@ enum KeyState {
 /// other tasks can use the referenced table meanwhile; a single step would lock both tables for the
 /// whole scan.
 pub async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+    add_keys(ddl, tables, true).await
+}
+
+/// Implements `TargetConnector::alter_foreign_keys`.
+pub async fn alter_foreign_keys(
+    host: &PgEndpoint,
+    work: &DdlRequest,
+    operation: KeyOperation,
+) -> Result<()> {
+    let tables = work.task_tables()?;
+    match operation {
+        KeyOperation::Add => add_keys(&mut open_session(host, work).await?, tables, false).await,
+        KeyOperation::Drop => drop_keys(&mut open_session(host, work).await?, tables).await,
+        _ => validate_keys(host, tables).await,
+    }
+}
+
+async fn drop_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<()> {
+    let names = sql_builder::qualified_table_names(tables, &ddl.schema);
+    let query = "SELECT conname FROM pg_catalog.pg_constraint WHERE contype = 'f' AND conislocal \
+                 AND conrelid = t.oid";
+    let existing = query_each_relation(&mut ddl.session, &names, query).await?;
+    let mut statements = Vec::new();
+    for ((table, name), existing) in tables.iter().zip(&names).zip(existing) {
+        for (key, _) in sql_builder::foreign_key_statements(table, false, &ddl.schema) {
+            if existing.contains(&key) {
+                statements.push(format!(
+                    "ALTER TABLE {name} DROP CONSTRAINT {}",
+                    ident(&key)
+                ));
+            }
+        }
+    }
+    Ok(ddl.execute_each(&statements).await?)
+}
+
+/// Needs no fence, because a stale worker can do no harm by validating a key.
+async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
+    let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
+    let keys = pending_keys(
+        &mut session,
+        tables,
+        &host.schema,
+        TablePlan::keeps_definition,
+    )
+    .await?;
+    for key in keys {
+        if key.state == KeyState::NotValidated
+            && let Err(failed) = session.run_within(&key.validate, DDL_DEADLINE_MS).await
+            && failed.sqlstate != FOREIGN_KEY_VIOLATION
+        {
+            return Err(failed.into());
+        }
+    }
+    Ok(())
+}
+
+/// Implements `TargetConnector::fires_triggers`.
+pub async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    match session
+        .run("SET session_replication_role = replica; RESET session_replication_role")
+        .await
+    {
+        Ok(_) => Ok(false),
+        Err(failed) if failed.error.failure.code == Code::Privileges => Ok(true),
+        Err(failed) => Err(failed.into()),
+    }
+}
+
+/// Implements `TargetConnector::parent_tables`.
+pub async fn parent_tables(
+    host: &PgEndpoint,
+    names: &[TableRef],
+    existing: &[TableSchema],
+) -> Result<Vec<ParentTable>> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    let mut parents = Vec::new();
+    for name in names {
+        let schema = host.schema_of(name.schema.as_deref());
+        let is_named = |it: &&TableSchema| {
+            it.name == name.name && host.schema_of(it.schema.as_deref()) == schema
+        };
+        let Some(table) = existing.iter().find(is_named) else {
+            parents.push(ParentTable::Missing);
+            continue;
+        };
+        let sql = format!(
+            "SELECT 'yes' FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = \
+             c.relnamespace WHERE nspname = {} AND relname = {} AND has_schema_privilege(n.oid, \
+             'USAGE') AND has_any_column_privilege(c.oid, 'REFERENCES')",
+            quote_literal(schema),
+            quote_literal(&name.name)
+        );
+        parents.push(match session.scalar(&sql).await? {
+            Some(_) => ParentTable::Found(Box::new(table.clone())),
+            None => ParentTable::Denied,
+        });
+    }
+    Ok(parents)
+}
+
+async fn add_keys(ddl: &mut DdlSession, tables: &[TablePlan], validates: bool) -> Result<()> {
     if tables.len() > 1 {
-        let statements = pending_statements(ddl, tables).await?;
+        let statements = pending_statements(ddl, tables, validates).await?;
         match ddl.execute_each(&statements).await {
             Ok(()) => return fault_injection::point(Fault::ForeignKeysMidway).await,
             Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
             Err(failed) => return Err(failed.into()),
         }
     }
-    for statement in pending_statements(ddl, tables).await? {
+    for statement in pending_statements(ddl, tables, validates).await? {
         match ddl.execute(&statement).await {
             // The source has the same violating rows, so the key is omitted or stays NOT VALID.
             Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {}
@@ -60,7 +166,11 @@ pub async fn create_foreign_keys(ddl: &mut DdlSession, tables: &[TablePlan]) -> 
     Ok(())
 }
 
-async fn pending_statements(ddl: &mut DdlSession, tables: &[TablePlan]) -> Result<Vec<String>> {
+async fn pending_statements(
+    ddl: &mut DdlSession,
+    tables: &[TablePlan],
+    validates: bool,
+) -> Result<Vec<String>> {
     let same_engine = ddl.same_engine;
     let keys = pending_keys(&mut ddl.session, tables, &ddl.schema, |_| same_engine).await?;
     let mut statements = Vec::new();
@@ -70,10 +180,11 @@ async fn pending_statements(ddl: &mut DdlSession, tables: &[TablePlan]) -> Resul
         let validate_later = !is_root && !skips_validation(&key.add);
         match key.state {
             KeyState::Missing if validate_later => {
-                statements.extend([key.add + NOT_VALID, key.validate]);
+                statements.push(key.add + NOT_VALID);
+                statements.extend(validates.then_some(key.validate));
             }
             KeyState::Missing => statements.push(key.add),
-            KeyState::NotValidated if validate_later => statements.push(key.validate),
+            KeyState::NotValidated if validate_later && validates => statements.push(key.validate),
             KeyState::NotValidated | KeyState::LacksParent => {}
         }
     }

@@ -5,6 +5,7 @@
 use common::base::error_code::Code;
 use common::plan::preflight_result::Check;
 use common::schema::ported_object::ON_UPDATE_TRIGGER_PREFIX;
+use common::spec::job::FollowMode;
 use connector_base::Result;
 use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
@@ -79,13 +80,55 @@ pub async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result
             .means(TRIGGER_CONSEQUENCE)
             .fix(fix));
     }
+    if let Some(keys) = find_acting_keys(checker).await? {
+        let found = format!(
+            "{found}, so {} would act on the rows that the job writes",
+            keys.describe()
+        );
+        return Ok(checker
+            .failed(name, Code::Privileges, found)
+            .means("tables are written in any order, so a row can arrive before its parent")
+            .fix(fix)
+            .fix(
+                "-- or drop these keys for the job's duration, or let the job create the tables",
+            ));
+    }
     Ok(checker
         .warning(name, Code::Privileges, found)
         .means(
-            "triggers and foreign keys of existing target tables stay active while the job \
-             writes rows; CDC fails if a table has either",
+            "with CDC, foreign keys and triggers are created only at cutover or completion, and a \
+             later failback needs --no-reverse",
         )
         .fix(fix))
+}
+
+/// Returns the existing foreign keys that a migration cannot satisfy: those between two of its tables
+/// or, with CDC, all from and to them.
+async fn find_acting_keys(checker: &mut PostgresChecker<'_>) -> Result<Option<FiringTriggers>> {
+    let (spec, source) = (&checker.request.spec, checker.request.other.as_ref());
+    let applies = spec.purpose.is_migration() && !spec.makes_tables() && spec.reload.is_none();
+    let Some(list) = checker.table_names_array().filter(|_| applies) else {
+        return Ok(None);
+    };
+    let may_replay = match spec.follow {
+        FollowMode::Auto => {
+            !spec.snapshot.always
+                && source.is_some_and(|it| it.archive.is_none() && !it.engine.facts().is_file)
+        }
+        mode => mode != FollowMode::Off,
+    };
+    let link = if may_replay {
+        "OR"
+    } else {
+        "AND conrelid <> confrelid AND"
+    };
+    let sql = format!(
+        "WITH own AS (SELECT to_regclass(n)::oid FROM unnest({list}) n) SELECT format('foreign key \
+         %I of %s', conname, conrelid::regclass) FROM pg_catalog.pg_constraint WHERE contype = 'f' \
+         AND (conrelid IN (TABLE own) {link} confrelid IN (TABLE own)) ORDER BY 1"
+    );
+    let rows = checker.query_rows(&sql).await?;
+    Ok((!rows.is_empty()).then_some(FiringTriggers(rows)))
 }
 
 /// Checks for table triggers that sessions cannot disable, and for event triggers that would fire

@@ -30,7 +30,7 @@ pub fn are_reproducible(
     let child = &table.change.after.source;
     let has_parent = |key: &ForeignKey| {
         (0..).map(TableNo).zip(&plan.tables).any(|(no, parent)| {
-            parent.source.name == key.references_table
+            parent.source.place() == key.parent()
                 && key
                     .references_columns
                     .iter()

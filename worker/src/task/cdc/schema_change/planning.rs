@@ -27,7 +27,7 @@ use connector_base::{Error, Result};
 use super::state::{SchemaState, set_constraints};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader::compile_transform;
-use crate::task::inspect::{schema_drift, table_selection};
+use crate::task::inspect::schema_drift;
 
 /// The new plan of a table, and its differences from the old one.
 pub struct PlannedChange {
@@ -116,9 +116,8 @@ impl<'a> Planner<'a> {
             }
             others.push(other);
         }
-        let names = Vec::from_iter(others.iter().map(|it| it.source.name.clone()));
         let (numbers, mut tables): (Vec<_>, Vec<_>) = definitions.into_iter().unzip();
-        table_selection::remove_dangling_keys(&mut tables, &names);
+        ctx.plan()?.remove_omitted_keys(&mut tables, &others);
         let definitions = numbers.into_iter().zip(tables).collect();
         Ok(Self {
             ctx,

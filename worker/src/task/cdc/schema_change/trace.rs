@@ -155,12 +155,9 @@ impl Observed {
         stale: &BTreeSet<TableNo>,
     ) -> Result<()> {
         let present = TableIndex::new(self.catalog.as_ref().map_or(&[][..], |it| &it.tables));
-        let names = BTreeSet::from_iter(
-            buffer
-                .existing_plans()
-                .iter()
-                .map(|it| it.source.name.to_lowercase()),
-        );
+        let parents = ctx
+            .plan()?
+            .key_parents(buffer.existing_plans().iter().map(|it| &it.source));
         let mut changed = BTreeMap::new();
         for (no, table) in (0u32..).map(TableNo).zip(buffer.plans()) {
             if buffer.pending().apart.aside.contains_key(&no) && !stale.contains(&no) {
@@ -179,7 +176,7 @@ impl Observed {
                 };
                 // Planning would omit a foreign key that leaves the job again.
                 changes.retain(|it| {
-                    !matches!(it, TableChange::AddForeignKey(key) if !names.contains(&key.references_table.to_lowercase()))
+                    !matches!(it, TableChange::AddForeignKey(key) if !parents.has_parent_of(key))
                 });
                 let is_relevant =
                     if now.is_none() || changes.iter().any(TableChange::changes_layout) {

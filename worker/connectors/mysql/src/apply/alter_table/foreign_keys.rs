@@ -20,13 +20,6 @@ pub struct KeyStatements {
     pub rollbacks: Vec<String>,
 }
 
-pub fn referenced_table(key: &ForeignKey) -> TableRef {
-    TableRef {
-        schema: key.references_schema.clone(),
-        name: key.references_table.clone(),
-    }
-}
-
 impl KeyStatements {
     /// Adds the statements for the keys of one table. `job_tables` has the current names of all tables.
     pub fn add_table(
@@ -54,7 +47,7 @@ impl KeyStatements {
             let mut is_affected = false;
             for (side, columns) in [
                 (child, &mut new.columns),
-                (find(referenced_table(old)), &mut new.references_columns),
+                (find(old.parent()), &mut new.references_columns),
             ] {
                 let Some(side) = side else { continue };
                 for column in columns {
@@ -73,7 +66,7 @@ impl KeyStatements {
                 clauses.insert(format!("DROP FOREIGN KEY {}", quote_ident(&name)));
             }
             // RENAME TABLE changes generated key names.
-            let is_missing = job_tables.contains(&referenced_table(old))
+            let is_missing = job_tables.contains(&old.parent())
                 && existing
                     .foreign_keys
                     .iter()

@@ -14,22 +14,25 @@ use std::collections::BTreeSet;
 use common::base::error_code::ErrorClass;
 use common::base::limits;
 use common::plan::TablePlan;
+use common::schema::inventory::Notes;
 use common::schema::{Column, ColumnDefault, TableRef, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::Result;
+use connector_base::api::foreign_keys::ParentTable;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::pending_changes::PendingTables;
 
-use self::foreign_keys::{KeyStatements, referenced_table};
+use self::foreign_keys::KeyStatements;
 use self::table_clauses::TableClauses;
 use crate::catalog::garbled_definition_repair::repair_definition;
 use crate::catalog::{columns, create_table_parser, inspection};
-use crate::connection::quote::{database_of, quote_ident, table_name};
+use crate::connection::quote::{database_of, quote_ident, quote_string, table_name};
 use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
+use crate::error::TABLE_DENIED;
 
 /// Server errors for a change that a foreign key or a CHECK constraint prevents. The planned ones are
 /// absent by then, so only the target has the constraint.
@@ -139,7 +142,7 @@ async fn build_script<'a>(
             && table
                 .foreign_keys
                 .iter()
-                .any(|key| candidates.contains(&referenced_table(key)))
+                .any(|key| candidates.contains(&key.parent()))
     });
     let mut job_tables = BTreeSet::from_iter(plans.iter().map(|plan| plan.target.place()));
     job_tables.retain(|name| !candidates.contains(name));
@@ -242,6 +245,50 @@ async fn existing_names(
     Ok(found)
 }
 
+/// Implements `TargetConnector::parent_tables`.
+pub async fn parent_tables(
+    session: &mut MysqlSession,
+    database: &str,
+    names: &[TableRef],
+) -> Result<Vec<ParentTable>> {
+    const DATABASE_DENIED: u16 = 1044;
+    let mut parents = Vec::new();
+    for name in names {
+        let table = named_table(name);
+        // Preparing a statement checks its privileges, and creates nothing.
+        let create = format!(
+            "CREATE TABLE {}.sterna_probe (a int, FOREIGN KEY (a) REFERENCES {} (a))",
+            quote_ident(database),
+            table_name(database, &table)
+        );
+        let prepare = format!("PREPARE sterna_probe FROM {}", quote_string(&create));
+        if let Err(failed) = session.run(&prepare).await
+            && [TABLE_DENIED, DATABASE_DENIED].contains(&failed.number)
+        {
+            parents.push(ParentTable::Denied);
+            continue;
+        }
+        let mut found = None;
+        if look_up(session, database, &[&table], RELATION_KIND)
+            .await?
+            .concat()
+            .iter()
+            .any(|it| it != "VIEW")
+        {
+            found = read_tables(session, database, std::slice::from_ref(name))
+                .await?
+                .pop();
+        }
+        // No other table can be a parent.
+        let found = found.filter(|it| {
+            it.native_options.contains("ENGINE=InnoDB")
+                && !it.native_options.contains("PARTITION BY")
+        });
+        parents.push(found.map_or(ParentTable::Missing, |it| ParentTable::Found(Box::new(it))));
+    }
+    Ok(parents)
+}
+
 /// Reads the current definitions of target tables.
 async fn read_tables(
     session: &mut MysqlSession,
@@ -272,10 +319,11 @@ async fn read_tables(
             &create,
             database_of(database, table),
             &table.name,
-            &mut Vec::new(),
+            &mut Notes::default(),
         );
         for key in &mut table.foreign_keys {
-            key.references_schema.clone_from(&table.schema);
+            let schema = key.references_schema.take().or(table.schema.clone());
+            key.references_schema = schema.filter(|it| it != database);
         }
         create_table_parser::parse_create_table(&create, table);
     }

@@ -3,6 +3,7 @@
 
 mod function_search_path;
 
+use common::plan::foreign_keys::ParentSet;
 use common::plan::{Plan, TablePlan};
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
@@ -160,8 +161,12 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
             steps.extend(ddl.attach.map(|sql| table_step(table, &index, sql)));
         }
     }
+    // Any other key would lock a table that applications may be using.
+    let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
     for table in &plan.tables {
-        for (name, sql) in sql_builder::foreign_key_statements(table, same_engine, default_schema) {
+        let statements = sql_builder::foreign_key_statements(table, same_engine, default_schema);
+        let keys = table.target.foreign_keys.iter().zip(statements);
+        for (_, (name, sql)) in keys.filter(|(key, _)| own.has_parent_of(key)) {
             steps.push(table_step(table, &format!("foreign key {name} of"), sql));
         }
     }

@@ -24,7 +24,6 @@ use connector_base::api::change_stream_and_applier::SchemaChangeEvent;
 
 use super::{noticed, record, source_definition};
 use crate::task::cdc::{ApplyBuffer, CdcTask};
-use crate::task::inspect::table_selection::remove_dangling_keys;
 
 impl CdcTask<'_> {
     /// Gives those of `tables` their current definitions that need no copy, without moving the position.
@@ -312,21 +311,11 @@ impl CdcTask<'_> {
     /// Returns `None` if the table cannot be planned. The job that copies it then reports the reason.
     fn plan_for_archive(&self, buffer: &ApplyBuffer<'_>, table: &TableSchema) -> Option<TablePlan> {
         let (plan, spec) = (self.ctx.plan().ok()?, &self.ctx.job.spec);
-        let mut schema = table.clone();
-        let new = buffer
-            .pending()
-            .apart
-            .newcomers
-            .iter()
-            .filter_map(|name| name.rsplit('.').next());
-        let planned = buffer.plans().iter().map(|plan| plan.source.name.as_str());
-        let parents = Vec::from_iter(planned.chain(new).map(str::to_owned));
-        remove_dangling_keys(std::slice::from_mut(&mut schema), &parents);
         let catalog = Catalog {
             source: plan.source.clone(),
             target: plan.target.clone(),
             tables: vec![InspectedTable {
-                schema,
+                schema: table.clone(),
                 key: KeySample::default(),
             }],
             objects: Vec::new(),

@@ -1,0 +1,135 @@
+//! Foreign keys to tables outside a job, and the keys that must not exist while CDC applies changes.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Plan, TablePlan};
+use crate::base::id::TableNo;
+use crate::schema::{Catalog, ForeignKey, ObjectStage, SchemaObject, TableRef, TableSchema};
+use crate::spec::job::FollowMode;
+
+/// A set of tables that foreign keys can reference. Case is ignored, because some servers ignore it.
+#[derive(Clone, Debug, Default)]
+pub struct ParentSet(BTreeSet<(Option<String>, String)>);
+
+impl ParentSet {
+    pub fn of<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> ParentSet {
+        let mut set = ParentSet::default();
+        set.extend(tables.into_iter().map(TableSchema::place));
+        set
+    }
+
+    pub fn extend(&mut self, tables: impl IntoIterator<Item = TableRef>) {
+        let folded = |table: TableRef| (table.schema, table.name.to_lowercase());
+        self.0.extend(tables.into_iter().map(folded));
+    }
+
+    pub fn has_parent_of(&self, key: &ForeignKey) -> bool {
+        let name = key.references_table.to_lowercase();
+        self.0.contains(&(key.references_schema.clone(), name))
+    }
+}
+
+impl ForeignKey {
+    /// Returns the referenced table.
+    pub fn parent(&self) -> TableRef {
+        TableRef {
+            schema: self.references_schema.clone(),
+            name: self.references_table.clone(),
+        }
+    }
+
+    /// Returns false if the definition allows for rows without a parent.
+    pub fn is_validated(&self) -> bool {
+        let native = self.native.as_deref().unwrap_or_default();
+        !native.ends_with(" NOT VALID") && !native.ends_with(" NOT ENFORCED")
+    }
+}
+
+/// The tables whose foreign keys a CDC job creates only at cutover or completion.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CutoverKeys {
+    /// The tables with a parent outside the job, whose writers a lagging copy must not constrain.
+    External,
+    /// All tables, because the account cannot disable the target's foreign keys and triggers.
+    All,
+}
+
+impl CutoverKeys {
+    /// [`Catalog`] is a released type, so the choice travels as an object without statements.
+    fn object_kind(self) -> &'static str {
+        match self {
+            CutoverKeys::External => "external keys at cutover",
+            CutoverKeys::All => "all keys at cutover",
+        }
+    }
+
+    pub fn record(self, catalog: &mut Catalog) {
+        catalog.objects.push(SchemaObject {
+            kind: self.object_kind().to_owned(),
+            name: String::new(),
+            stage: ObjectStage::BeforeTables,
+            statements: Vec::new(),
+            undo: Vec::new(),
+            optional: true,
+            needs: Vec::new(),
+        });
+    }
+
+    pub(super) fn take(catalog: &mut Catalog) -> Option<CutoverKeys> {
+        [Self::External, Self::All].into_iter().find(|keys| {
+            let count = catalog.objects.len();
+            catalog.objects.retain(|it| it.kind != keys.object_kind());
+            catalog.objects.len() < count
+        })
+    }
+}
+
+impl Plan {
+    /// Returns whether the target's foreign keys and triggers would act on replicated changes.
+    pub fn fires_triggers(&self) -> bool {
+        self.follow != FollowMode::Off && self.strategy.cutover_keys == Some(CutoverKeys::All)
+    }
+
+    /// Returns the tables that [`CutoverKeys`] describes.
+    pub fn tables_with_cutover_keys(&self) -> BTreeSet<TableNo> {
+        if self.follow == FollowMode::Off || self.strategy.cutover_keys.is_none() {
+            return BTreeSet::new();
+        }
+        let own = ParentSet::of(self.tables.iter().map(|it| &it.target));
+        let waits = |(no, table): (TableNo, &TablePlan)| {
+            let mut keys = table.target.foreign_keys.iter();
+            keys.any(|key| self.fires_triggers() || !own.has_parent_of(key))
+                .then_some(no)
+        };
+        let tables = (0u32..).map(TableNo).zip(&self.tables);
+        tables.filter_map(waits).collect()
+    }
+
+    /// Returns the source tables `present`, and those outside the job that planned keys reference.
+    pub fn key_parents<'a>(&self, present: impl IntoIterator<Item = &'a TableSchema>) -> ParentSet {
+        let own = ParentSet::of(self.tables.iter().map(|it| &it.source));
+        let keys = self.tables.iter().flat_map(|it| &it.source.foreign_keys);
+        let mut parents = ParentSet::of(present);
+        parents.extend(
+            keys.filter(|key| !own.has_parent_of(key))
+                .map(ForeignKey::parent),
+        );
+        parents
+    }
+
+    /// Removes from current source `tables` the keys that this job omits, given its `others`. An
+    /// archive keeps all keys.
+    pub fn remove_omitted_keys(&self, tables: &mut [TableSchema], others: &[TablePlan]) {
+        if self.target.archive.is_some() {
+            return;
+        }
+        let parents = self.key_parents(tables.iter().chain(others.iter().map(|it| &it.source)));
+        for table in tables {
+            table.foreign_keys.retain(|key| parents.has_parent_of(key));
+        }
+    }
+}

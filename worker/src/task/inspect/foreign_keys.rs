@@ -1,0 +1,236 @@
+//! Decides what a job does with foreign keys to tables outside it, and when it creates its keys.
+//!
+//! An archive stores such keys. A database of the same product gets them if it has the parent and the
+//! account may reference it. The keys to one parent are kept or omitted together.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::cdc::FollowMode;
+use common::cdc::foreign_key_cascade::{cascading_clause, reached_from_outside, reached_through};
+use common::engine::mapping::indexes_and_keys::unsupported_foreign_key_reason;
+use common::plan::foreign_keys::{CutoverKeys, ParentSet};
+use common::plan::{Plan, mapping, naming};
+use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::table_index::TableIndex;
+use common::schema::{EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
+use common::spec::job::{BackupChainRole, JobPurpose, JobSpec};
+use connector_base::api::foreign_keys::ParentTable;
+use connector_base::{Connector, Inspection, Result};
+
+/// Why the keys to a parent are omitted, and the clause that says so.
+type Obstacle = (Reason, String);
+
+/// What inspection has found out about the foreign keys of a job's tables.
+#[derive(Default)]
+pub struct InspectedKeys {
+    /// The tables that a cascade from outside the job can change, or `None` if no key cascades.
+    pub cascaded: Option<Vec<String>>,
+    pub omitted: Vec<Item>,
+    pub at_cutover: Option<CutoverKeys>,
+}
+
+impl InspectedKeys {
+    /// An incremental backup defers only those tables of its `base` that the chain already copies.
+    pub fn continue_chain(&mut self, base: &[TableSchema]) {
+        let reached = reached_from_outside(&Vec::from_iter(base));
+        self.cascaded = has_cascades(base).then(|| Vec::from_iter(reached));
+    }
+}
+
+/// Removes the omitted keys from `tables`. `others` are the tables of a reload's parent job.
+pub async fn resolve_keys(
+    (target, at_target): (&dyn Connector, &Inspection),
+    at_source: &Inspection,
+    spec: &JobSpec,
+    tables: &mut [TableSchema],
+    others: Vec<TableRef>,
+) -> Result<InspectedKeys> {
+    let source = &at_source.facts;
+    let mut own = ParentSet::of(tables.iter());
+    own.extend(others);
+    let mut found = InspectedKeys {
+        cascaded: cascaded_tables(spec, tables, &own),
+        ..InspectedKeys::default()
+    };
+    if spec.target.is_archive() {
+        return Ok(found);
+    }
+    let mut external = Vec::new();
+    for table in tables.iter() {
+        let keys = table
+            .foreign_keys
+            .iter()
+            .filter(|key| !own.has_parent_of(key));
+        external.extend(keys.map(|key| (table, key)));
+    }
+    let obstacles = find_obstacles((target, at_target), source, spec, &external).await?;
+    for (table, key) in &external {
+        let obstacle = obstacles.get(&key.parent());
+        found
+            .omitted
+            .extend(obstacle.map(|it| omission(table, key, it)));
+    }
+    let keeps_external = found.omitted.len() < external.len();
+    for table in tables.iter_mut() {
+        table
+            .foreign_keys
+            .retain(|key| !obstacles.contains_key(&key.parent()));
+    }
+    let is_live = spec.follow == FollowMode::Live;
+    let may_postpone = creates_keys(spec)
+        && spec.reload.is_none()
+        && spec.follow != FollowMode::Off
+        && source.archive.is_none()
+        && !at_target.facts.engine.facts().keys.in_definition
+        && (is_live || tables.iter().any(|it| !it.foreign_keys.is_empty()));
+    if may_postpone && target.writable()?.fires_triggers().await? {
+        found.at_cutover = Some(CutoverKeys::All);
+    } else if may_postpone && is_live && keeps_external {
+        found.at_cutover = Some(CutoverKeys::External);
+    }
+    Ok(found)
+}
+
+fn creates_keys(spec: &JobSpec) -> bool {
+    spec.purpose.is_migration() && (spec.adopt || !spec.has_rows())
+}
+
+fn has_cascades(tables: &[TableSchema]) -> bool {
+    let mut keys = tables.iter().flat_map(|table| &table.foreign_keys);
+    keys.any(|key| cascading_clause(key).is_some())
+}
+
+/// The planner adds the descendants, except in a backup chain.
+fn cascaded_tables(spec: &JobSpec, tables: &[TableSchema], own: &ParentSet) -> Option<Vec<String>> {
+    if !has_cascades(tables) {
+        return None;
+    }
+    let is_external = |key: &ForeignKey| cascading_clause(key).is_some() && !own.has_parent_of(key);
+    // Within a chain, only ON UPDATE actions can reach a table that is not deferred.
+    let leaves_chain = |key: &ForeignKey| {
+        !matches!(spec.chain, Some(BackupChainRole::CopiesFor(_)))
+            || !["NO ACTION", "RESTRICT"].contains(&key.on_delete.as_str())
+            || key.references_schema.is_some()
+            || spec.excludes(&key.references_table)
+    };
+    Some(if spec.chain.is_some() {
+        let is_origin = |key: &ForeignKey| is_external(key) && leaves_chain(key);
+        Vec::from_iter(reached_through(&Vec::from_iter(tables), is_origin))
+    } else {
+        let children = tables
+            .iter()
+            .filter(|it| it.foreign_keys.iter().any(is_external));
+        children.map(TableSchema::full_name).collect()
+    })
+}
+
+fn omission(table: &TableSchema, key: &ForeignKey, (reason, why): &Obstacle) -> Item {
+    let (name, table) = (&key.name, table.full_name());
+    let note = format!(
+        "foreign key {name} of {table} references {}, which is not copied{why}: the foreign key \
+         is not created",
+        key.parent()
+    );
+    let name = format!("{name} on {table}");
+    Item::omitted(
+        "foreign key",
+        name.trim_start(),
+        *reason,
+        Consequence::Integrity,
+    )
+    .with_parent(table)
+    .with_note(note)
+}
+
+/// Returns the parents of those of the `external` keys that the target does not get.
+async fn find_obstacles(
+    (target, at_target): (&dyn Connector, &Inspection),
+    source: &EndpointFacts,
+    spec: &JobSpec,
+    external: &[(&TableSchema, &ForeignKey)],
+) -> Result<BTreeMap<TableRef, Obstacle>> {
+    let (engine, not_copied) = (source.engine, || (Reason::MissingDependency, String::new()));
+    if external.is_empty()
+        || engine != at_target.facts.engine
+        || mapping::flavors_differ(source, &at_target.facts)
+        || spec.reverse.is_some()
+    {
+        return Ok(external
+            .iter()
+            .map(|(_, key)| (key.parent(), not_copied()))
+            .collect());
+    }
+    let on_target = |key: &ForeignKey| {
+        let schema =
+            naming::schema_in_target(spec, key.references_schema.as_deref(), engine, engine);
+        TableRef {
+            schema: schema.ok().flatten(),
+            ..key.parent()
+        }
+    };
+    let mut parents = BTreeMap::new();
+    // A file without tables may not exist yet.
+    if creates_keys(spec) && !(engine.facts().is_file && at_target.tables.is_empty()) {
+        let names = BTreeSet::from_iter(external.iter().map(|(_, key)| on_target(key)));
+        let names = Vec::from_iter(names);
+        let found = target.writable()?.parent_tables(&names).await?;
+        parents.extend(names.into_iter().zip(found));
+    }
+    let existing = match spec.purpose {
+        JobPurpose::Migrate
+            if spec.makes_tables() || spec.staging().is_some() || at_target.tables.is_empty() =>
+        {
+            Vec::new()
+        }
+        // The inspection of a writable target may list only names.
+        JobPurpose::Migrate | JobPurpose::Repair(_) => target.source_tables(spec).await?,
+        _ => at_target.tables.clone(),
+    };
+    let (existing, mut obstacles) = (TableIndex::new(&existing), BTreeMap::new());
+    for (table, key) in external {
+        let name = naming::target_table_ref(spec, table, engine, engine);
+        let obstacle = match existing.get(&name.schema, &name.name) {
+            // An existing table keeps the keys that its owner gave it.
+            Some(stored) => {
+                let mut keys = stored.foreign_keys.iter();
+                keys.all(|it| it.name != key.name || it.references_table != key.references_table)
+                    .then(not_copied)
+            }
+            None => creation_obstacle(spec, (table, key), parents.get(&on_target(key)), engine),
+        };
+        obstacles.extend(obstacle.map(|it| (key.parent(), it)));
+    }
+    Ok(obstacles)
+}
+
+fn creation_obstacle(
+    spec: &JobSpec,
+    (table, key): (&TableSchema, &ForeignKey),
+    parent: Option<&ParentTable>,
+    engine: Engine,
+) -> Option<Obstacle> {
+    let parent = match parent {
+        Some(ParentTable::Found(parent)) => parent,
+        Some(ParentTable::Denied) => {
+            let why = ", and the target's account lacks the privilege to reference it";
+            return Some((Reason::MissingPrivilege, why.to_owned()));
+        }
+        _ => return Some((Reason::MissingDependency, String::new())),
+    };
+    let mut rules = spec
+        .rule_of(table)
+        .into_iter()
+        .flat_map(|rule| &rule.columns);
+    let why = if rules.any(|it| it.changes_values() && key.columns.contains(&it.column)) {
+        "a rule changes the key's values".to_owned()
+    } else if key
+        .references_columns
+        .iter()
+        .any(|it| parent.column(it).is_none())
+    {
+        "the target's table lacks the referenced columns".to_owned()
+    } else {
+        unsupported_foreign_key_reason(key, table, parent, engine)?
+    };
+    Some((Reason::Rejected, format!(", and {why}")))
+}

@@ -1,0 +1,335 @@
+//! Finds target rows that violate a foreign key. Loading and CDC bypass the target's keys, and a
+//! comparison cannot show that equal rows match their parents only on the source.
+//!
+//! Each key takes one statement, which sees whole source transactions even while CDC runs. A violation
+//! is an error if the key existed before the job, counts as valid, and holds on the source. Others are
+//! warnings: the source has the same orphans, or the job does not own all rows involved.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::{Code, Failure};
+use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy};
+use common::cdc::{Checkpoint, FollowMode};
+use common::plan::foreign_keys::ParentSet;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, naming};
+use common::protocol::task::TaskResult;
+use common::schema::{Engine, ForeignKey, TableSchema, WriteCounters};
+use common::spec::job::{Endpoint, JobSpec};
+use common::verify::missing_key_constraints::{BEFORE_CUTOVER, violation_note};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Connector, Error, ReadRequest, Result};
+
+use super::schema_check::{self, is_same_dialect};
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::TargetTables;
+
+const CHECK_NAME: &str = "missing-parents";
+const VALUE_CHARS_MAX: usize = 60;
+
+#[derive(Default)]
+struct Violations {
+    errors: Vec<String>,
+    warnings: Vec<String>,
+}
+
+/// A foreign key of the target, with the numbers of those of its tables that belong to the job.
+struct TargetKey<'a> {
+    table: &'a TableSchema,
+    key: &'a ForeignKey,
+    child: Option<TableNo>,
+    parent: Option<TableNo>,
+    /// Whether the cutover will add the key without validating it.
+    is_pending: bool,
+}
+
+/// Runs the schema check, and in the final verification also validates the keys.
+pub async fn with_schema_check(
+    ctx: &TaskContext,
+    mark: Option<WriteCounters>,
+) -> Result<TaskResult> {
+    if mark == Some(BEFORE_CUTOVER) {
+        return Box::pin(schema_check::run(ctx, None)).await;
+    }
+    let mut result = Box::pin(schema_check::run(ctx, mark)).await?;
+    let found = Box::pin(find_violations(ctx, false)).await?;
+    if !found.errors.is_empty() {
+        let what = format!(
+            "only the target finds no parent for some rows: {}",
+            format_name_list(&found.errors)
+        );
+        let failure = Failure::new(Code::SchemaDiffers, what)
+            .fix("give these source rows exactly the values of their parents, and copy them again")
+            .remedy(Remedy::on_target("drop the foreign key on the target").then(Action::Resume));
+        return Err(Error::refused(failure));
+    }
+    // Attached inventory items precede the result.
+    let inner = match &mut result {
+        TaskResult::Batch(parts) => parts.last_mut(),
+        plain => Some(plain),
+    };
+    if let Some(TaskResult::Surveyed(checked)) = inner {
+        let notes = found.warnings.into_iter().map(violation_note);
+        checked.missing_keys.extend(notes);
+    }
+    Ok(result)
+}
+
+/// Validates the keys of a cutover's new side, which is the replication job's target.
+pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>> {
+    let Violations { errors, warnings } = find_violations(ctx, true).await?;
+    let check = if !errors.is_empty() {
+        Check::failed(
+            CHECK_NAME,
+            side,
+            Code::CheckFound,
+            format_name_list(&errors),
+        )
+    } else if !warnings.is_empty() {
+        Check::warning(
+            CHECK_NAME,
+            side,
+            Code::CheckFound,
+            format_name_list(&warnings),
+        )
+    } else {
+        return Ok(None);
+    };
+    let check = check
+        .means("joins omit a row without its parent, and a dump may not be restorable")
+        .fix("-- correct these rows on the active side, or copy the missing parent rows");
+    Ok(Some(check))
+}
+
+fn may_have_bypassed_keys(plan: &Plan, spec: &JobSpec) -> bool {
+    let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
+    let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
+    spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && plan.target.archive.is_none()
+        && (!spec.makes_tables()
+            || plan.follow == FollowMode::Live
+            || keys.any(|key| !own.has_parent_of(key)))
+}
+
+async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violations> {
+    let (plan, spec, mut found) = (ctx.plan()?, &ctx.job.spec, Violations::default());
+    if !may_have_bypassed_keys(plan, spec) {
+        return Ok(found);
+    }
+    let target = ctx.target()?;
+    let stored = TargetTables::read(&*target, spec).await?;
+    let mut keys = target_keys(plan, &stored, is_cutover);
+    if keys.is_empty() {
+        return Ok(found);
+    }
+    let checkpoint = schema_check::load_checkpoint(ctx).await?;
+    keys.retain(|it| it.needs_scan(plan, spec, &checkpoint));
+    let outdated = plan.final_sync_tables();
+    for key in keys {
+        let scanning = Box::pin(key.describe_orphans(&*target, plan, spec));
+        match ctx.meter.timed(WaitOn::Target, scanning).await {
+            Ok(None) => {}
+            Ok(Some(text)) => {
+                let is_outdated = is_cutover && key.tables().any(|no| outdated.contains(&no));
+                if !is_outdated && Box::pin(key.must_hold(ctx)).await? {
+                    found.errors.push(text);
+                } else {
+                    found.warnings.push(text);
+                }
+            }
+            // The account may be unable to read a table outside the job.
+            Err(error) => found.warnings.push(format!(
+                "cannot validate foreign key {} of {}: {}",
+                key.key.name,
+                key.table.full_name(),
+                error.failure.what
+            )),
+        }
+    }
+    Ok(found)
+}
+
+/// Returns the keys from and to the job's tables.
+fn target_keys<'a>(
+    plan: &'a Plan,
+    stored: &'a TargetTables,
+    is_cutover: bool,
+) -> Vec<TargetKey<'a>> {
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    let numbers =
+        BTreeMap::from_iter(tables.filter_map(|(no, it)| Some((stored.find(it)?.place(), no))));
+    let pending = if is_cutover {
+        plan.tables_with_cutover_keys()
+    } else {
+        BTreeSet::new()
+    };
+    let mut keys = Vec::new();
+    for table in stored.all() {
+        let child = numbers.get(&table.place()).copied();
+        let planned = child.filter(|no| pending.contains(no)).into_iter();
+        let planned = planned.flat_map(|no| &plan.table(no).target.foreign_keys);
+        let planned = planned.filter(|key| table.foreign_keys.iter().all(|it| it.name != key.name));
+        for (at, key) in table.foreign_keys.iter().chain(planned).enumerate() {
+            let parent = stored.named(key.references_schema.as_ref(), &key.references_table);
+            keys.push(TargetKey {
+                table,
+                key,
+                child,
+                parent: parent.and_then(|it| numbers.get(&it.place())).copied(),
+                is_pending: at >= table.foreign_keys.len(),
+            });
+        }
+    }
+    keys.retain(|it| it.tables().next().is_some() && !it.key.references_columns.is_empty());
+    keys
+}
+
+impl TargetKey<'_> {
+    fn tables(&self) -> impl Iterator<Item = TableNo> {
+        self.child.into_iter().chain(self.parent)
+    }
+
+    /// Returns false for a key that holds wherever the source's does, or that was created from the
+    /// source's after the last change of its tables.
+    fn needs_scan(&self, plan: &Plan, spec: &JobSpec, checkpoint: &Checkpoint) -> bool {
+        if self
+            .tables()
+            .any(|no| checkpoint.apart.aside.contains_key(&no))
+        {
+            return false;
+        }
+        let is_planned = self.child.is_some_and(|no| {
+            let mut planned = plan.table(no).target.foreign_keys.iter();
+            (spec.reverse.is_some() || plan.has_created(spec, no))
+                && planned.any(|it| it.columns == self.key.columns)
+        });
+        if !is_planned {
+            return true;
+        }
+        let is_identical =
+            is_same_dialect(plan) && self.tables().all(|no| plan.table(no).rule.is_none());
+        let is_changed = plan.follow == FollowMode::Live
+            && self.tables().any(|no| checkpoint.touched.contains(&no));
+        self.key.is_validated()
+            && (self.is_pending || self.parent.is_none() || (is_changed && !is_identical))
+    }
+
+    async fn describe_orphans(
+        &self,
+        target: &dyn Connector,
+        plan: &Plan,
+        spec: &JobSpec,
+    ) -> Result<Option<String>> {
+        let (key, engine) = (self.key, plan.target.engine);
+        let mut condition = lacks_parent_sql(key, &spec.target, engine);
+        if let Some(rows) = self
+            .child
+            .and_then(|no| plan.table(no).target_predicate(engine))
+        {
+            condition = format!("{} AND {condition}", rows.sql(None));
+        }
+        // The size sets the deadline, and the target may have no statistics yet.
+        let mut table = self.table.clone();
+        for no in self.tables() {
+            table.bytes_estimate += plan.table(no).source.bytes_estimate;
+        }
+        let request = ReadRequest::all_rows(&table).matching(Some(condition.clone()));
+        let Some(count @ 1..) = target.count_rows(request).await? else {
+            return Ok(None);
+        };
+        let example = first_value(target, table, key, condition).await;
+        Ok(Some(format!(
+            "rows violate foreign key {}: {count} in {} (parent {}){}",
+            key.name,
+            self.table.full_name(),
+            key.parent(),
+            example.unwrap_or_default()
+        )))
+    }
+
+    /// Returns whether a violation of the key is an error.
+    async fn must_hold(&self, ctx: &TaskContext) -> Result<bool> {
+        let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+        let Some((child, parent)) = self.child.zip(self.parent) else {
+            return Ok(false);
+        };
+        let is_whole =
+            |no: TableNo| !plan.table(no).has_filter() && !plan.is_shared(plan.table(no));
+        let applies = self.key.is_validated()
+            && !self.is_pending
+            && !plan.has_created(spec, child)
+            && spec.reverse.is_none()
+            && !spec.allow_changing_source
+            && self.tables().all(is_whole);
+        let (child, parent) = (plan.table(child), plan.table(parent).source.place());
+        let original = child.source.foreign_keys.iter().find(|it| {
+            let columns = it
+                .columns
+                .iter()
+                .filter_map(|name| child.target_column(name));
+            it.parent() == parent && columns.map(|it| &it.name).eq(&self.key.columns)
+        });
+        let Some(original) = original.filter(|_| applies) else {
+            return Ok(false);
+        };
+        let condition = lacks_parent_sql(original, &spec.source, plan.source.engine);
+        let request = ReadRequest::all_rows(&child.source).matching(Some(condition));
+        Ok(ctx.source()?.count_rows(request).await? == Some(0))
+    }
+}
+
+/// Describes the key of one row that satisfies `condition`, if it can be read.
+async fn first_value(
+    target: &dyn Connector,
+    mut table: TableSchema,
+    key: &ForeignKey,
+    condition: String,
+) -> Option<String> {
+    table.columns = key
+        .columns
+        .iter()
+        .map(|it| table.column(it).cloned())
+        .collect::<Option<_>>()?;
+    for column in &mut table.columns {
+        column.generated = None;
+    }
+    table.primary_key.clear();
+    let request = ReadRequest::all_rows(&table).matching(Some(condition));
+    let rows = target.read(request).await.ok()?.next().await.ok()??;
+    let values = Vec::from_iter(rows.cells().take(key.columns.len()).map(|cell| {
+        let text = String::from_utf8_lossy(cell.unwrap_or_default());
+        String::from_iter(text.escape_debug().take(VALUE_CHARS_MAX))
+    }));
+    Some(format!(
+        ", such as ({}) = ({})",
+        key.columns.join(", "),
+        values.join(", ")
+    ))
+}
+
+/// Renames the parent's columns, so that the child's need no qualifier.
+fn lacks_parent_sql(key: &ForeignKey, database: &Endpoint, engine: Engine) -> String {
+    let quoted = |name: &String| engine.facts().lexis.quoted(name);
+    let schema = key
+        .references_schema
+        .clone()
+        .or_else(|| naming::default_schema(database));
+    let parent = Vec::from_iter(schema.iter().chain([&key.references_table]).map(quoted)).join(".");
+    let (mut terms, mut list, mut equal) = (Vec::new(), Vec::new(), Vec::new());
+    for (at, (own, referenced)) in key.columns.iter().zip(&key.references_columns).enumerate() {
+        let [own, referenced] = [own, referenced].map(quoted);
+        terms.push(format!("{own} IS NOT NULL"));
+        list.push(format!("{referenced} AS sterna_k{at}"));
+        equal.push(format!("sterna_k{at} = {own}"));
+    }
+    let matches_full = key.native.iter().any(|it| it.contains(") MATCH FULL"));
+    format!(
+        "({}) AND NOT EXISTS (SELECT 1 FROM (SELECT {} FROM {parent}) AS sterna_parent WHERE {})",
+        terms.join(if matches_full { " OR " } else { " AND " }),
+        list.join(", "),
+        equal.join(" AND ")
+    )
+}
