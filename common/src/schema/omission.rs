@@ -53,6 +53,23 @@ impl Omission {
         Omission::new(kind, &format!("{table}.{column}"), clause, reason)
     }
 
+    /// Records the action of a foreign key for `event`, which is `DELETE` or `UPDATE`.
+    pub(crate) fn key_action(
+        table: &str,
+        key: &str,
+        event: &str,
+        action: &str,
+        reason: String,
+    ) -> Omission {
+        let kind = format!("{} action of foreign key", event.to_lowercase());
+        Omission::new(
+            &kind,
+            &format!("{key} on {table}"),
+            &format!("ON {event} {action}"),
+            reason,
+        )
+    }
+
     pub fn check(table: &TableSchema, check: &CheckConstraint, reason: String) -> Omission {
         let name = name_on_table(&check.name, table);
         Omission::new(

@@ -167,10 +167,17 @@ pub fn map_foreign_keys(tables: &mut [TableSchema], to: Engine, mapping: &mut Ma
             ] {
                 let unknown = *action == "SET DEFAULT" || (*action == "SET NULL" && !can_be_null);
                 if unknown && !can.sets_anything {
-                    mapping.notes.push(format!(
+                    let note = format!(
                         "foreign key {} of {}: ON {event} {action} becomes NO ACTION on the \
                          target",
                         key.name, table.name
+                    );
+                    mapping.omit(Omission::key_action(
+                        &table.name,
+                        &key.name,
+                        event,
+                        action,
+                        note,
                     ));
                     *action = "NO ACTION".into();
                 }

@@ -301,12 +301,13 @@ fn disable_base_column_cascades(table: &mut TableSchema, mapping: &mut MappingDi
             ("UPDATE", &mut key.on_update),
         ] {
             if ["CASCADE", "SET NULL"].contains(&action.as_str()) {
-                mapping.notes.push(format!(
+                let note = format!(
                     "foreign key {} of {name}: ON {event} {action} becomes NO ACTION, which \
                      MySQL requires because the stored column {} is generated from a column \
                      of the key",
                     key.name, stored.name
-                ));
+                );
+                mapping.omit(Omission::key_action(name, &key.name, event, action, note));
                 *action = "NO ACTION".into();
             }
         }

@@ -31,7 +31,7 @@ use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
 use crate::schema::log_gap::LogGap;
 use crate::schema::server_identity::ServerInstance;
-use crate::schema::{CanonicalType, Column, EndpointFacts, SchemaObject, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Omission, SchemaObject, TableSchema};
 
 pub struct MysqlDialect;
 
@@ -209,10 +209,17 @@ impl Dialect for MysqlDialect {
         let columns = table.columns.iter();
         let padded = columns.filter(|column| column.native_type.contains("zerofill"));
         for column in padded {
-            mapping.notes.push(format!(
+            let note = format!(
                 "{}.{}: ZEROFILL is not migrated, so values have no leading zeros on the target",
                 table.full_name(),
                 column.name
+            );
+            mapping.omit(Omission::column_clause(
+                "display format",
+                &table.full_name(),
+                &column.name,
+                "ZEROFILL",
+                note,
             ));
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use crate::engine::mapping::{column_defaults, indexes_and_keys};
 use crate::engine::{MappingContext, MappingDiagnostics};
-use crate::schema::{CanonicalType, Column, Engine, Omission, TableSchema};
+use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Omission, TableSchema};
 
 /// Significant digits a double holds without loss.
 const DOUBLE_DIGITS: u16 = 15;
@@ -95,11 +95,26 @@ fn restrict_auto_increment(
     if column.auto_increment {
         // The default calls nextval() on a sequence that is not migrated.
         column.default = None;
-    } else if rowid_key == Some(&column.name) && column.default.take().is_some() {
-        mapping.notes.push(format!(
+    } else if rowid_key == Some(&column.name)
+        && let Some(default) = column.default.take()
+    {
+        let clause = match default {
+            ColumnDefault::Literal(text) | ColumnDefault::Expression(text) => {
+                format!("DEFAULT {text}")
+            }
+            _ => String::new(),
+        };
+        let note = format!(
             "{table}.{}: the default is not migrated, because SQLite assigns the next rowid \
              when the key is omitted",
             column.name
+        );
+        mapping.omit(Omission::column_clause(
+            "default",
+            table,
+            &column.name,
+            &clause,
+            note,
         ));
     }
 }

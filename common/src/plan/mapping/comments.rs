@@ -1,7 +1,7 @@
 //! Truncates or omits table and column comments according to what the target supports.
 
 use crate::engine::{CommentSupport, MappingDiagnostics};
-use crate::schema::{Engine, TableSchema};
+use crate::schema::{Engine, Omission, TableSchema};
 
 /// Maximum number of tables listed in a note.
 const NAMED_MAX: usize = 5;
@@ -32,6 +32,7 @@ pub fn map_comments(tables: &mut [TableSchema], to: Engine, mapping: &mut Mappin
                 let mut columns = table.columns.iter();
                 if !table.comment.is_empty() || columns.any(|column| !column.comment.is_empty()) {
                     named.push(table.full_name());
+                    mapping.omissions.push(omitted_comments(table, to.title()));
                 }
                 table.comment.clear();
                 for column in &mut table.columns {
@@ -53,4 +54,15 @@ pub fn map_comments(tables: &mut [TableSchema], to: Engine, mapping: &mut Mappin
             }
         }
     }
+}
+
+fn omitted_comments(table: &TableSchema, engine: &str) -> Omission {
+    let columns = table.columns.iter().map(|it| (&it.name, &it.comment));
+    let all = [(&table.name, &table.comment)]
+        .into_iter()
+        .chain(columns)
+        .filter(|(_, comment)| !comment.is_empty());
+    let text = String::from_iter(all.map(|(name, comment)| format!("{name}: {comment}\n")));
+    let reason = format!("{engine} does not support comments");
+    Omission::new("comments on table", &table.full_name(), &text, reason)
 }

@@ -315,11 +315,17 @@ fn map_within_engine(
         let inheritance = engine.dialect().kin(source);
         if let Some(inheritance) = inheritance.filter(|inheritance| !inheritance.parents.is_empty())
         {
-            mapping.notes.push(format!(
+            let note = format!(
                 "{} inherits from {}: because of its rule or cast it becomes a standalone \
                  table on the target, and queries on the parent will not include its rows",
                 inheritance.name,
                 inheritance.parents.join(", ")
+            );
+            mapping.omit(Omission::new(
+                "inheritance",
+                &source.full_name(),
+                source.native_ddl.as_deref().unwrap_or_default(),
+                note,
             ));
         }
     }

@@ -120,7 +120,7 @@ impl Consequence {
     /// Returns the usual consequence of omitting a definition of `kind`.
     pub fn of_kind(kind: &str) -> Consequence {
         match kind {
-            "row level security of" => Consequence::Protection,
+            "row level security of" | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
             "index" | "statistics" | "partitioning" => Consequence::Performance,

@@ -76,7 +76,9 @@ impl Job {
     pub(super) fn record_late_items(&mut self, kind: &TaskKind, result: TaskResult) -> TaskResult {
         let task = match kind {
             TaskKind::Catalogue { .. } => "schema check".to_owned(),
-            TaskKind::Cutover(step) if step.act == CutoverOperation::CheckDefinitions => {
+            TaskKind::Cutover(step)
+                if step.act == CutoverOperation::CheckDefinitions && self.authority.is_source() =>
+            {
                 "schema check".to_owned()
             }
             TaskKind::Objects => "objects".to_owned(),

@@ -170,7 +170,10 @@ fn rename_schemas(
 fn omitted_item(object: &SchemaObject, spec: &JobSpec) -> Item {
     let consequence = match Consequence::of_kind(&object.kind) {
         // On a database, row-level security is enabled when the table is created.
-        Consequence::Protection if spec.makes_tables() && !spec.target.is_archive() => {
+        _ if object.kind == "row level security of"
+            && spec.makes_tables()
+            && !spec.target.is_archive() =>
+        {
             Consequence::Behavior
         }
         usual => usual,

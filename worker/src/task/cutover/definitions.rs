@@ -88,7 +88,6 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
     if plan.source.engine != plan.target.engine {
-        checks.extend(Box::pin(check_new_objects(ctx)).await?);
         checks.extend(target_exposure::check_default_privileges(&*target, spec).await);
         return Ok(checks);
     }
@@ -123,24 +122,6 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
         checks.extend(migration.compare().await?);
     }
     Ok(checks)
-}
-
-/// Names the objects that the source has gained and another engine cannot have. The plan lists them
-/// only after the prechecks.
-async fn check_new_objects(ctx: &TaskContext) -> Result<Option<Check>> {
-    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
-    if !plan.strategy.lists_omissions || !plan.strategy.ports_objects {
-        return Ok(None);
-    }
-    // The `definitions` check reports an unreadable catalog.
-    let Ok(seen) = ctx.source()?.inspect(Role::Source, spec).await else {
-        return Ok(None);
-    };
-    let check = plan.new_unported_objects(spec, &seen.objects).check(spec);
-    Ok(check.map(|check| Check {
-        name: "new-objects".to_owned(),
-        ..check
-    }))
 }
 
 /// States the cost of the final sync for the current sizes of its tables, and warns if they have

@@ -74,6 +74,10 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());
     }
+    if plan.strategy.ports_objects {
+        // The plan learns of these only after the prechecks of a cutover.
+        omitted.extend(plan.new_unported_objects(spec, &seen.objects).items);
+    }
     let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
     for name in seen.tables.iter().map(TableSchema::full_name) {
         let is_skipped =

@@ -607,10 +607,7 @@ mod tests {
         let lost = finalize_backup(&archive, folder.clone(), &work(), &Notes::default()).await;
         let lost = lost.expect_err("no merge is recorded").failure;
         assert!(lost.what.contains("job/merged/t"), "{lost}");
-        records
-            .record_merged_files("t", &Notes::default())
-            .await
-            .expect("noted");
+        records.record_merged_files("t", &[]).await.expect("noted");
         finalize_backup(&archive, folder, &work(), &Notes::default())
             .await
             .expect("the backup completes");
