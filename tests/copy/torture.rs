@@ -35,6 +35,14 @@ pub fn allowed_dump_differences(kind: Kind) -> &'static [AllowedDifference] {
     }
 }
 
+/// Returns the options that accept what no job migrates of the torture database for `kind`.
+pub fn accepted_omissions(kind: Kind) -> &'static [&'static str] {
+    match kind {
+        Kind::Mariadb => &["--accept", "omitted-rows:sysver"],
+        _ => &[],
+    }
+}
+
 /// Creates the torture database for `kind`. The MySQL script creates two databases with fixed
 /// names, so the test needs a server to itself.
 pub async fn create_torture_database(lab: &TestEnv, kind: Kind) -> Database {
@@ -68,7 +76,7 @@ async fn same_engine(kind: Kind) {
     };
     let source = create_torture_database(&lab, kind).await;
     let target = lab.database(kind, "copy").await;
-    lab.copy(&source, &target, &[]).await;
+    lab.copy(&source, &target, accepted_omissions(kind)).await;
     assertions::assert_verifies_equal(&lab, &source, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
     schema_dumps::assert_same(&source, &target, allowed_dump_differences(kind)).await;

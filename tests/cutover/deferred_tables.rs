@@ -53,7 +53,7 @@ async fn alter_after_cutover(fixture: &CutoverFixture, source: &Database, target
     );
 }
 
-async fn check_round_trip(engine: Engine, definitions: &[&str]) {
+async fn check_round_trip(engine: Engine, definitions: &[&str], options: &[&str]) {
     let dir = TestDir::new();
     let pair = DatabasePair::new([engine; 2], &dir)
         .await
@@ -61,7 +61,8 @@ async fn check_round_trip(engine: Engine, definitions: &[&str]) {
     let (source, target) = (&pair.source, &pair.target);
     source.exec(definitions).await;
     write_round(source, 1).await;
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let fixture =
+        CutoverFixture::start_with(dir, (&source.url, &target.url), "", &[], options).await;
     for (round, verb, old) in [(2, "cutover", source), (3, "reverse", target)] {
         write_round(old, round).await;
         if old.kind == Kind::Postgres {
@@ -106,7 +107,12 @@ async fn unlogged_tables_are_synced_at_each_switch() {
         "CREATE UNLOGGED TABLE c (id int UNIQUE, n int)",
         "CREATE MATERIALIZED VIEW total AS SELECT count(*) FROM b",
     ];
-    Box::pin(check_round_trip(Engine::PostgresPrepared, &definitions)).await;
+    Box::pin(check_round_trip(
+        Engine::PostgresPrepared,
+        &definitions,
+        &[],
+    ))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,7 +122,12 @@ async fn other_storage_engines_are_synced_at_each_switch() {
         "CREATE TABLE b (id int, n int) ENGINE = MyISAM",
         "CREATE TABLE c (id int PRIMARY KEY, n int) WITH SYSTEM VERSIONING",
     ];
-    Box::pin(check_round_trip(Engine::Mariadb, &definitions)).await;
+    Box::pin(check_round_trip(
+        Engine::Mariadb,
+        &definitions,
+        &["--accept", "omitted-rows:c"],
+    ))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

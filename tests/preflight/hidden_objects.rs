@@ -247,9 +247,11 @@ async fn unlogged_tables_of_a_standby_are_left_out_and_named() {
         TestDir::new(),
     );
     let archive = format!("file://{}", dir.file("archive"));
+    let accept = "--accept=omitted-rows:*";
+    assert_eq!(run(&["clone", &source, &primary.url("copy")]).await.code, 8);
     for notes in [
-        visibility_notes(&["clone", &source, &primary.url("copy")]).await,
-        visibility_notes(&["backup", "create", &source, &archive]).await,
+        visibility_notes(&["clone", &source, &primary.url("copy"), accept]).await,
+        visibility_notes(&["backup", "create", &source, &archive, accept]).await,
     ] {
         assert!(notes.contains("scratch, cache"), "{notes}");
     }

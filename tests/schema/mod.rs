@@ -6,6 +6,7 @@ mod existing_objects;
 pub(crate) mod grants;
 mod hypertables;
 mod incompatible_keys;
+mod inventory;
 mod mysql_non_ascii;
 mod object_kinds;
 mod omissions;

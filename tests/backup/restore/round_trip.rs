@@ -28,7 +28,9 @@ async fn check_round_trip(kind: Kind) {
     };
     let source = torture::create_torture_database(&lab, kind).await;
     let (archive, target) = (local_archive(&lab, kind), lab.database(kind, "copy").await);
-    lab.clone(&source, &archive, &[]).ok().await;
+    lab.clone(&source, &archive, torture::accepted_omissions(kind))
+        .ok()
+        .await;
     assertions::assert_verifies_equal(&lab, &source, &archive, &[]).await;
     lab.copy(&archive, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;

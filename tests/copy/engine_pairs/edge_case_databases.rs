@@ -135,13 +135,14 @@ impl EdgeCaseSource {
         }
     }
 
-    /// Returns the `-x` arguments for the excluded tables, and accepts the loss of row security.
+    /// Returns the `-x` arguments for the excluded tables, and accepts the known omissions.
     pub fn exclude_args(&self) -> Vec<&str> {
         let globs = self.globs.iter();
         let mut args = Vec::from_iter(globs.flat_map(|glob| ["-x", glob.as_str()]));
         if self.source.kind == Postgres {
             args.extend(["--accept", "omitted-protection:rls"]);
         }
+        args.extend(torture::accepted_omissions(self.source.kind));
         args
     }
 

@@ -11,7 +11,7 @@ use super::{
     EXIT_FAILED, assert_no_local_leftovers, assert_passed, children, drill, read, row_counts,
 };
 use crate::copy::engine_pairs::edge_case_databases::EdgeCaseSource;
-use crate::copy::torture::create_torture_database;
+use crate::copy::torture::{accepted_omissions, create_torture_database};
 
 const ROWS: u64 = 1_200;
 /// A table without a key, whose name must stay text in an HTML report.
@@ -267,7 +267,11 @@ async fn standard_from_postgres_to_mysql9() {
 async fn edge_cases_pass(from: Kind, to: Kind) {
     let env = TestEnv::new(&[from, to]).await.expect("always tested");
     let (source, options) = if from == to {
-        (create_torture_database(&env, from).await, Vec::new())
+        let options = accepted_omissions(from).iter().map(|it| (*it).to_owned());
+        (
+            create_torture_database(&env, from).await,
+            Vec::from_iter(options),
+        )
     } else {
         let edge_cases = EdgeCaseSource::new(&env, from, to).await;
         let options = Vec::from_iter(edge_cases.exclude_args().into_iter().map(str::to_owned));

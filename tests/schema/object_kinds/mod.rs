@@ -70,6 +70,7 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
         let planned = Sterna::new(env.dir.path(), &args).run().await;
         let plan = planned.json();
         assert_eq!(planned.code, 0, "to {title}: {:#}", plan["problems"]);
+        assert_all_kinds_classified(&plan);
         let texts = |keys: &[&str]| -> String {
             let lists = keys.iter().filter_map(|key| plan[*key].as_array());
             let lines = lists.flatten().filter_map(|line| line.as_str());
@@ -92,6 +93,13 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// Fails if the source has a catalog or a kind of object that the inventory does not classify.
+fn assert_all_kinds_classified(plan: &serde_json::Value) {
+    let mut unknown = super::inventory::omitted(plan);
+    unknown.retain(|item| item.contains(" unknown_kind "));
+    assert!(unknown.is_empty(), "{unknown:#?}");
 }
 
 /// Asserts that every catalog in `found` appears in one of the two lists.

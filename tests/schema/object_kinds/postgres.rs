@@ -1,11 +1,13 @@
 //! Kinds of objects in a PostgreSQL database. Each is identified by its system catalog, followed by
 //! the kind code if the catalog holds several kinds.
 
+use test_support::processes::sterna_command::{Sterna, TestDir};
+use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv};
 
 use super::{
-    CREATED, IgnoredCatalogs, ObjectHandling, ObjectKindCase, REPORTED, assert_catalogs_covered,
-    assert_plans_handle_objects,
+    CREATED, IgnoredCatalogs, ObjectHandling, ObjectKindCase, REPORTED,
+    assert_all_kinds_classified, assert_catalogs_covered, assert_plans_handle_objects,
 };
 
 const SAME_ENGINE: [ObjectHandling; 4] = [CREATED, REPORTED, REPORTED, REPORTED];
@@ -385,8 +387,8 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_tablespace, pg_db_role_setting, pg_database, pg_shdescription, pg_seclabel, pg_shseclabel",
         "tablespaces, security labels, database-level settings",
-        "GRANT SELECT ON k_table TO PUBLIC",
-        "security labels",
+        "DO $$BEGIN EXECUTE format('ALTER DATABASE %I SET work_mem = 8192', current_database()); END$$",
+        "database setting work_mem",
         NO_TARGET,
     ),
 ];
@@ -432,4 +434,19 @@ async fn postgres_objects_are_created_or_reported() {
     }
     let found = server.sql(&source.name, &sql);
     assert_catalogs_covered(found.lines().map(str::to_owned), OBJECTS, IGNORED_CATALOGS);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_inventory_classifies_every_kind_of_postgres_18() {
+    let Some(server) = PgServer::start_with_extensions(&[]) else {
+        return;
+    };
+    server.create("src");
+    server.sql(
+        "src",
+        &Vec::from_iter(OBJECTS.iter().map(|it| it.2)).join(";\n"),
+    );
+    let (dir, source, target) = (TestDir::new(), server.url("src"), server.url("postgres"));
+    let plan = Sterna::new(dir.path(), &["plan", &source, &target, "-o", "json"]);
+    assert_all_kinds_classified(&plan.ok().await.json());
 }
