@@ -86,6 +86,8 @@ fn classify_property(
         "security label of database" | "database setting" | "hidden oid column of table" => {
             unsupported(Consequence::Behavior)
         }
+        "policy added to an extension" => unsupported(Consequence::Protection),
+        "object added to an extension" => unsupported(Consequence::Behavior),
         "tablespace" => unsupported(Consequence::Performance),
         _ if kind.starts_with("comment on ") => unsupported(Consequence::Metadata),
         _ => return CatalogEntry::unknown(kind, name),

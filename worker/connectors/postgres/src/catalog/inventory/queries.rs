@@ -47,7 +47,18 @@ pub const NAMED_LABELS: &str = "SELECT 'security label', format('%I on %s %s', p
     pg_seclabels WHERE objoid >= 16384 AND objtype NOT IN ('database', 'role', 'tablespace')";
 
 /// The kind and name of the entries that belong to the database `db`.
-const DATABASE_QUERIES: [&str; 6] = [
+const DATABASE_QUERIES: [&str; 7] = [
+    // Only the creating transaction tells a user's policy, trigger or index on an extension's table
+    // from the extension's own. pg_upgrade creates the extension without members, and loses that.
+    "SELECT DISTINCT CASE d.classid WHEN 'pg_policy'::regclass THEN 'policy' ELSE 'object' END || ' \
+     added to an extension', (pg_identify_object(d.classid, d.objid, 0)).identity FROM pg_extension x, \
+     LATERAL (SELECT array_agg(DISTINCT xmin::text) AS scripts, array_agg(objid) FILTER (WHERE classid = \
+     'pg_class'::regclass) AS relations FROM pg_depend WHERE refclassid = x.tableoid AND refobjid = \
+     x.oid AND deptype = 'e') e, LATERAL (SELECT classid, objid FROM pg_depend WHERE refclassid = \
+     'pg_class'::regclass AND refobjid = ANY (e.relations) AND deptype = 'a' AND xmin::text <> ALL \
+     (e.scripts || x.xmin::text) OFFSET 0) d WHERE e.scripts && (x.xmin::text || ARRAY(SELECT \
+     xmin::text FROM pg_depend WHERE classid = x.tableoid AND objid = x.oid)) AND d.classid = ANY \
+     ('{pg_policy, pg_trigger, pg_rewrite, pg_class, pg_constraint, pg_attrdef}'::regclass[])",
     "SELECT 'large object', 'contents' FROM pg_largeobject_metadata LIMIT 1",
     "SELECT 'subscription', quote_ident(subname) FROM db, pg_subscription WHERE subdbid = db.oid",
     // A cutover may set the skipped parameter.
