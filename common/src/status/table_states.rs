@@ -37,10 +37,20 @@ pub struct TableStateStatus {
     pub rows_verified: Option<u64>,
 }
 
+/// Clients poll the status of a running job, which may select one table out of very many.
+fn shown_inventory(job: &Job) -> Inventory {
+    const POLLED_ITEMS_MAX: usize = 1_000;
+    let mut inventory = job.inventory();
+    if !job.phase.is_ended() && inventory.items.len() > POLLED_ITEMS_MAX {
+        inventory.items.retain(|item| item.consequence().is_some());
+    }
+    inventory
+}
+
 impl JobStatusExtension {
     /// Returns the states of the job's tables or, after a cutover, those of its reverse replication.
     pub fn from_state(state: &State, id: JobId) -> JobStatusExtension {
-        let inventory = state.job(id).map(Job::inventory).unwrap_or_default();
+        let inventory = state.job(id).map(shown_inventory).unwrap_or_default();
         let Some(job) = state.job(id).filter(|job| job.spec.purpose.is_migration()) else {
             return JobStatusExtension {
                 inventory,

@@ -307,7 +307,7 @@ fn disable_base_column_cascades(table: &mut TableSchema, mapping: &mut MappingDi
                      of the key",
                     key.name, stored.name
                 );
-                mapping.omit(Omission::key_action(name, &key.name, event, action, note));
+                mapping.omit(Omission::key_action(&name, &key.name, event, action, note));
                 *action = "NO ACTION".into();
             }
         }

@@ -78,10 +78,13 @@ impl Inventory {
         let (name, end) = ("omissions", CheckScope::Both);
         let found = format!("not migrated: {}", self.describe_omissions().join("; "));
         Some(match self.require_acceptance(spec) {
-Ok(()) => Check::warning(name, end, Code::CheckFound, found).means("the target lacks these items, and verification does not cover them")
-.fix("-- `sterna plan` gives the reasons; create what applications need on the target"),
-Err(failure) => Check::failed(name, end, failure.code, found).means(failure.what.clone()).fix(failure.fixes.concat()),
-})
+            Ok(()) => Check::warning(name, end, Code::CheckFound, found)
+                .means("the target lacks these items, and verification does not cover them")
+                .fix("-- run `sterna plan` for the reasons, and create what is needed"),
+            Err(failure) => Check::failed(name, end, failure.code, found)
+                .means(failure.what.clone())
+                .fix(failure.fixes.concat()),
+        })
     }
 }
 
