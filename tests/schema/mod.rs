@@ -3,6 +3,7 @@
 mod catalog_options;
 mod column_defaults;
 mod existing_objects;
+mod extensions;
 pub(crate) mod grants;
 mod hypertables;
 mod incompatible_keys;

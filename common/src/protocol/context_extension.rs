@@ -30,6 +30,9 @@ pub struct JobContextExtension {
     /// The tables whose next reload has the safeguards of a resync. Workers must not cache them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub unrepaired_tables: BTreeSet<TableNo>,
+    /// Whether a cutover has reached its commit point. Workers must not cache it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_switched: bool,
     /// Whether the job has yet to adopt its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_adopting: bool,

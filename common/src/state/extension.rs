@@ -80,6 +80,7 @@ impl State {
             } else {
                 Vec::new()
             },
+            has_switched: job.phase == Phase::CutOver,
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }

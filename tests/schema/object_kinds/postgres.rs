@@ -258,11 +258,9 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_extension",
         "rows of an extension's configuration tables",
-        "CREATE TABLE k_setting (a int); INSERT INTO k_setting VALUES (1); ALTER EXTENSION plpgsql ADD TABLE k_setting; \
-         UPDATE pg_extension SET extconfig = ARRAY['k_setting'::regclass::oid], extcondition = ARRAY['WHERE a > 0'] \
-         WHERE extname = 'plpgsql'",
-        "k_setting (extension plpgsql)",
-        NO_TARGET,
+        "",
+        "",
+        SAME_ENGINE,
     ),
     (
         "pg_ts_config, pg_ts_config_map",

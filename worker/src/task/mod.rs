@@ -40,7 +40,8 @@ use self::copy::{large_objects, partition, source_write_check};
 use self::cutover::{drain_changes, execute_step};
 use self::inspect::source_and_target;
 use self::schema::{
-    create_foreign_keys, create_indexes, create_objects, create_tables, replicate_drop_table,
+    create_foreign_keys, create_indexes, create_objects, create_tables, extension_data,
+    replicate_drop_table,
 };
 use self::verify::compare_views::run as compare_views;
 use self::verify::missing_parents::with_schema_check;
@@ -142,7 +143,10 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
         let work = lock_yields::run_yielding(&ctx, task.as_ref(), work.boxed());
         tokio::select! {
             biased;
-            ended = work => retry_with_new_password(&ctx, ended),
+            ended = work => {
+                let ended = retry_with_new_password(&ctx, ended);
+                retry_with_new_settings(&ctx, task.as_ref(), ended).await
+            }
             never = lock_wait_monitor::monitor_blockers(&ctx, task.as_ref()) => match never {},
         }
     }
@@ -160,6 +164,24 @@ fn retry_with_new_password(ctx: &TaskContext, mut exit: UnitExit) -> UnitExit {
                 *class = ErrorClass::Transient;
             }
         }
+    }
+    exit
+}
+
+/// If the target rejected a row, retries after giving it the source's new rows of extension tables,
+/// such as a reference system that an index needs.
+async fn retry_with_new_settings(
+    ctx: &TaskContext,
+    task: Option<&TaskKind>,
+    mut exit: UnitExit,
+) -> UnitExit {
+    if let UnitExit::Report(WorkUnitOutcome::Failed { class, failure }) = &mut exit
+        && failure.code == Code::TargetRejected
+        // These also run while the target is the active side.
+        && !matches!(task, Some(TaskKind::Cutover(_) | TaskKind::Resolve { .. } | TaskKind::Release))
+        && extension_data::insert_missing_settings(ctx).boxed().await
+    {
+        *class = ErrorClass::Transient;
     }
     exit
 }

@@ -265,6 +265,10 @@ impl Connector for MysqlConnector {
         ))
     }
 
+    async fn start_scheduled_jobs(&self, objects: &[SchemaObject]) -> Result<()> {
+        cutover::events::start_migrated(&self.host, objects).await
+    }
+
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
         cdc::refresh_sequences(&self.host, objects).await
     }

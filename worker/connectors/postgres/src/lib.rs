@@ -39,6 +39,7 @@ use common::schema::{
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::extension_data::ExtensionData;
 use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::native_value_conversion::ArchiveSupport;
@@ -229,6 +230,15 @@ impl Connector for Postgres {
         Ok(Box::new(
             snapshot::open_snapshot(&self.host, request).await?,
         ))
+    }
+
+    fn extension_data(&self) -> Result<&dyn ExtensionData> {
+        Ok(&self.host)
+    }
+
+    async fn start_scheduled_jobs(&self, _: &[SchemaObject]) -> Result<()> {
+        let mut session = self.host.open_new(Role::Target, PgPurpose::Ddl).await?;
+        ddl::extension_data::schedulers::resume(&mut session).await
     }
 
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()> {

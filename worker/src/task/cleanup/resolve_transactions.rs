@@ -11,6 +11,7 @@ use connector_base::{Error, ResolveRequest, Result};
 
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
+use crate::task::schema::create_objects;
 
 pub async fn run(
     ctx: &TaskContext,
@@ -47,6 +48,7 @@ pub async fn run(
         target.writable()?.discard(&reload.place).await?;
     }
     if completes {
+        Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
         incremental_backup::record_log_retention(ctx).await?;
     }
     let mut notes = Notes::default();

@@ -12,6 +12,7 @@ use common::cutover::{
     CutoverOperation, CutoverTask, HookKind, InstalledBlocks, Side, reverse_replication_plan,
 };
 use common::plan::naming;
+use common::plan::preflight_result::Check;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use connector_base::api::foreign_keys::KeyOperation;
@@ -24,7 +25,7 @@ use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_foreign_keys::alter_cutover_keys;
-use crate::task::schema::create_objects;
+use crate::task::schema::{create_objects, extension_data};
 use crate::task::verify::schema_check;
 
 /// How long lifting a write block waits for the other server, which may be down.
@@ -66,7 +67,7 @@ fn fault_point_after(act: &CutoverOperation) -> Option<Fault> {
 async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
     let old = step.to.other();
     Ok(match step.act {
-        CutoverOperation::Look => TaskResult::Checked(Box::pin(prechecks::run(ctx, &step)).await?),
+        CutoverOperation::Look => TaskResult::Checked(Box::pin(check(ctx, &step)).await?),
         CutoverOperation::CheckDefinitions => Box::pin(definitions::check(ctx, &step)).await?,
         CutoverOperation::Probe => TaskResult::Checked(Vec::from_iter(
             Box::pin(probe::check(ctx, &step, true)).await?,
@@ -158,6 +159,12 @@ async fn add_keys(ctx: &TaskContext, step: &CutoverTask, is_sealed: bool) -> Res
     .await
 }
 
+async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
+    let mut checks = Box::pin(prechecks::run(ctx, step)).await?;
+    checks.extend(Box::pin(extension_data::check_cutover(ctx, step)).await);
+    Ok(checks)
+}
+
 async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<InstalledBlocks> {
     let (old, new) = (
         CutoverEndpoint::open(ctx, step, step.to.other())?,
@@ -177,6 +184,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
     if let Err(error) = sync_sequences(ctx, step, &old, &new).await {
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
     }
+    Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
     let mut unrelated_tables = Vec::new();
     let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
     if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
@@ -254,6 +262,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     let (children, ..) = tokio::try_join!(
         prechecks::unreplicated_children(ctx, step, &old),
         sync_sequences(ctx, step, &old, &new),
+        Box::pin(extension_data::finish_cutover(ctx, step)),
         recovery::ensure_not_abandoned(&*new.connector, &new.work)
     )?;
     preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;

@@ -32,6 +32,7 @@ use super::{added_tables, backup_base, inventory, lineage};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
+use crate::task::schema::extension_data;
 use crate::task::verify::repair::cdc_route;
 use connector_archive::incremental::parent_validation;
 
@@ -151,6 +152,11 @@ pub async fn inspect_both(
     at_target.facts = at_target.facts.after(&at_source.facts);
     let spec = &spec.reading(&at_source.facts);
     let mut inventory = Box::pin(inventory::take(source, spec, &at_source, left_out)).await?;
+    let sides = (
+        (source, &mut at_source.objects),
+        (target, &mut at_target.objects),
+    );
+    inventory.extend(Box::pin(extension_data::inspection::run(sides, spec)).await?);
     let mut notes = std::mem::take(&mut at_source.notes);
     let (from, to) = (at_source.facts.engine, at_target.facts.engine);
     let tables = naming::selectable_tables(std::mem::take(&mut at_source.tables), from, to);

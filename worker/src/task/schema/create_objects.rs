@@ -11,8 +11,9 @@ use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
 use connector_base::Result;
+use connector_base::api::extension_data::OBJECT_KIND;
 
-use super::{mirror_objects, port_objects, rejected_objects, restricted_ddl};
+use super::{extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -38,6 +39,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // Policies and definers refer to accounts. A MySQL view also needs its definer's privileges.
         access.apply(rules.clone(), ctx.lease_check()).await?;
     }
+    let created = Box::pin(extension_data::absent_tables(ctx)).await?;
     let result = if spec.mirrors_schema() {
         Box::pin(mirror_objects::sync_for_cutover(ctx)).await?;
         TaskResult::Done
@@ -46,6 +48,7 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     } else {
         create_planned_objects(ctx).await?
     };
+    Box::pin(extension_data::sync(ctx, &created)).await?;
     if !rules.is_empty() {
         access.apply(rules, ctx.lease_check()).await?;
     }
@@ -99,6 +102,30 @@ async fn refresh_sequence_values(ctx: &TaskContext, objects: &mut [SchemaObject]
         *value = now;
     }
     Ok(())
+}
+
+/// Starts the scheduled jobs of a completed job, so that they cannot disturb its verification. After a
+/// cutover, they already run on the active side.
+pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
+    let spec = &ctx.job.spec;
+    let is_original =
+        spec.purpose.is_migration() && spec.reverse.is_none() && spec.reload.is_none();
+    if !is_original || spec.target.is_archive() {
+        return Ok(());
+    }
+    let plan = ctx.whole_plan().await?;
+    if !plan
+        .objects
+        .iter()
+        .any(|it| it.kind == "event" || it.kind == OBJECT_KIND)
+    {
+        return Ok(());
+    }
+    let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
+    if Box::pin(current).await?.1.has_switched {
+        return Ok(());
+    }
+    ctx.target()?.start_scheduled_jobs(&plan.objects).await
 }
 
 /// Drops the target objects, such as triggers and scheduled events, that would modify data while

@@ -10,7 +10,7 @@ use common::schema::CellForm;
 use common::schema::log_gap::LogGap;
 use connector_base::{Error, Result};
 
-use super::{restricted_ddl, saved_access, target_only};
+use super::{extension_data, restricted_ddl, saved_access, target_only};
 use crate::preflight::access_control::AccessMigration;
 use crate::preflight::{self, overwrite_after_cutover, row_ownership};
 use crate::runtime::progress_meter::WaitOn;
@@ -49,8 +49,10 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         // The active side is not changed before the commit point, and has these objects anyway.
         objects.clear();
     }
+    let created = Box::pin(extension_data::absent_tables(ctx)).await?;
     let result = restricted_ddl::run(ctx, TaskKind::Create, tables, objects).await;
     let result = result.map_err(|error| add_remedies(ctx, error))?;
+    Box::pin(extension_data::sync_early(ctx, &created)).await?;
     Box::pin(target_only::keep(ctx, &TaskKind::Create, &plan.tables)).await?;
     Box::pin(saved_access::record_initial(ctx)).await?;
     if plan.target.archive.is_some() {

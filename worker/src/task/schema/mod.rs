@@ -4,6 +4,7 @@ pub(super) mod create_foreign_keys;
 pub(super) mod create_indexes;
 pub(super) mod create_objects;
 pub(super) mod create_tables;
+pub(super) mod extension_data;
 pub(super) mod mirror_objects;
 pub(super) mod port_objects;
 mod rejected_objects;

@@ -247,6 +247,9 @@ pub const SCHEMA_HISTORY_LANE: u32 = 0xfffb;
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 
+/// The lane that records which rows of extension tables the job has written.
+pub const EXTENSION_DATA_LANE: u32 = 0xfff5;
+
 /// The reserved lane number whose row stores the table definitions at the spool's end.
 pub const SPOOL_SCHEMA_LANE: u32 = 0xfff0;
 /// The reserved lane number whose row stores the state of the job's spool.

@@ -24,6 +24,7 @@ use super::cdc_source::CdcSource;
 use super::database_identity::{DatabaseIdentity, IdentityMarker};
 use super::endpoint_role_and_diagnostics::{HostInfo, Role, WaitCondition};
 use super::error::{Error, Result};
+use super::extension_data::ExtensionData;
 pub use super::inspection::Inspection;
 use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
@@ -331,6 +332,20 @@ pub trait Connector: Send + Sync {
     fn writable(&self) -> Result<&dyn TargetConnector> {
         let what = "this engine cannot be used as a target";
         Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Returns the access to the rows of extension tables.
+    fn extension_data(&self) -> Result<&dyn ExtensionData> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this engine has no extensions",
+        ))
+    }
+
+    /// Starts the scheduled jobs among a job's `objects`, which were created paused. Opening a write
+    /// block does that too.
+    async fn start_scheduled_jobs(&self, _objects: &[SchemaObject]) -> Result<()> {
+        Ok(())
     }
 
     /// Returns the interface for change data capture. Fails if the engine has no change log.

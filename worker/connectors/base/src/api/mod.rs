@@ -8,6 +8,7 @@ pub(crate) mod connector_trait;
 pub mod database_identity;
 pub(crate) mod endpoint_role_and_diagnostics;
 pub(crate) mod error;
+pub mod extension_data;
 pub mod external_write_check;
 pub mod foreign_key_row_search;
 pub mod foreign_keys;

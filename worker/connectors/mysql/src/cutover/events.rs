@@ -1,38 +1,40 @@
 //! Stops scheduled events on the inactive side, where their DDL would bypass the write block.
 //!
 //! The status `DISABLE ON SLAVE` marks the stopped events, so those that the user disabled stay
-//! disabled when the side becomes active again.
+//! disabled when the side becomes active again. Migrated events are created with that status too.
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
+use common::schema::SchemaObject;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{Result, WriteBlockRequest};
+use connector_base::{LeaseCheck, Result, Role, WriteBlockRequest};
 
 use crate::catalog::roles_and_grants::{account_name, own_account};
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{quote_ident, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::ddl::create_objects::restore_session_settings;
 
 const ENABLED: &str = "status = 'ENABLED'";
 /// MySQL 8.4 calls the status `REPLICA_SIDE_DISABLED`.
 const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
 
-/// Returns the quoted name and definer of the database's events that satisfy `condition`.
+/// Returns the quoted name, definer and collation of the database's events that satisfy `condition`.
 async fn list(
     session: &mut MysqlSession,
     host: &MysqlHost,
     condition: &str,
-) -> Result<Vec<(String, String)>> {
+) -> Result<Vec<(String, String, String)>> {
     let sql = format!(
-        "SELECT event_name, definer FROM information_schema.events WHERE event_schema = {} AND {condition}",
+        "SELECT event_name, definer, collation_connection FROM information_schema.events WHERE event_schema = {} AND {condition}",
         text_literal(&host.database)
     );
     let event = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().flatten();
         let (name, definer) = (cells.next()?, cells.next()?);
         let (user, from) = definer.rsplit_once('@')?;
-        Some((quote_ident(&name), account_name(user, from)))
+        Some((quote_ident(&name), account_name(user, from), cells.next()?))
     };
     Ok(session
         .query_rows(&sql)
@@ -54,8 +56,50 @@ pub(super) async fn set_running(
         true => (STOPPED, "ENABLE"),
         false => (ENABLED, "DISABLE ON SLAVE"),
     };
-    for (name, definer) in list(session, host, condition).await? {
-        work.current.still_ours().await?;
+    alter(session, host, &work.current, condition, status).await
+}
+
+/// Starts the events among `objects` that run on the source.
+pub(crate) async fn start_migrated(host: &MysqlHost, objects: &[SchemaObject]) -> Result<()> {
+    let enabled = objects.iter().filter(|it| {
+        it.kind == "event"
+            && it
+                .statements
+                .iter()
+                .any(|sql| sql.contains(" PRESERVE ENABLE "))
+    });
+    let names = Vec::from_iter(enabled.map(|it| text_literal(&it.name)));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
+    let condition = format!("{STOPPED} AND event_name IN ({})", names.join(", "));
+    alter(
+        &mut session,
+        host,
+        &LeaseCheck::always(),
+        &condition,
+        "ENABLE",
+    )
+    .await
+}
+
+async fn alter(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    lease: &LeaseCheck,
+    condition: &str,
+    status: &str,
+) -> Result<()> {
+    for (name, definer, collation) in list(session, host, condition).await? {
+        lease.still_ours().await?;
+        // ALTER EVENT stores the session's collation in the event.
+        session
+            .run(&format!(
+                "SET collation_connection = {}",
+                text_literal(&collation)
+            ))
+            .await?;
         // Without DEFINER, the event would run with Sterna's privileges afterwards.
         let database = quote_ident(&host.database);
         let sql = format!("ALTER DEFINER = {definer} EVENT {database}.{name} {status}");
@@ -65,6 +109,7 @@ pub(super) async fn set_running(
             }
             outcome => drop(outcome?),
         }
+        restore_session_settings(session).await?;
     }
     Ok(())
 }
@@ -84,7 +129,7 @@ pub(super) async fn check(
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
             .any(|privilege| grants.on_server(privilege));
-        events.retain(|(_, definer)| !sets_definer && *definer != own);
+        events.retain(|(_, definer, _)| !sets_definer && *definer != own);
     }
     if events.is_empty() {
         return Ok(Check::passed(
@@ -93,7 +138,7 @@ pub(super) async fn check(
             "scheduled events run only on the active side",
         ));
     }
-    let names = Vec::from_iter(events.into_iter().map(|(name, _)| name));
+    let names = Vec::from_iter(events.into_iter().map(|(name, ..)| name));
     if scope.is_shared() {
         let found = format!(
             "events keep running for the rows outside the row filters: {}",

@@ -11,7 +11,7 @@
 
 mod active_writers;
 mod blocked_tables;
-mod events;
+pub(crate) mod events;
 mod foreign_keys;
 mod read_only_mode;
 mod readiness_checks;

@@ -262,7 +262,9 @@ fn is_same_definition(a: &SchemaObject, b: &SchemaObject) -> bool {
             .statements
             .iter()
             .take(definition_statement_count(object));
-        defining.map(|sql| without_security_clauses(sql)).collect()
+        defining
+            .map(|sql| without_security_clauses(&stopped_event(sql)))
+            .collect()
     };
     bare(a) == bare(b)
 }
@@ -288,7 +290,7 @@ fn definition_statement_count(object: &SchemaObject) -> usize {
 }
 
 /// Restores Sterna's session settings after an object's statements have changed them.
-pub(super) async fn restore_session_settings(session: &mut MysqlSession) -> Result<()> {
+pub(crate) async fn restore_session_settings(session: &mut MysqlSession) -> Result<()> {
     if !session.is_alive() {
         return Ok(());
     }
@@ -353,6 +355,23 @@ async fn replace_routine(
     })
 }
 
+/// Makes a `CREATE EVENT` statement create an enabled event in the stopped state, from which a cutover
+/// or the job's completion starts it. Returns other statements unchanged.
+fn stopped_event(sql: &str) -> String {
+    let is_event = parse_definer(sql)
+        .is_some_and(|(_, clause)| sql[clause.end..].trim_start().starts_with("EVENT "));
+    let stopped = sql
+        .split_once(" PRESERVE ")
+        .filter(|_| is_event)
+        .and_then(|(head, rest)| {
+            let rest = rest
+                .strip_prefix("ENABLE ")
+                .or(rest.strip_prefix("DISABLE ON REPLICA "))?;
+            Some(format!("{head} PRESERVE DISABLE ON SLAVE {rest}"))
+        });
+    stopped.unwrap_or_else(|| sql.to_owned())
+}
+
 /// Runs the statements of an object in `database`, with a definer that the target accepts.
 pub(super) async fn run_definition(
     ddl: &mut MysqlDdlSession,
@@ -360,7 +379,8 @@ pub(super) async fn run_definition(
     statements: &[String],
 ) -> std::result::Result<(), MysqlError> {
     for statement in statements {
-        let statement = database_name_rewrite::fill_placeholder(statement, database);
+        let statement =
+            database_name_rewrite::fill_placeholder(&stopped_event(statement), database);
         let statement = with_known_definer(&mut ddl.session, &statement).await?;
         match (ddl.run_ddl(&statement).await, parse_definer(&statement)) {
             // Managed services do not grant the privilege to set another account as the definer.

@@ -1,6 +1,7 @@
 //! Reads tables, types, schema objects and roles from the PostgreSQL system catalogs.
 
 pub(crate) mod default_privileges;
+pub(crate) mod extension_tables;
 pub(crate) mod hypertables;
 pub(crate) mod inspection;
 pub(crate) mod inventory;

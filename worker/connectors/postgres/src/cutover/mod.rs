@@ -20,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cutover::block_scope::BlockScope;
@@ -48,6 +49,7 @@ use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::query_rewrite::adapt_fragment;
 use crate::connection::version::{Feature, ServerVersion};
+use crate::ddl::extension_data::schedulers;
 use crate::error::{LOCK_NOT_AVAILABLE, UNDEFINED_TABLE};
 use crate::load::metadata_tables;
 
@@ -612,9 +614,15 @@ impl WriteBlocker for Postgres {
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
         let mut session = open_session(&self.host, work).await?;
-        unblock_writes(&mut session, &self.host, work)
-            .await
-            .map(drop)
+        unblock_writes(&mut session, &self.host, work).await?;
+        match schedulers::resume(&mut session).await {
+            // Clients wait for this step. The readiness checks have tried the privileges.
+            Err(error) if error.class == ErrorClass::Permanent => {
+                tracing::warn!(%error, "cannot resume the scheduled jobs");
+                Ok(())
+            }
+            resumed => resumed,
+        }
     }
 
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {

@@ -9,6 +9,7 @@ pub(crate) mod alter_enum;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
+pub(crate) mod extension_data;
 pub(crate) mod foreign_keys;
 pub(crate) mod indexes;
 pub(crate) mod initial_privileges;
@@ -16,6 +17,7 @@ mod moved_rows;
 mod object_editor;
 pub(crate) mod reload_staging_tables;
 pub(crate) mod rename_replaced_types;
+mod schema_order;
 pub(crate) mod sequence_advance;
 mod sequences_after_copy;
 pub(crate) mod sql_builder;
@@ -68,12 +70,16 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
 }
 
 /// Runs one DDL task on the target. Implements `TargetConnector::define`.
-pub async fn run_ddl_task(host: &PgEndpoint, work: DdlRequest, access: AccessLimits) -> Result<()> {
+pub async fn run_ddl_task(
+    host: &PgEndpoint,
+    mut work: DdlRequest,
+    access: AccessLimits,
+) -> Result<()> {
     let mut ddl = open_session(host, &work).await?;
     ddl.privileges.limits = access;
     let tables = work.task_tables()?;
     match work.kind.first_member() {
-        TaskKind::Create => run_create_task(&mut ddl, &work).await,
+        TaskKind::Create => run_create_task(&mut ddl, &mut work).await,
         TaskKind::Key { .. } => {
             // Only a table sync sends a batch of one table.
             let is_sync = matches!(&work.kind, TaskKind::Batch(members) if members.len() == 1);
@@ -199,13 +205,15 @@ async fn existing_relations(
     Ok(existing.map(|(name, _)| name).collect())
 }
 
-async fn run_create_task(ddl: &mut DdlSession, work: &DdlRequest) -> Result<()> {
+async fn run_create_task(ddl: &mut DdlSession, work: &mut DdlRequest) -> Result<()> {
+    let schemas = schema_order::early_schemas(&work.tables, &mut work.objects, &ddl.schema);
+    let work = &*work;
     ensure_indexes_supported(ddl, &work.tables)?;
     create_objects::ensure_no_conflicts(&mut ddl.session, &work.spec, &work.objects).await?;
     let sql = "SELECT nspname::text FROM pg_catalog.pg_namespace";
     let existing = BTreeSet::from_iter(query_first_column(&mut ddl.session, sql).await?);
     let mut missing = Vec::new();
-    for schema in sql_builder::target_schemas(&work.tables, &ddl.schema) {
+    for schema in schemas {
         if !existing.contains(&schema) {
             missing.push(ident(&schema));
         }

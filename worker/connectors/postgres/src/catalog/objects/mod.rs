@@ -85,7 +85,11 @@ pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>>
         ));
         items.push(ObjectQuery::new("pg_cast", pre_data_queries::casts_query()));
     }
-    let after_data = post_data_queries::post_data_queries();
+    let mut after_data = post_data_queries::post_data_queries();
+    after_data.push(ObjectQuery {
+        precheck: "pg_extension WHERE extconfig IS NOT NULL".to_owned(),
+        sql: super::extension_tables::objects_query(),
+    });
     let matched = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
     let is_due = |query: &&ObjectQuery| matched.contains(query.precheck.as_str());
     let mut due = Vec::from_iter(

@@ -12,7 +12,7 @@ use connector_base::{DdlDryRunResult, LeaseCheck, RejectedDefinition, Result, Ro
 use super::create_objects::{
     ExistingObjects, is_missing_dependency, object_key, read_existing_objects,
 };
-use super::{DDL_SETTINGS, DdlSession, sql_builder};
+use super::{DDL_SETTINGS, DdlSession, schema_order, sql_builder};
 use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::ddl::initial_privileges::InitialPrivileges;
@@ -113,8 +113,11 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
     // materialized view can have side effects.
     let is_tried =
         |object: &&SchemaObject| !object.is_state() && !existing.contains_key(&object_key(object));
+    let mut ordered = plan.objects.clone();
+    let schemas =
+        schema_order::early_schemas(&plan.tables, &mut ordered, default_schema).into_iter();
     let objects = |stage: ObjectStage| {
-        let objects = plan.objects.iter().filter(is_tried);
+        let objects = ordered.iter().filter(is_tried);
         let objects = objects.filter(move |object| object.stage == stage);
         objects.map(|object| DryRunStep {
             name: object.title(),
@@ -123,7 +126,6 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
             optional: object.optional,
         })
     };
-    let schemas = sql_builder::target_schemas(&plan.tables, default_schema).into_iter();
     let mut steps = Vec::from_iter(schemas.map(|schema| DryRunStep {
         name: format!("schema {schema}"),
         description: String::new(),

@@ -1,0 +1,233 @@
+//! Decides before planning which extension tables a job carries, by merging them in a transaction that
+//! is rolled back. For a verification, compares them.
+
+use std::collections::BTreeSet;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+
+use common::base::error_code::{Code, ErrorClass};
+use common::cutover::Side;
+use common::schema::SchemaObject;
+use common::schema::inventory::{Consequence, Item, Reason};
+use common::spec::job::{JobPurpose, JobSpec};
+use connector_base::api::extension_data::{
+    ALL_ROWS, Contents, ExtensionReader, ExtensionTable, OBJECT_KIND,
+};
+use connector_base::{Connector, Error, Result, Role};
+
+use super::{ITEM_KIND, Pass, is_excluded, object, open_reader, renames_schemas, table_merge};
+
+fn has_tables(objects: &[SchemaObject]) -> bool {
+    objects.iter().any(|it| it.kind == OBJECT_KIND)
+}
+
+/// A database and its inspected objects.
+type Inspected<'a> = (&'a dyn Connector, &'a mut Vec<SchemaObject>);
+
+/// Lists the extension tables whose rows the job leaves out, and prepares the comparison of the others.
+pub async fn run(
+    (source, target): (Inspected<'_>, Inspected<'_>),
+    spec: &JobSpec,
+) -> Result<Vec<Item>> {
+    let items = left_out(source.0, target.0, spec, source.1).await?;
+    for table in source.1.iter_mut().filter(|it| it.kind == OBJECT_KIND) {
+        table.optional = items
+            .iter()
+            .any(|it| it.kind == ITEM_KIND && it.name == table.name);
+    }
+    add_digests(source, target, spec).await?;
+    Ok(items)
+}
+
+async fn left_out(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Result<Vec<Item>> {
+    let mut items = Vec::new();
+    if !has_tables(objects)
+        || spec.reverse.is_some()
+        || spec.reload.is_some()
+        || spec.from.is_some()
+    {
+        return Ok(items);
+    }
+    let mut reader = open_reader(source, Role::Source).await?;
+    let mut tried = Vec::new();
+    for table in reader.tables() {
+        if table.has_rows == Some(false) {
+            continue;
+        }
+        if is_excluded(spec, &table) {
+            let note = format!("{ITEM_KIND} {} is excluded", table.name);
+            items.push(Item::excluded(ITEM_KIND, &table.name).with_note(note));
+        } else if target.extension_data().is_err() {
+            items.push(omitted(
+                spec,
+                &table,
+                Reason::NoEquivalent,
+                Reason::NoEquivalent.describe(),
+            ));
+        } else if table.has_rows.is_none() {
+            let why = "the source's account needs SELECT on it, and BYPASSRLS if it has row-level security";
+            items.push(omitted(spec, &table, Reason::MissingPrivilege, why));
+        } else {
+            tried.push(table);
+        }
+    }
+    if tried.is_empty() || !spec.purpose.is_migration() {
+        return Ok(items);
+    }
+    if renames_schemas(spec) {
+        let item = Item::omitted(
+            "schema names in",
+            ITEM_KIND,
+            Reason::Unsupported,
+            Consequence::Behavior,
+        );
+        items.push(item.with_note("schemas are not renamed in the rows of extension tables"));
+    }
+    if !spec.target.is_archive() {
+        items.extend(
+            tried
+                .iter()
+                .filter(|it| it.has_foreign_jobs)
+                .map(foreign_jobs),
+        );
+        items.extend(try_merges(&mut *reader, target, spec, objects, tried).await?);
+    }
+    Ok(items)
+}
+
+fn foreign_jobs(table: &ExtensionTable) -> Item {
+    let note = format!(
+        "{}'s jobs for other databases stay paused on the target",
+        table.extension
+    );
+    Item::omitted(
+        "jobs for other databases of",
+        &table.extension,
+        Reason::MissingDependency,
+        Consequence::Behavior,
+    )
+    .with_note(note)
+}
+
+/// A job for selected tables does not ask for the rows, although its tables may need them.
+fn omitted(spec: &JobSpec, table: &ExtensionTable, reason: Reason, why: &str) -> Item {
+    let consequence = if table.contents == Contents::Sequence || !spec.include.is_empty() {
+        Consequence::Behavior
+    } else {
+        Consequence::Rows
+    };
+    let note = format!("{ITEM_KIND} {} is not migrated: {why}", table.name);
+    Item::omitted(ITEM_KIND, &table.name, reason, consequence).with_note(note)
+}
+
+async fn try_merges(
+    reader: &mut dyn ExtensionReader,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+    tables: Vec<ExtensionTable>,
+) -> Result<Vec<Item>> {
+    let existing = open_reader(target, Role::Target).await?.tables();
+    let is_absent = |table: &ExtensionTable| existing.iter().all(|it| it.name != table.name);
+    // An extension follows those that it requires.
+    let last = objects.iter().rposition(|object| {
+        object.kind == "extension"
+            && tables
+                .iter()
+                .any(|it| it.extension == object.name && is_absent(it))
+    });
+    let needed = &objects[..last.map_or(0, |at| at + 1)];
+    let mut writer = target.extension_data()?.writer(Some(needed)).await?;
+    let (mut items, mut incomplete) = (Vec::new(), BTreeSet::new());
+    for table in &tables {
+        if table.contents == Contents::Log && incomplete.contains(&table.extension) {
+            items.push(omitted(
+                spec,
+                table,
+                Reason::MissingDependency,
+                "its jobs are omitted",
+            ));
+            continue;
+        }
+        let mut merge = table_merge(spec, table.clone(), Side::Target, Pass::Trial);
+        merge
+            .owned
+            .extend(is_absent(table).then(|| ALL_ROWS.to_owned()));
+        reader.open(table, Pass::Trial.newest(table)).await?;
+        let merged = match writer.stage(&merge, &mut *reader).await {
+            Ok(_) => writer.merge().await,
+            Err(error) => Err(error),
+        };
+        match merged {
+            Ok(_) => {}
+            Err(Error {
+                class: ErrorClass::Permanent,
+                failure,
+            }) => {
+                let reason = match failure.code {
+                    Code::Privileges => Reason::MissingPrivilege,
+                    _ => Reason::Rejected,
+                };
+                items.push(omitted(spec, table, reason, &failure.what));
+                incomplete.insert(table.extension.clone());
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(items)
+}
+
+/// For a verification, adds an object with the digest of each table's rows to the objects of both
+/// sides. Logs and sequences advance by themselves, and CDC does not keep the rows current.
+async fn add_digests(
+    (source, expected): Inspected<'_>,
+    (target, found): Inspected<'_>,
+    spec: &JobSpec,
+) -> Result<()> {
+    let compares =
+        matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_none());
+    let is_whole = spec.include.is_empty() && !spec.has_filters();
+    if !(compares && is_whole && has_tables(expected) && has_tables(found)) {
+        return Ok(());
+    }
+    let mut left = open_reader(source, Role::Source).await?;
+    let mut right = open_reader(target, Role::Target).await?;
+    for table in left.tables() {
+        let is_stable = matches!(table.contents, Contents::Settings | Contents::Jobs);
+        if !is_stable || table.has_rows != Some(true) || is_excluded(spec, &table) {
+            continue;
+        }
+        let summary = |text: String| SchemaObject {
+            statements: vec![text],
+            ..object(&format!("rows of {ITEM_KIND}"), &table.name)
+        };
+        expected.push(summary(digest(&mut *left, &table).await?));
+        match digest(&mut *right, &table).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                found.push(summary(error.failure.what));
+                right = open_reader(target, Role::Target).await?;
+            }
+            text => found.push(summary(text?)),
+        }
+    }
+    Ok(())
+}
+
+async fn digest(reader: &mut dyn ExtensionReader, table: &ExtensionTable) -> Result<String> {
+    reader.open(table, None).await?;
+    let (mut rows, mut sum) = (0, 0u64);
+    loop {
+        let page = reader.next_page().await?;
+        if page.is_empty() {
+            return Ok(format!("{rows} with checksum {sum}"));
+        }
+        rows += page.len();
+        for row in &page {
+            sum = sum.wrapping_add(BuildHasherDefault::<DefaultHasher>::default().hash_one(row));
+        }
+    }
+}
