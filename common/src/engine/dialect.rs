@@ -267,6 +267,11 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether the change log normally has the whole old row of an update or a delete.
+    fn logs_old_rows(&self) -> bool {
+        false
+    }
+
     /// Returns whether an index is fully described by its column list.
     fn is_plain_index(&self, index: &Index) -> bool {
         let _ = index;

@@ -87,7 +87,12 @@ impl GeneratedColumns {
                 match computed {
                     Ok(computed) => {
                         table.compute_on_target(position, source, computed);
-                        plan.notes.push(format!("{name}.{column}: computed by the target; only `sterna verify` compares its values"));
+                        if !source.stored {
+                            plan.notes.push(format!(
+                                "{name}.{column}: computed by the target; only `sterna verify` \
+                                 compares its values"
+                            ));
+                        }
                     }
                     Err(why) => {
                         let verdicts = table

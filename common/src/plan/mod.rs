@@ -386,7 +386,7 @@ pub fn build_plan_among(
     table_schema::reject_mask_leaks(&catalog, spec)?;
     let heaps = HeapLayouts::take_from(&mut catalog);
     let generated = generated_columns::GeneratedColumns::find(&catalog);
-    prepare_canonical_reads(&mut catalog, spec, &mut notes);
+    prepare_canonical_reads(&mut catalog, spec);
     let snapshot = reads_snapshot(spec, catalog.log.as_ref());
     let follow = resolve_follow_mode(spec, catalog.log.take(), &mut notes)?;
     let spec = &with_derived_rules(spec, &catalog, others)?;
@@ -483,15 +483,10 @@ fn finish_partitioning(
 }
 
 /// Adapts each source table to the way it is read for the target engine.
-fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec, notes: &mut Vec<String>) {
+fn prepare_canonical_reads(catalog: &mut Catalog, spec: &JobSpec) {
     let (from, to) = (catalog.source.engine, catalog.target.engine);
     for table in &mut catalog.tables {
-        notes.extend(mapping::prepare_canonical_read(
-            &mut table.schema,
-            spec,
-            from,
-            to,
-        ));
+        mapping::prepare_canonical_read(&mut table.schema, spec, from, to);
     }
 }
 

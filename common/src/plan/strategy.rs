@@ -43,6 +43,10 @@ pub struct PlanStrategy {
     /// Whether the job syncs stale tables by itself, and a sync also restores definitions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub syncs_tables: bool,
+    /// Whether a table that is only read back also has its NULL counts and its stored generated
+    /// columns checked against the source.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub checks_columns: bool,
     /// Whether write blocks and reverse replication follow the job's scope, and the active side's
     /// triggers are dropped after each cutover attempt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -96,6 +100,7 @@ impl PlanStrategy {
             overlaps_phases: true,
             plans_automatic_resyncs: true,
             syncs_tables: true,
+            checks_columns: true,
             snapshot_sessions_max: None,
             retains_log: false,
             scopes_write_blocks: true,

@@ -167,6 +167,19 @@ impl RowBatch {
         Some(Some(&self.data[start..cursor.offset]))
     }
 
+    /// Adds the number of NULLs in each column to `counts`.
+    pub fn count_nulls(&self, counts: &mut Vec<u64>) {
+        counts.resize(self.columns, 0);
+        if !self.lengths.contains(&NULL) {
+            return;
+        }
+        for row in self.lengths.chunks_exact(self.columns) {
+            for (count, length) in counts.iter_mut().zip(row) {
+                *count += u64::from(*length == NULL);
+            }
+        }
+    }
+
     /// Adds every row to `digest`.
     pub fn digest_into(
         &self,

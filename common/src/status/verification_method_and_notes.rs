@@ -7,6 +7,7 @@ use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::row::batch::StoredAs;
 use crate::state::{CopyConsistency, Job, State, TableTotals};
+use crate::verify::column_checks::is_stored_generated;
 use crate::verify::schema_drift_and_failures;
 
 /// The data against which a target table was verified.
@@ -57,12 +58,18 @@ pub(super) fn verified_rows(job: &Job, table: TableNo) -> Option<u64> {
     })
 }
 
-/// Returns the columns for which verification checks only whether values are NULL.
+/// Returns the columns for which verification checks at most whether values are NULL.
 pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
     let stored = table.held().into_iter();
     let skipped = stored.filter(|(_, stored)| matches!(stored, StoredAs::Otherwise));
     let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
-    columns.map(|column| column.name.clone()).collect()
+    let recomputed = table.rows().columns.iter();
+    let recomputed =
+        recomputed.filter(|it| is_stored_generated(it) && table.changes_generation_inputs());
+    columns
+        .chain(recomputed)
+        .map(|column| column.name.clone())
+        .collect()
 }
 
 /// Returns the plan's notes, followed by the notes that arose while the job ran.
@@ -82,7 +89,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         }
         format!(
             "{}: not verified: some rows changed on the source after the target's replication \
-             position; all other rows match",
+             position, and their earlier values could not be confirmed; all other rows match",
             table.source.full_name()
         )
     }));

@@ -6,6 +6,7 @@
 //! corrupt a row and hide it.
 
 pub mod checksum;
+pub mod column_checks;
 mod compared_columns;
 pub mod deletion_limit;
 pub mod missing_key_constraints;

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::column_checks::is_stored_generated;
 use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
@@ -295,7 +296,9 @@ impl ColumnFilter<'_> {
         let matched = |glob: &Pattern<'_>| {
             tables.iter().any(|table| {
                 let name = table.source.full_name();
-                let mut columns = table.rows().copied_columns();
+                let columns = table.rows().columns.iter();
+                let mut columns =
+                    columns.filter(|it| it.generated.is_none() || is_stored_generated(it));
                 columns.any(|column| glob.is_match(&format!("{name}.{}", column.name)))
             })
         };
@@ -340,7 +343,7 @@ fn adapt_to_target_table(
         without_unpaired(&mut table, &pairs)?;
     }
     let had_columns = !pairs.is_empty();
-    let columns: Vec<Column> = pairs.into_iter().flatten().collect();
+    let mut columns: Vec<Column> = pairs.into_iter().flatten().collect();
     if columns.is_empty() && had_columns {
         return Err("none of its columns exists on the target".to_owned());
     }
@@ -358,6 +361,17 @@ fn adapt_to_target_table(
     use_rowid_alias(&mut table, sides.source_engine);
     if !is_aligned(&table, &columns, sides) {
         table.split = TableSplit::Whole;
+    }
+    for column in &table.rows().columns {
+        if is_stored_generated(column)
+            && filter.selects(&table.source, &column.name)
+            && let Some(own) = find_column(found, &column.name, sides.target_engine)
+        {
+            columns.push(Column {
+                generated: column.generated.clone(),
+                ..own.clone()
+            });
+        }
     }
     table.target = TableSchema {
         columns,

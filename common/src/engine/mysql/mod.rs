@@ -115,6 +115,10 @@ const FACTS: EngineFacts = EngineFacts {
 };
 
 impl Dialect for MysqlDialect {
+    fn logs_old_rows(&self) -> bool {
+        true
+    }
+
     fn respell(&self, version: &str, _: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
         for object in objects {
             flavor::stored_programs::adapt_to_version(object, version);

@@ -149,7 +149,7 @@ pub(super) fn map_planned_tables(
 }
 
 /// Adjusts a source table, before rules are applied, for reading in canonical form, and returns
-/// notes. Across engines, generated columns become ordinary ones until the plan decides which of
+/// no notes. Across engines, generated columns become ordinary ones until the plan decides which of
 /// them the target computes. An untyped column takes the type of its cast.
 pub fn prepare_canonical_read(
     table: &mut TableSchema,
@@ -157,25 +157,12 @@ pub fn prepare_canonical_read(
     from: Engine,
     to: Engine,
 ) -> Vec<String> {
-    let mut notes = Vec::new();
-    let name = table.full_name();
     let rule = spec.rule_of(table);
     for column in &mut table.columns {
         if from != to
             && let Some(generated) = column.generated.take()
         {
             column.default = versioning_default(&generated.expression, &column.canonical);
-        }
-        let is_stored = column
-            .generated
-            .as_ref()
-            .is_some_and(|generated| generated.stored);
-        if is_stored && !spec.target.is_archive() {
-            notes.push(format!(
-                "{name}.{} is computed by the target and not verified: the values stored on \
-                 the source may reflect a different time zone or an older function",
-                column.name
-            ));
         }
         if let Some(form) =
             rule.and_then(|rule| conversions::stated_form(rule, &column.name, (from, to)))
@@ -192,7 +179,7 @@ pub fn prepare_canonical_read(
             column.canonical = canonical;
         }
     }
-    notes
+    Vec::new()
 }
 
 /// Returns the default that stands in for a system versioning column, which applications omit from

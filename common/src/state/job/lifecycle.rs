@@ -347,10 +347,13 @@ impl State {
                 Phase::Following if job.batched(Job::add_following) => {}
                 Phase::Indexing | Phase::Following => self.enter_phase(id, Phase::Verifying),
                 Phase::Verifying if job.batched(Job::add_row_verification) => {}
-                Phase::Verifying if job.batched(Job::add_row_counts) => {}
-                Phase::Verifying if job.add_drop() => {}
+                Phase::Verifying => match job.check_null_counts() {
+                    Err(failure) => return self.fail(id, failure),
+                    Ok(added) if added || job.batched(Job::add_row_counts) || job.add_drop() => {}
+                    Ok(_) => return self.end_job(id, Ending::Completed),
+                },
                 Phase::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}
-                Phase::Verifying | Phase::Repairing => return self.end_job(id, Ending::Completed),
+                Phase::Repairing => return self.end_job(id, Ending::Completed),
                 Phase::CutOver if job.complete => {
                     job.mark_changed_after_cutover();
                     self.end_job(id, Ending::Completed);

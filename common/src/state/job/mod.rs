@@ -196,6 +196,11 @@ pub struct Job {
     /// The tables that workers have split for comparison, by the number of their first range.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) comparison_splits: BTreeMap<u32, (TableNo, crate::schema::KeySample)>,
+    /// The digests of each table's NULL counts, as the source counted them and as they were read back.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) source_nulls: BTreeMap<TableNo, Digest>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) target_nulls: BTreeMap<TableNo, Digest>,
     /// The key ranges with differences, by range number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub differing: BTreeMap<u32, DifferingRange>,
@@ -372,6 +377,8 @@ impl Job {
             totals: Vec::new(),
             verdicts: Vec::new(),
             comparison_splits: BTreeMap::new(),
+            source_nulls: BTreeMap::new(),
+            target_nulls: BTreeMap::new(),
             differing: BTreeMap::new(),
             changed: Vec::new(),
             noted: BTreeMap::new(),

@@ -53,6 +53,9 @@ impl Job {
             self.totals[table.0 as usize].verified = true;
             return;
         }
+        if !at_source {
+            self.target_nulls.remove(&table);
+        }
         let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
         // An archive indexes its files by the partition that wrote them.
         let parts = if archived && !at_source {

@@ -17,6 +17,7 @@ impl Job {
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
         let result = self.record_late_items(kind, result);
+        let result = self.record_null_counts(kind, result);
         let Some(result) = self.record_rewrite_report(kind, result) else {
             return Ok(Ok(()));
         };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
 use crate::cdc::{Checkpoint, Position, StartPosition};
+use crate::plan::Plan;
 use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
 use crate::state::{CopyConsistency, Job, Phase};
 use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
@@ -46,13 +47,7 @@ impl Job {
             totals.written_since = false;
             totals.rows_compared = 0;
         }
-        let replayed = self.followed.as_ref().zip(self.secured.as_ref());
-        let has_log = replayed.is_some();
-        let (position, identity) = match replayed {
-            Some((checkpoint, start)) => (checkpoint.position.clone(), start.identity.clone()),
-            None => (Position::default(), String::new()),
-        };
-        let at = StartPosition { position, identity };
+        let has_log = self.followed.is_some() && self.secured.is_some();
         for table in (0..self.totals.len() as u32).map(TableNo) {
             if has_log && self.skips_table(table) {
                 // The table no longer exists on the source.
@@ -60,27 +55,54 @@ impl Job {
             }
             if self.holds_copied_rows(table) || !(has_log || self.shares_table(table)) {
                 self.add_table_verification(table, false);
-                continue;
-            }
-            let parts = if self.has_legacy_plan() {
-                Vec::new()
+                self.add_generated_comparison(table);
             } else {
-                self.verification_parts(table, false)
-            };
-            self.totals[table.0 as usize].unread = parts.len().max(1) as u32;
-            let parts = match parts.len() {
-                0 | 1 => vec![None],
-                _ => parts.into_iter().map(Some).collect(),
-            };
-            for part in parts {
-                self.add_task(TaskKind::Compare {
-                    table,
-                    at: at.clone(),
-                    part,
-                    spec: None,
-                    still: false,
-                });
+                self.add_table_comparison(table);
             }
+        }
+    }
+
+    /// Continues the final verification of a table that has been read back, because the digest of
+    /// the copy does not cover generated columns.
+    pub(super) fn add_generated_comparison(&mut self, table: TableNo) {
+        let has_generated = |plan: &Arc<Plan>| {
+            plan.strategy.checks_columns && plan.table(table).with_generated_values().is_some()
+        };
+        if self.phase == Phase::Verifying
+            && self.totals[table.0 as usize].verified
+            && self.plan.iter().any(has_generated)
+        {
+            self.add_table_comparison(table);
+        }
+    }
+
+    /// Adds the tasks that compare a table with the source.
+    pub(super) fn add_table_comparison(&mut self, table: TableNo) {
+        let (position, identity) = match self.followed.as_ref().zip(self.secured.as_ref()) {
+            Some((checkpoint, start)) => (checkpoint.position.clone(), start.identity.clone()),
+            None => (Position::default(), String::new()),
+        };
+        let at = StartPosition { position, identity };
+        let parts = if self.has_legacy_plan() {
+            Vec::new()
+        } else {
+            self.verification_parts(table, false)
+        };
+        let parts = match parts.len() {
+            0 | 1 => vec![None],
+            _ => parts.into_iter().map(Some).collect(),
+        };
+        let totals = &mut self.totals[table.0 as usize];
+        totals.unread = parts.len() as u32;
+        totals.verified = false;
+        for part in parts {
+            self.add_task(TaskKind::Compare {
+                table,
+                at: at.clone(),
+                part,
+                spec: None,
+                still: false,
+            });
         }
     }
 

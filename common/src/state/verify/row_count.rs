@@ -63,6 +63,7 @@ impl Job {
         };
         in_parts
             .chain(self.comparison_splits.values().map(|(table, _)| *table))
+            .filter(|table| self.is_followed() || self.shares_table(*table))
             .collect::<BTreeSet<_>>()
             .into_iter()
             .map(count)

@@ -193,6 +193,7 @@ impl Job {
         let totals = &mut self.totals[table.0 as usize];
         totals.unread = totals.unread.saturating_sub(1);
         totals.verified |= !at_source && totals.unread == 0;
+        self.add_generated_comparison(table);
     }
 
     pub(crate) fn record_range_comparison(&mut self, range: u32, found: RangeResult) {

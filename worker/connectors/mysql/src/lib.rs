@@ -48,6 +48,7 @@ use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
+use connector_base::shared::read::null_count::ServerCounts;
 use connector_base::shared::recovery::job_records;
 use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_lock};
 use connector_base::{
@@ -195,7 +196,10 @@ impl Connector for MysqlConnector {
         Ok(rows.and_then(|rows| rows.parse().ok()).unwrap_or(0))
     }
 
-    async fn count_tables(&self, requests: &[ReadRequest]) -> Result<Vec<Option<u64>>> {
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<Option<ServerCounts>>> {
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
         let counts = row_count::count_tables(&mut session, &self.host, requests).await?;
         Ok(counts.into_iter().map(Some).collect())
@@ -203,9 +207,8 @@ impl Connector for MysqlConnector {
 
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        row_count::count_on_session(&mut session, &self.host, &request)
-            .await
-            .map(Some)
+        let counts = row_count::count_on_session(&mut session, &self.host, &request).await?;
+        Ok(Some(counts.rows))
     }
 
     async fn count_coverage(

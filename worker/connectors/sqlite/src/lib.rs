@@ -43,6 +43,7 @@ use connector_base::api::native_value_conversion::{ArchiveSupport, DynamicTyping
 use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::fault_injection;
+use connector_base::shared::read::null_count::ServerCounts;
 use connector_base::{
     ApplierRequest, CaptureSetupRequest, CdcSource, ChangeStream, CheckRequest, Connector,
     ConnectorDescriptor, DatabaseIdentity, DdlRequest, Error, IdentityMarker, Inspection,
@@ -370,9 +371,26 @@ impl Connector for SqliteConnector {
         Ok(rows.map_or(0, i64::unsigned_abs))
     }
 
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<Option<ServerCounts>>> {
+        let mut session = self.open_reader(Role::Source).await?;
+        let mut counts = Vec::with_capacity(requests.len());
+        for request in requests {
+            counts.push(Some(
+                row_count::count_in_ranges(&mut session, request).await?,
+            ));
+        }
+        session.close().await;
+        Ok(counts)
+    }
+
     async fn count_rows(&self, request: ReadRequest) -> Result<Option<u64>> {
         let mut session = self.open_reader(Role::Source).await?;
-        let count = row_count::count_in_ranges(&mut session, &request).await?;
+        let count = row_count::count_in_ranges(&mut session, &request)
+            .await?
+            .rows;
         session.close().await;
         Ok(Some(count))
     }

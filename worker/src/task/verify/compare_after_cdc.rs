@@ -23,7 +23,7 @@ use super::in_flight_changes::{self, AppliedState};
 use super::range_comparison::FirstPass;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
-use super::table_split;
+use super::{generated_values, table_split};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::explain_difference;
 use crate::task::inspect::schema_drift;
@@ -54,7 +54,20 @@ pub async fn run(
     }
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    let compared = compare(&range, no, at, writes_blocked).await?;
+    let plan = ctx.plan()?;
+    if plan.follow == FollowMode::Off && !plan.is_shared(&range.table) {
+        let compared = Box::pin(generated_values::compare(&range)).await?;
+        return Ok(TaskResult::Compared(compared));
+    }
+    let compared = Box::pin(compare(&range, no, at, writes_blocked)).await?;
+    let listed = &compared.listed;
+    if !listed.is_empty()
+        && listed
+            .iter()
+            .all(|row| generated_values::explains(&range, row))
+    {
+        return Err(generated_values::difference_error(&range, listed));
+    }
     Ok(TaskResult::Compared(compared))
 }
 
@@ -75,15 +88,16 @@ async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<First
 }
 
 async fn compare(
-    range: &RangeReader<'_>,
+    copied: &RangeReader<'_>,
     no: TableNo,
     at: StartPosition,
     writes_blocked: bool,
 ) -> Result<CompareResult> {
-    let ctx = range.ctx;
+    let widened = copied.with_generated_values(false);
+    let (ctx, range) = (copied.ctx, widened.as_deref().unwrap_or(copied));
     let pass = match first_pass(range, &at).await {
         Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
-            return Err(schema_drift::explain_table_error(ctx, &range.table, error, false).await);
+            return Err(schema_drift::explain_table_error(ctx, &copied.table, error, false).await);
         }
         result => result?,
     };
@@ -101,7 +115,7 @@ async fn compare(
         return Ok(compared);
     }
     let has_log = ctx.plan()?.follow != FollowMode::Off;
-    if has_log && !writes_blocked && ctx.plan()?.log_gap(&range.table).is_some() {
+    if has_log && !writes_blocked && ctx.plan()?.log_gap(&copied.table).is_some() {
         // No log shows whether the rows were written after their sync, so the table stays unverified.
         compared.written_since = true;
         return Ok(compared);

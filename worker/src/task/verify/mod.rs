@@ -3,11 +3,13 @@
 
 pub(super) mod compare_after_cdc;
 pub(super) mod compare_views;
+mod generated_values;
 mod hash_spool;
 mod in_flight_changes;
 pub(super) mod lost_commits;
 mod mismatch_list;
 pub(super) mod missing_parents;
+pub(super) mod null_counts;
 pub(super) mod range_comparison;
 pub(super) mod range_coverage;
 pub(super) mod range_hashing;

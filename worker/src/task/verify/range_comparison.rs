@@ -45,7 +45,12 @@ pub async fn run(
         return Ok(TaskResult::Cut(split));
     }
     let range = RangeReader::new(ctx, table, spec.columns, spec.ranges, rows_per_second)?;
-    let (examined, _) = compare_range(&range).await?;
+    // A repair cannot write generated columns.
+    let is_verification = matches!(ctx.job.spec.purpose, JobPurpose::Verify(_));
+    let widened = range
+        .with_generated_values(false)
+        .filter(|_| is_verification);
+    let (examined, _) = compare_range(widened.as_deref().unwrap_or(&range)).await?;
     Ok(TaskResult::Examined(Box::new(examined)))
 }
 

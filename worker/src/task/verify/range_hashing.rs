@@ -9,7 +9,7 @@ use common::plan::TablePlan;
 use common::plan::scope::TableScope;
 use common::row::batch::RowBatch;
 use common::row::digest::{Digest, RowHasher};
-use common::schema::{CellForm, Column, Engine, KeyBound, KeyRange};
+use common::schema::{CanonicalType, CellForm, Column, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
@@ -92,6 +92,21 @@ impl<'a> RangeReader<'a> {
         })
     }
 
+    /// Returns a reader that also compares the stored generated columns, if the table has any. It
+    /// pairs rows by the same key hashes or, with `by_values`, by all their copied values.
+    pub fn with_generated_values(&self, by_values: bool) -> Option<Box<RangeReader<'a>>> {
+        let table = self.table.with_generated_values()?;
+        let mut range = Box::new(RangeReader {
+            table,
+            ..self.clone()
+        });
+        if by_values || range.key.is_empty() {
+            let copied = self.table.rows().copied_columns();
+            range.key = copied.map(|column| column.name.clone()).collect();
+        }
+        Some(range)
+    }
+
     pub fn hasher(&self) -> RowChecksummer {
         let encoding = cell_encoding(self.ctx.job.spec.source.engine(), self.table.form);
         let folder = RowChecksummer::new(self.table.rows(), self.table.form, encoding, &self.key);
@@ -157,6 +172,14 @@ impl<'a> RangeReader<'a> {
         if end == MonitoredSide::Target {
             for schema in [&mut request.table, &mut request.canonical] {
                 schema.columns.extend_from_slice(&self.target_only_columns);
+            }
+            if request.counted && !self.ctx.job.spec.target.is_archive() {
+                // The rows must equal the source's, whose NULLs are all counted. Each counted column
+                // costs time, so the target counts only those that string functions may convert.
+                for column in &mut request.canonical.columns {
+                    column.nullable &= request.form == CellForm::Canonical
+                        && matches!(column.canonical, CanonicalType::Text { .. });
+                }
             }
             return self.ctx.target()?.read(request).await;
         }

@@ -19,9 +19,10 @@ use common::spec::job::{JobSpec, TargetMode};
 use common::throttle::MonitoredSide;
 use common::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 use connector_base::shared::read::row_count;
-use connector_base::{Error, Inspection, ReadRequest, Result, Role};
+use connector_base::{Error, Inspection, Result, Role};
 use tokio::time::Instant;
 
+use super::null_counts::{self, SourceNulls};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
@@ -58,13 +59,16 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         Some(_) => source.mark().await?,
         None => None,
     };
-    let unmoved = if before.is_some() && now == before {
+    let mut unmoved = if before.is_some() && now == before {
         write_tracked_tables(plan)
     } else {
         BTreeSet::new()
     };
+    let mut nulls = SourceNulls::new();
     let row_counts = if is_replayed {
-        count_rows(ctx, &unmoved, &unreplicated).await?
+        // Only a comparison covers generated columns.
+        unmoved.retain(|no| plan.table(*no).with_generated_values().is_none());
+        count_rows(ctx, &unmoved, &unreplicated, &mut nulls).await?
     } else {
         Vec::new()
     };
@@ -75,7 +79,7 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
         row_counts,
         grown_tables,
     });
-    Ok(plan.attach_items(result, omitted))
+    Ok(plan.attach_items(null_counts::attach(plan, result, &nulls), omitted))
 }
 
 /// Returns the estimated rows and bytes of the tables that exceed one partition and have more than
@@ -109,6 +113,7 @@ async fn count_rows(
     ctx: &TaskContext,
     tables: &BTreeSet<TableNo>,
     unreplicated: &UnreplicatedTables,
+    nulls: &mut SourceNulls,
 ) -> Result<Vec<(TableNo, u64)>> {
     let mut counts = Vec::new();
     if ctx.job.spec.has_rows() {
@@ -128,19 +133,19 @@ async fn count_rows(
         let requests = Vec::from_iter(
             batch
                 .iter()
-                .map(|(_, table)| ReadRequest::source(table, Vec::new(), Vec::new())),
+                .map(|(_, table)| null_counts::count_request(plan, table)),
         );
         let started = Instant::now();
         let rows = ctx
             .meter
-            .timed(WaitOn::Source, source.count_tables(&requests))
+            .timed(WaitOn::Source, source.count_with_nulls(&requests))
             .await?;
-        counts.extend(
-            batch
-                .iter()
-                .zip(rows)
-                .filter_map(|((no, _), rows)| Some((*no, rows?))),
-        );
+        for ((no, _), counted) in batch.iter().zip(rows) {
+            if let Some(counted) = counted {
+                counts.push((*no, counted.rows));
+                nulls.insert(*no, counted.nulls);
+            }
+        }
         unit_throttle
             .wait(
                 &ctx.shared.lease_validity,

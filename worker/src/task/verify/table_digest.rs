@@ -94,8 +94,14 @@ pub async fn run(
         row_scope::target_condition(&scope)
     });
     let digest = compute_digest(ctx, &table, at_source, request).await;
-    let digest = digest.map_err(|error| if at_source { error } else { error.of_target() })?;
-    Ok(TaskResult::Digested(digest))
+    let (digest, nulls) =
+        digest.map_err(|error| if at_source { error } else { error.of_target() })?;
+    if at_source || nulls.rows == 0 || !ctx.plan()?.strategy.checks_columns {
+        return Ok(TaskResult::Digested(digest));
+    }
+    Ok(TaskResult::Batch(
+        [digest, nulls].map(TaskResult::Digested).into(),
+    ))
 }
 
 /// Samples bounds that split the target table into about `parts` ranges.
@@ -118,13 +124,14 @@ async fn sample_target_bounds(
     Ok(found)
 }
 
-/// Reads the rows of `request` and returns their digest.
+/// Reads the rows of `request` and returns their digest and that of their NULL counts.
 async fn compute_digest(
     ctx: &TaskContext,
     table: &TablePlan,
     at_source: bool,
     mut request: ReadRequest,
-) -> Result<Digest> {
+) -> Result<(Digest, Digest)> {
+    let mut nulls = Vec::new();
     let mut fingerprint = DigestBuilder::new(table);
     request.binary = table.binary;
     request.portion = read_ahead::batch_size(ctx);
@@ -150,10 +157,14 @@ async fn compute_digest(
         if let Some(filter) = &filter {
             batch = filter.own_rows(&batch);
         }
+        batch.count_nulls(&mut nulls);
         (fingerprint, _) = fingerprint.add(batch).await?;
         scan.throttle(rows, bytes).await;
         ctx.meter.add_rows(rows, bytes);
         scan.record(rows, bytes).await?;
     }
-    Ok(fingerprint.finish().digest)
+    Ok((
+        fingerprint.finish().digest,
+        table.target_null_digest(&nulls),
+    ))
 }

@@ -34,6 +34,7 @@ use super::target::TargetConnector;
 use super::write_block::WriteBlocker;
 use crate::shared::connection::server_instance_pin::InstancePin;
 use crate::shared::preflight::privileged_query_result::NotVisible;
+use crate::shared::read::null_count::ServerCounts;
 use crate::shared::read::row_count::Coverage;
 
 /// A handle to a database or archive. It is lightweight: each reader and writer opens its own
@@ -137,14 +138,30 @@ pub trait Connector: Send + Sync {
         Ok(None)
     }
 
-    /// Like [`Connector::count_rows`] for each of a few requests without ranges. A server counts them
-    /// in one round trip.
+    /// Like [`Connector::count_rows`] for each of a few requests without ranges.
     async fn count_tables(&self, requests: &[ReadRequest]) -> Result<Vec<Option<u64>>> {
         let mut counts = Vec::with_capacity(requests.len());
         for request in requests {
             counts.push(self.count_rows(request.clone()).await?);
         }
         Ok(counts)
+    }
+
+    /// Like [`Connector::count_tables`], with the NULL counts of [`ReadRequest::counted`] requests.
+    /// A server counts the tables in one round trip.
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<Option<ServerCounts>>> {
+        let counts = self.count_tables(requests).await?.into_iter();
+        Ok(counts
+            .map(|rows| {
+                rows.map(|rows| ServerCounts {
+                    rows,
+                    nulls: Vec::new(),
+                })
+            })
+            .collect())
     }
 
     /// Counts the whole table without relying on the ranges of `request`, whose number suggests how

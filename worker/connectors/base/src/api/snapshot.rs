@@ -53,6 +53,15 @@ pub trait Snapshot: Send + Sync {
     /// Returns the server's row count for each request.
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>>;
 
+    /// Like [`Snapshot::count`], with the NULL counts of [`ReadRequest::counted`] requests.
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
+        let counts = self.count(requests).await?.into_iter();
+        Ok(counts.map(|count| (count, Vec::new())).collect())
+    }
+
     /// Reads the next chunks of large objects in the snapshot. See `Connector::pieces`.
     async fn pieces(&self, _: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         Ok(Vec::new())

@@ -19,6 +19,7 @@ use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
 use connector_base::shared::lock_yield::LockOwner;
+use connector_base::shared::read::null_count::ServerCounts;
 use connector_base::shared::read::row_count;
 use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
@@ -258,7 +259,7 @@ async fn count_together(
     host: &MysqlHost,
     identities: &TableIdentities,
     requests: &[ReadRequest],
-) -> Option<Vec<u64>> {
+) -> Option<Vec<ServerCounts>> {
     let mut link = slot.link.take()?;
     let locks = Vec::from_iter(
         requests
@@ -313,7 +314,7 @@ async fn open_reader(
         return Err(error);
     }
     match link.count(host, request).await {
-        Err(error) if is_cancellation(&error) => {
+        Err(error) if is_cancellation(&error) || error.failure.server_error().is_some() => {
             return_connection(slot, link).await;
             Err(error)
         }
@@ -334,7 +335,7 @@ async fn serve_reads(
         Err(error) => return drop(opened.send(Err(error))),
     };
     let (requests, mut receiver) = mpsc::channel(1);
-    let server_count = reader.server_count();
+    let server_count = reader.counts.counted.clone();
     // A send fails only if the read was cancelled, which also ends the loop.
     drop(opened.send(Ok(SnapshotReadHandle {
         requests,
@@ -365,7 +366,7 @@ fn session_closed_error() -> Error {
 /// A reader that requests batches from the background task running [`serve_reads`].
 struct SnapshotReadHandle {
     requests: mpsc::Sender<Reply<Option<RowBatch>>>,
-    server_count: Option<u64>,
+    server_count: Option<ServerCounts>,
 }
 
 #[async_trait]
@@ -380,7 +381,7 @@ impl SourceReader for SnapshotReadHandle {
     }
 
     fn server_count(&self) -> Option<u64> {
-        self.server_count
+        self.server_count.as_ref().map(|counts| counts.rows)
     }
 }
 
@@ -394,8 +395,16 @@ impl MysqlSnapshot {
         };
     }
 
+    async fn open_read(&self, request: ReadRequest) -> Result<SnapshotReadHandle> {
+        let slot = self.pool.borrow().await?;
+        let (opened, reader) = oneshot::channel();
+        let (host, identities) = (self.host.clone(), Arc::clone(&self.identities));
+        self.spawn(serve_reads(slot, host, identities, request, opened));
+        reader.await.map_err(|_| session_closed_error())?
+    }
+
     /// Counts the tables together if possible, and otherwise separately, so that an error names its table.
-    async fn count_batch(&self, requests: &[ReadRequest]) -> Result<Vec<u64>> {
+    async fn count_batch(&self, requests: &[ReadRequest]) -> Result<Vec<ServerCounts>> {
         if requests.len() > 1 {
             let mut slot = self.pool.borrow().await?;
             let (host, requests) = (self.host.clone(), requests.to_vec());
@@ -410,12 +419,13 @@ impl MysqlSnapshot {
         }
         let mut counts = Vec::with_capacity(requests.len());
         for request in requests {
-            let request = ReadRequest {
-                counted: true,
-                ..request.clone()
-            };
-            let reader = self.read(request).await?;
-            counts.push(reader.server_count().ok_or_else(session_closed_error)?);
+            let mut request = request.clone();
+            if !std::mem::replace(&mut request.counted, true) {
+                // Count no NULLs.
+                request.canonical.columns.clear();
+            }
+            let reader = self.open_read(request).await?;
+            counts.push(reader.server_count.ok_or_else(session_closed_error)?);
         }
         Ok(counts)
     }
@@ -436,19 +446,25 @@ impl Snapshot for MysqlSnapshot {
     }
 
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
-        let slot = self.pool.borrow().await?;
-        let (opened, reader) = oneshot::channel();
-        let (host, identities) = (self.host.clone(), Arc::clone(&self.identities));
-        self.spawn(serve_reads(slot, host, identities, request, opened));
-        Ok(Box::new(reader.await.map_err(|_| session_closed_error())??))
+        Ok(Box::new(self.open_read(request).await?))
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let counts = self.count_with_nulls(requests).await?;
+        Ok(counts.into_iter().map(|(count, _)| count).collect())
+    }
+
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
         let mut counts = Vec::with_capacity(requests.len());
         for batch in row_count::batches(requests, |request| &request.table) {
-            for (rows, request) in self.count_batch(batch).await?.into_iter().zip(batch) {
+            for (ServerCounts { rows, nulls, .. }, request) in
+                self.count_batch(batch).await?.into_iter().zip(batch)
+            {
                 let in_snapshot = Engine::Mysql.dialect().marks(&request.table);
-                counts.push(TableCount { rows, in_snapshot });
+                counts.push((TableCount { rows, in_snapshot }, nulls));
             }
         }
         Ok(counts)

@@ -23,6 +23,7 @@ use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
+use connector_base::shared::read::null_count::ServerCounts;
 use connector_base::shared::read::row_count::{batches, deadline_ms};
 use connector_base::shared::read::snapshot_session_pool::{BorrowedSession, SnapshotPool};
 use connector_base::{Error, ReadRequest, Result, Role, SourceReader};
@@ -280,7 +281,7 @@ impl PostgresSnapshot {
         &self,
         session: &mut PgSession,
         requests: &[ReadRequest],
-    ) -> Result<Vec<TableCount>> {
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
         let checks = Vec::from_iter(
             requests
                 .iter()
@@ -300,7 +301,9 @@ impl PostgresSnapshot {
         let counts = row_count::count_tables(session, &self.host, requests).await?;
         let both = counts.into_iter().zip(covered);
         Ok(both
-            .map(|(rows, in_snapshot)| TableCount { rows, in_snapshot })
+            .map(|(ServerCounts { rows, nulls, .. }, in_snapshot)| {
+                (TableCount { rows, in_snapshot }, nulls)
+            })
             .collect())
     }
 }
@@ -345,10 +348,18 @@ impl Snapshot for PostgresSnapshot {
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let counts = self.count_with_nulls(requests).await?;
+        Ok(counts.into_iter().map(|(count, _)| count).collect())
+    }
+
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
         let mut counts = Vec::with_capacity(requests.len());
-        // A count depends on no column.
+        // A count of rows alone depends on no column.
         let mut requests = requests.to_vec();
-        for request in &mut requests {
+        for request in requests.iter_mut().filter(|request| !request.counted) {
             request.table.columns.clear();
         }
         let mut imported = match &self.id {

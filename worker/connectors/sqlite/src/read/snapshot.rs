@@ -139,15 +139,24 @@ impl Snapshot for SqliteSnapshot {
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
+        let counts = self.count_with_nulls(requests).await?;
+        Ok(counts.into_iter().map(|(count, _)| count).collect())
+    }
+
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
         let mut counts = Vec::with_capacity(requests.len());
         if let Some(first) = requests.first() {
             let mut session = self.session(first).await?;
             for request in requests {
-                let rows = row_count::count_in_ranges(&mut session, request).await?;
-                counts.push(TableCount {
-                    rows,
+                let counted = row_count::count_in_ranges(&mut session, request).await?;
+                let count = TableCount {
+                    rows: counted.rows,
                     in_snapshot: true,
-                });
+                };
+                counts.push((count, counted.nulls));
             }
         }
         Ok(counts)

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::base::error_code::Code;
+use common::base::id::TableNo;
 use common::base::limits;
 use common::plan::{PartitionSpec, TablePlan};
 use common::protocol::snapshot_task::{
@@ -24,7 +25,7 @@ use crate::task::inspect::backup_base::require_constraints;
 use crate::task::inspect::schema_drift;
 use crate::task::row_scope;
 use crate::task::verify::range_hashing::target_read_request;
-use crate::task::verify::{schema_check, table_digest};
+use crate::task::verify::{null_counts, schema_check, table_digest};
 use crate::throttle::rate_limiter::UnitThrottle;
 
 /// Maximum number of small tables counted in one transaction, which holds their locks until it
@@ -39,7 +40,7 @@ pub async fn run(ctx: &TaskContext, task: SnapshotTask) -> Result<TaskResult> {
         SnapshotTask::Take(request) => return open::take(ctx, request).await,
         SnapshotTask::Import(request) => return open::import(ctx, request).await,
         SnapshotTask::Hold(_) => return hold(ctx).await,
-        SnapshotTask::Count { check_schema } => count(ctx, *check_schema).await,
+        SnapshotTask::Count { check_schema } => return Box::pin(count(ctx, *check_schema)).await,
         SnapshotTask::Recheck { spec, .. } => return recheck(ctx, spec.clone()).await,
         SnapshotTask::Discard { outdated, ranges } => {
             return discard(ctx, &task, outdated, ranges).await;
@@ -71,22 +72,26 @@ async fn hold(ctx: &TaskContext) -> Result<TaskResult> {
     }
 }
 
-async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> {
+async fn count(ctx: &TaskContext, check_schema: bool) -> Result<TaskResult> {
     let schema_as_planned = !check_schema || has_planned_schema(ctx).await?;
     let snapshot = ctx.shared.snapshots.for_job(ctx.lease.job)?;
     let mut tables = Vec::new();
     // A task that is released at each throttle pause would start over and might never finish.
     let unit_throttle =
         UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
-    let chunks = ctx.plan()?.tables.chunks(TABLES_PER_COUNT_MAX);
+    let plan = ctx.plan()?;
+    let chunks = plan.tables.chunks(TABLES_PER_COUNT_MAX);
     let chunks: Vec<&[TablePlan]> = chunks.flat_map(|chunk| chunk.chunk_by(are_small)).collect();
     for chunk in chunks {
-        let full_scan = |table: &TablePlan| ReadRequest::source(table, Vec::new(), Vec::new());
+        let full_scan = |table: &TablePlan| null_counts::count_request(plan, table);
         let requests: Vec<ReadRequest> = chunk.iter().map(full_scan).collect();
         let started = Instant::now();
         match ctx
             .meter
-            .timed(WaitOn::Source, snapshot.count(&requests))
+            .timed(
+                WaitOn::Source,
+                null_counts::count_in_snapshot(&*snapshot, requests),
+            )
             .await
         {
             Ok(counts) => tables.extend(counts),
@@ -101,10 +106,17 @@ async fn count(ctx: &TaskContext, check_schema: bool) -> Result<SnapshotResult> 
             )
             .await;
     }
-    Ok(SnapshotResult::Counted(SnapshotRowCounts {
+    let (tables, nulls): (Vec<_>, Vec<_>) = tables.into_iter().unzip();
+    let nulls = BTreeMap::from_iter((0u32..).map(TableNo).zip(nulls));
+    let counted = SnapshotResult::Counted(SnapshotRowCounts {
         tables,
         schema_as_planned,
-    }))
+    });
+    Ok(null_counts::attach(
+        plan,
+        TaskResult::Snapshot(counted),
+        &nulls,
+    ))
 }
 
 fn are_small(one: &TablePlan, next: &TablePlan) -> bool {

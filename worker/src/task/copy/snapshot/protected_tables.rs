@@ -14,12 +14,13 @@ use connector_base::{BatchSize, ReadRequest, Result, SourceReader};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::partition;
 use crate::task::copy::read_ahead::{ReadAheadFile, StoredRead};
+use crate::task::verify::null_counts;
 
 struct SnapshotWithTables {
     snapshot: Box<dyn Snapshot>,
     /// Each read with its table, its ranges and whether its cells are binary.
     partitions: Vec<(TableRef, Vec<KeyRange>, bool, StoredRead)>,
-    counts: BTreeMap<TableRef, TableCount>,
+    counts: BTreeMap<TableRef, (TableCount, Vec<u64>)>,
 }
 
 pub async fn read_and_unlock(
@@ -65,11 +66,11 @@ pub async fn read_and_unlock(
             break;
         }
         partitions.push((table.source.place(), ranges, is_binary, stored));
-        let all_rows = ReadRequest::source(&table, Vec::new(), Vec::new());
+        let all_rows = null_counts::count_request(ctx.plan()?, &table);
         tables.insert(table.source.place(), all_rows);
     }
     let (names, requests): (Vec<_>, Vec<_>) = tables.into_iter().unzip();
-    let counts = snapshot.count(&requests).await?;
+    let counts = null_counts::count_in_snapshot(&*snapshot, requests).await?;
     snapshot.unlock_protected().await?;
     Ok(Box::new(SnapshotWithTables {
         snapshot,
@@ -95,7 +96,7 @@ impl Snapshot for SnapshotWithTables {
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
         let (name, mut partitions) = (request.table.place(), self.partitions.iter());
         // A table that snapshots do not cover is read twice in order to detect writes.
-        let is_stable = self.counts.get(&name).is_some_and(|it| it.in_snapshot);
+        let is_stable = self.counts.get(&name).is_some_and(|(it, _)| it.in_snapshot);
         match partitions.find(|(table, ranges, is_binary, _)| {
             *table == name && *ranges == request.ranges && *is_binary == request.binary
         }) {
@@ -108,10 +109,18 @@ impl Snapshot for SnapshotWithTables {
     }
 
     async fn count(&self, requests: &[ReadRequest]) -> Result<Vec<TableCount>> {
-        let stored = |request: &ReadRequest| self.counts.get(&request.table.place()).copied();
+        let counts = self.count_with_nulls(requests).await?;
+        Ok(counts.into_iter().map(|(count, _)| count).collect())
+    }
+
+    async fn count_with_nulls(
+        &self,
+        requests: &[ReadRequest],
+    ) -> Result<Vec<(TableCount, Vec<u64>)>> {
+        let stored = |request: &ReadRequest| self.counts.get(&request.table.place()).cloned();
         let mut others = requests.to_vec();
         others.retain(|request| stored(request).is_none());
-        let mut counted = self.snapshot.count(&others).await?.into_iter();
+        let mut counted = self.snapshot.count_with_nulls(&others).await?.into_iter();
         let count = |request| stored(request).or_else(|| counted.next());
         Ok(requests.iter().filter_map(count).collect())
     }

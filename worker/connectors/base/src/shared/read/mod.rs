@@ -4,5 +4,6 @@
 pub mod batch_channel;
 pub mod key_histogram;
 pub(crate) mod large_row_memory_budget;
+pub mod null_count;
 pub mod row_count;
 pub mod snapshot_session_pool;

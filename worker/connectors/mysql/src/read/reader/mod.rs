@@ -15,8 +15,8 @@ use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyBound, KeyRange};
 use common::verify::split::slice_condition;
 use connector_base::shared::lock_yield::SessionWatch;
+use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
 use connector_base::shared::read::row_count::deadline_ms as scan_deadline_ms;
-use connector_base::shared::read::row_count::parse_each;
 use connector_base::{
     BatchSize, Error, MemoryReservation, ReadRequest, Result, Role, SourceReader,
 };
@@ -40,7 +40,7 @@ const BEGIN_COUNTED: [&str; 2] = [
 
 /// A [`SourceReader`] that streams key ranges of one table as row batches.
 pub struct MysqlReader {
-    server_count: Option<u64>,
+    pub(super) counts: NullCheck,
     /// The connection, or `None` after all rows have been read.
     link: Option<ReadConnection>,
     /// Whether the connection is kept open for [`MysqlReader::into_connection`].
@@ -114,12 +114,12 @@ impl ReadConnection {
         &mut self,
         host: &MysqlHost,
         requests: &[ReadRequest],
-    ) -> Result<Vec<u64>> {
+    ) -> Result<Vec<ServerCounts>> {
         match self {
             ReadConnection::Direct(rows) => {
                 let sql = row_count::table_counts_sql(host, requests);
                 let row = rows.row_with_timeout(&sql, requests.len(), limits::TRANSFER_DEADLINE_MS);
-                parse_each(&row.await?, requests.len())
+                ServerCounts::parse_each(&row.await?, requests.len())
             }
             ReadConnection::Driver(session) => {
                 row_count::count_tables(session, host, requests).await
@@ -128,7 +128,11 @@ impl ReadConnection {
     }
 
     /// Returns the server's row count if the request asks for it.
-    pub async fn count(&mut self, host: &MysqlHost, request: &ReadRequest) -> Result<Option<u64>> {
+    pub async fn count(
+        &mut self,
+        host: &MysqlHost,
+        request: &ReadRequest,
+    ) -> Result<Option<ServerCounts>> {
         match self {
             _ if !request.counted => Ok(None),
             ReadConnection::Direct(rows) => row_count::count_on_direct_client(rows, host, request)
@@ -193,7 +197,7 @@ impl MysqlReader {
         let mut waiting = range_queries(database, request);
         waiting.reverse();
         Ok(MysqlReader {
-            server_count: None,
+            counts: NullCheck::new(request, None),
             link: Some(link),
             is_borrowed: false,
             pending: waiting,
@@ -235,12 +239,12 @@ impl MysqlReader {
                 ""
             };
             let count = row_count::count_and_start(rows, host, request, &(first + commit)).await?;
-            (reader.server_count, reader.running) = (Some(count), true);
+            (reader.counts.counted, reader.running) = (Some(count), true);
         } else if let Some(link) = &mut reader.link {
             if request.counted && !request.pinned {
                 link.run_all(&BEGIN_COUNTED.map(str::to_owned)).await?;
             }
-            reader.server_count = link.count(host, request).await?;
+            reader.counts.counted = link.count(host, request).await?;
         }
         Ok(reader)
     }
@@ -250,12 +254,12 @@ impl MysqlReader {
         link: ReadConnection,
         host: &MysqlHost,
         request: &ReadRequest,
-        server_count: Option<u64>,
+        server_count: Option<ServerCounts>,
     ) -> Result<MysqlReader> {
         let link = link.with_budget(request.room.clone()).await;
         Ok(MysqlReader {
             is_borrowed: true,
-            server_count,
+            counts: NullCheck::new(request, server_count),
             ..MysqlReader::new(link, &host.database, request)?
         })
     }
@@ -439,11 +443,11 @@ impl SourceReader for MysqlReader {
                 },
             };
         }
-        Ok((!batch.is_empty()).then_some(batch))
+        self.counts.pass((!batch.is_empty()).then_some(batch))
     }
 
     fn server_count(&self) -> Option<u64> {
-        self.server_count
+        self.counts.server_count()
     }
 
     fn snapshot(&self) -> Option<String> {

@@ -2,13 +2,14 @@
 
 use common::row::batch::RowBatch;
 use common::schema::KeyRange;
+use connector_base::shared::read::null_count::{self, ServerCounts};
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
 use super::BEGIN_COUNTED;
 use super::request_condition;
 use crate::connection::bulk_read_client::TextProtocolClient;
-use crate::connection::quote::table_name;
+use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 /// Counts the rows in the requested ranges, within the session's transaction if one is open.
@@ -16,13 +17,13 @@ pub async fn count_on_session(
     session: &mut MysqlSession,
     host: &MysqlHost,
     request: &ReadRequest,
-) -> Result<u64> {
-    let mut count = 0;
+) -> Result<ServerCounts> {
+    let mut count = ServerCounts::default();
     for sql in count_queries(host, request) {
         let result = session
             .query_with_timeout(&sql, deadline_ms(request))
             .await?;
-        count += row_count::parse(&result.concat())?;
+        count.add_row(&result.concat())?;
     }
     Ok(count)
 }
@@ -32,10 +33,10 @@ pub async fn count_on_direct_client(
     rows: &mut TextProtocolClient,
     host: &MysqlHost,
     request: &ReadRequest,
-) -> Result<u64> {
-    let mut count = 0;
+) -> Result<ServerCounts> {
+    let mut count = ServerCounts::default();
     for sql in count_queries(host, request) {
-        count += row_count::parse(&rows.row_with_timeout(&sql, 1, deadline_ms(request)).await?)?;
+        count.add_row(&rows.row_with_timeout(&sql, 1, deadline_ms(request)).await?)?;
     }
     Ok(count)
 }
@@ -46,7 +47,7 @@ pub async fn count_and_start(
     host: &MysqlHost,
     request: &ReadRequest,
     select: &str,
-) -> Result<u64> {
+) -> Result<ServerCounts> {
     let queries = count_queries(host, request);
     rows.start(&format!(
         "{}; {}; {select}",
@@ -57,12 +58,12 @@ pub async fn count_and_start(
     for _ in BEGIN_COUNTED {
         rows.read_response().await?;
     }
-    let mut count = 0;
+    let mut count = ServerCounts::default();
     for _ in &queries {
         let mut row = RowBatch::new(1);
         rows.fill(&mut row, |_, _| Ok(())).await?;
         let cell = row.cells().next().flatten();
-        count += row_count::parse(&[cell.map(|cell| String::from_utf8_lossy(cell).into_owned())])?;
+        count.add_row(&[cell.map(|cell| String::from_utf8_lossy(cell).into_owned())])?;
         rows.read_response().await?;
     }
     Ok(count)
@@ -89,8 +90,12 @@ fn count_queries(host: &MysqlHost, request: &ReadRequest) -> Vec<String> {
 }
 
 fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
+    let mut counts = null_count::aggregates(request, "COUNT", quote_ident);
+    if counts.contains(',') {
+        counts = format!("CONCAT_WS(',', {counts})");
+    }
     format!(
-        "SELECT COUNT(*) FROM {}",
+        "SELECT {counts} FROM {}",
         table_name(&host.database, &request.table)
     )
 }
@@ -104,12 +109,12 @@ pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
     }
 }
 
-/// Implements `Connector::count_tables`.
+/// Implements `Connector::count_with_nulls`.
 pub async fn count_tables(
     session: &mut MysqlSession,
     host: &MysqlHost,
     requests: &[ReadRequest],
-) -> Result<Vec<u64>> {
+) -> Result<Vec<ServerCounts>> {
     let Some(deadline_ms) = requests.iter().map(deadline_ms).max() else {
         return Ok(Vec::new());
     };
@@ -118,5 +123,5 @@ pub async fn count_tables(
         .query_with_timeout(&sql, deadline_ms)
         .await?
         .concat();
-    row_count::parse_each(&row, requests.len())
+    ServerCounts::parse_each(&row, requests.len())
 }

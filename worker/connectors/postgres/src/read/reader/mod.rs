@@ -16,7 +16,8 @@ use common::base::limits;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Column};
 use common::verify::split::CONDITION_KEY;
-use connector_base::shared::read::row_count::{deadline_ms, parse as parse_count};
+use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
+use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{BatchSize, Error, ReadRequest, Result, Role, SourceReader};
 use tokio::sync::mpsc;
 
@@ -49,7 +50,7 @@ pub const LATENCY_STEP: Duration = Duration::from_millis(2);
 
 /// The [`SourceReader`] for PostgreSQL tables.
 pub struct PostgresReader {
-    server_count: Option<u64>,
+    counts: NullCheck,
     /// The active read, or `None` once all rows have been returned.
     transport: Option<ReadTransport>,
     snapshot: Option<String>,
@@ -157,7 +158,7 @@ impl PostgresReader {
                 Some(counted.map_err(|error| with_table_name(&copies.decoder.table, error))?);
         }
         Ok(PostgresReader {
-            server_count,
+            counts: NullCheck::new(request, server_count),
             transport: Some(ReadTransport::Bulk(Box::new(copies))),
             snapshot,
         })
@@ -215,7 +216,7 @@ impl PostgresReader {
             batches,
         };
         Ok(PostgresReader {
-            server_count,
+            counts: NullCheck::new(request, server_count),
             transport: Some(ReadTransport::Driver(pump)),
             snapshot,
         })
@@ -295,11 +296,11 @@ impl SourceReader for PostgresReader {
         {
             copies.conn.return_to_pool();
         }
-        Ok(batch)
+        self.counts.pass(batch)
     }
 
     fn server_count(&self) -> Option<u64> {
-        self.server_count
+        self.counts.server_count()
     }
 
     fn snapshot(&self) -> Option<String> {
@@ -357,7 +358,7 @@ impl BulkRead {
 
     /// Returns the sum of the count queries. Unless the job is throttled, the same round trip starts
     /// the first read.
-    async fn count_and_start(&mut self, queries: Vec<String>) -> Result<u64> {
+    async fn count_and_start(&mut self, queries: Vec<String>) -> Result<ServerCounts> {
         let mut statements = Vec::from_iter(
             queries
                 .iter()
@@ -375,7 +376,9 @@ impl BulkRead {
         });
         self.status = reading.await?;
         counts.resize(queries.len(), None);
-        counts.chunks(1).map(parse_count).sum()
+        let mut total = ServerCounts::default();
+        counts.chunks(1).try_for_each(|row| total.add_row(row))?;
+        Ok(total)
     }
 
     async fn next(&mut self) -> Result<Option<RowBatch>> {

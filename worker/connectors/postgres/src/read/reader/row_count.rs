@@ -1,10 +1,12 @@
 //! Counts the rows of key ranges on the server with `COUNT(*)`, as an independent check of the
 //! reader.
 
+use connector_base::shared::read::null_count::{self, ServerCounts};
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
 use connector_base::{ReadRequest, Result, Role};
 
 use super::{BEGIN_SNAPSHOT, range_conditions, relation};
+use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::read::key_sampling::ctid_bounds;
 
@@ -14,11 +16,11 @@ pub async fn count_on_session(
     session: &mut PgSession,
     host: &PgEndpoint,
     request: &ReadRequest,
-) -> Result<u64> {
-    let mut count = 0;
+) -> Result<ServerCounts> {
+    let mut count = ServerCounts::default();
     for sql in range_count_queries(host, request) {
         let result = session.rows_within(&sql, deadline_ms(request)).await?;
-        count += row_count::parse(&result.concat())?;
+        count.add_row(&result.concat())?;
     }
     Ok(count)
 }
@@ -81,10 +83,11 @@ pub(super) fn range_count_queries(host: &PgEndpoint, request: &ReadRequest) -> V
 }
 
 fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
-    format!(
-        "SELECT pg_catalog.count(*) FROM {}",
-        relation(host, request)
-    )
+    let mut counts = null_count::aggregates(request, "pg_catalog.count", ident);
+    if counts.contains(',') {
+        counts = format!("ARRAY[{counts}]::text");
+    }
+    format!("SELECT {counts} FROM {}", relation(host, request))
 }
 
 /// Returns a query whose only row has the row count of each table.
@@ -100,16 +103,16 @@ pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
     }
 }
 
-/// Implements `Connector::count_tables`.
+/// Implements `Connector::count_with_nulls`.
 pub async fn count_tables(
     session: &mut PgSession,
     host: &PgEndpoint,
     requests: &[ReadRequest],
-) -> Result<Vec<u64>> {
+) -> Result<Vec<ServerCounts>> {
     let Some(deadline_ms) = requests.iter().map(deadline_ms).max() else {
         return Ok(Vec::new());
     };
     let sql = table_counts_sql(host, requests);
     let row = session.rows_within(&sql, deadline_ms).await?.concat();
-    row_count::parse_each(&row, requests.len())
+    ServerCounts::parse_each(&row, requests.len())
 }

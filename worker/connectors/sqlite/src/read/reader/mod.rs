@@ -8,6 +8,7 @@ use common::base::error_code::Code;
 use common::row::batch::RowBatch;
 use common::schema::{KeyBound, KeyRange, TableSchema};
 use connector_base::shared::read::batch_channel;
+use connector_base::shared::read::null_count::NullCheck;
 use connector_base::shared::read::snapshot_session_pool::BorrowedSession;
 use connector_base::{BatchSize, Error, ReadRequest, Result, SourceReader};
 use rusqlite::{Connection, params_from_iter};
@@ -21,7 +22,7 @@ use crate::connection::value_types::{SqliteParams, SqliteValue, SqliteValueRef};
 
 /// The [`SourceReader`] for SQLite. Dropping it aborts its background task.
 pub struct SqliteReader {
-    server_count: Option<u64>,
+    counts: NullCheck,
     batches: batch_channel::BatchReceiver,
     snapshot: Option<String>,
     task: Option<AbortOnDropHandle<Result<()>>>,
@@ -44,7 +45,7 @@ impl SqliteReader {
         if request.pinned {
             snapshot = Some(crate::cdc::snapshot_position(&mut session).await?);
         }
-        let server_count = count_if_requested(&mut session, &request).await?;
+        let counts = count_if_requested(&mut session, &request).await?;
         let (sender, batches) = batch_channel::channel();
         let task = tokio::spawn(async move {
             run_scan(&mut session, plan, sender).await?;
@@ -52,7 +53,7 @@ impl SqliteReader {
             Ok(())
         });
         Ok(SqliteReader {
-            server_count,
+            counts,
             batches,
             snapshot,
             task: Some(AbortOnDropHandle::new(task)),
@@ -67,11 +68,11 @@ impl SqliteReader {
     ) -> Result<SqliteReader> {
         let plan = SqliteRangeScan::new(&request, wide_text)?;
         request.room.make_as_estimated().await;
-        let server_count = count_if_requested(&mut session, &request).await?;
+        let counts = count_if_requested(&mut session, &request).await?;
         let (sender, batches) = batch_channel::channel();
         let task = tokio::spawn(async move { run_scan(&mut session, plan, sender).await });
         Ok(SqliteReader {
-            server_count,
+            counts,
             batches,
             snapshot: None,
             task: Some(AbortOnDropHandle::new(task)),
@@ -82,23 +83,24 @@ impl SqliteReader {
 async fn count_if_requested(
     session: &mut SqliteSession,
     request: &ReadRequest,
-) -> Result<Option<u64>> {
+) -> Result<NullCheck> {
     if !request.counted {
-        return Ok(None);
+        return Ok(NullCheck::default());
     }
-    row_count::count_in_ranges(session, request).await.map(Some)
+    let counts = row_count::count_in_ranges(session, request).await?;
+    Ok(NullCheck::new(request, Some(counts)))
 }
 
 #[async_trait]
 impl SourceReader for SqliteReader {
     async fn next(&mut self) -> Result<Option<RowBatch>> {
         if let Some(batch) = self.batches.recv().await {
-            return Ok(Some(batch));
+            return self.counts.pass(Some(batch));
         }
         match self.task.take() {
             None => Ok(None),
             Some(task) => match task.await {
-                Ok(ended) => ended.map(|()| None),
+                Ok(ended) => ended.and_then(|()| self.counts.pass(None)),
                 Err(error) => Err(Error::permanent(
                     Code::Internal,
                     format!("the task that reads from SQLite failed: {error}"),
@@ -108,7 +110,7 @@ impl SourceReader for SqliteReader {
     }
 
     fn server_count(&self) -> Option<u64> {
-        self.server_count
+        self.counts.server_count()
     }
 
     fn snapshot(&self) -> Option<String> {

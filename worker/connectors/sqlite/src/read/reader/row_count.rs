@@ -1,5 +1,6 @@
 //! `COUNT(*)` over the key ranges that a reader reads.
 
+use connector_base::shared::read::null_count::{self, ServerCounts};
 use connector_base::shared::read::row_count::{self, Coverage};
 use connector_base::{ReadRequest, Result};
 use rusqlite::params_from_iter;
@@ -8,11 +9,14 @@ use super::request_clause;
 use crate::connection::session::{SqliteParams, SqliteSession, quote};
 
 /// Counts the rows in the key ranges of `request`, within the session's transaction if one is open.
-pub async fn count_in_ranges(session: &mut SqliteSession, request: &ReadRequest) -> Result<u64> {
-    let mut count = 0;
+pub async fn count_in_ranges(
+    session: &mut SqliteSession,
+    request: &ReadRequest,
+) -> Result<ServerCounts> {
+    let mut count = ServerCounts::default();
     for range in &row_count::ranges(request) {
         let (clause, arguments) = request_clause(request, range)?;
-        count += count_where(session, request, &clause, arguments).await?;
+        count.add_range(&count_where(session, request, &clause, arguments).await?);
     }
     Ok(count)
 }
@@ -21,8 +25,8 @@ pub async fn count_in_ranges(session: &mut SqliteSession, request: &ReadRequest)
 pub async fn count_coverage(mut session: SqliteSession, request: &ReadRequest) -> Result<Coverage> {
     session.begin_read().await?;
     let coverage = Coverage {
-        table_rows: count_where(&mut session, request, "", SqliteParams::default()).await?,
-        range_rows: count_in_ranges(&mut session, request).await?,
+        table_rows: count_where(&mut session, request, "", SqliteParams::default()).await?[0],
+        range_rows: count_in_ranges(&mut session, request).await?.rows,
     };
     session.close().await;
     Ok(coverage)
@@ -33,17 +37,21 @@ async fn count_where(
     request: &ReadRequest,
     clause: &str,
     arguments: SqliteParams,
-) -> Result<u64> {
+) -> Result<Vec<u64>> {
     let sql = format!(
-        "SELECT count(*) FROM {} AS s{clause}",
+        "SELECT {} FROM {} AS s{clause}",
+        null_count::aggregates(request, "count", |name| format!("s.{}", quote(name))),
         quote(&request.table.name)
     );
     let context = session.error_context();
     let counting = session.call(move |conn| {
         let count = conn.query_row(&sql, params_from_iter(&arguments), |row| {
-            row.get::<_, i64>(0)
+            let counts = (0..row.as_ref().column_count())
+                .map(|at| row.get::<_, i64>(at).map(i64::unsigned_abs));
+            counts.collect::<rusqlite::Result<Vec<u64>>>()
         });
         count.map_err(|error| context.error(&sql, &error))
     });
-    Ok(counting.await??.unsigned_abs())
+    let counts = counting.await??;
+    Ok(counts)
 }

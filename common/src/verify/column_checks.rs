@@ -1,0 +1,148 @@
+//! Selects the columns of two checks that do not rely on the copy's expressions: the servers' NULL
+//! counts, and the comparison of the stored generated columns that the target computes.
+
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::plan::TablePlan;
+use crate::plan::data_loss::ColumnVerdict;
+use crate::row::digest::Digest;
+use crate::schema::{Column, TableSchema};
+use crate::spec::transform_rules::ColumnRule;
+
+/// With `COUNT(*)`, this reaches SQLite's limit of result columns.
+const COUNTED_COLUMNS_MAX: usize = 1_999;
+
+/// Returns the columns whose NULLs a server counts, with their positions among the copied columns.
+pub fn counted_columns(table: &TableSchema) -> impl Iterator<Item = (usize, &Column)> {
+    let columns = table.copied_columns().enumerate();
+    columns
+        .filter(|(_, column)| column.nullable)
+        .take(COUNTED_COLUMNS_MAX)
+}
+
+/// Returns whether a column is generated and stored. System versioning is not an expression.
+pub(crate) fn is_stored_generated(column: &Column) -> bool {
+    let generated = column.generated.as_ref();
+    generated.is_some_and(|it| it.stored && !["ROW START", "ROW END"].contains(&&*it.expression))
+}
+
+/// Reduces NULL counts by column position to their total and a weighted sum. The digests of a
+/// table's parts add up to that of the table.
+fn null_digest(counts: impl Iterator<Item = (usize, u64)>) -> Digest {
+    counts.fold(Digest::default(), |total, (at, rows)| {
+        let sum = xxh3_128(&(at as u64).to_le_bytes()).wrapping_mul(u128::from(rows));
+        total + Digest { rows, sum }
+    })
+}
+
+impl TablePlan {
+    /// Returns the digest of the source's NULL counts, which are in the order of [`counted_columns`].
+    pub fn source_null_digest(&self, nulls: &[u64]) -> Digest {
+        let pairs = self.null_preserving_columns().zip(nulls);
+        null_digest(pairs.filter_map(|(at, count)| Some((at?, *count))))
+    }
+
+    /// Returns the corresponding digest of the NULL counts of all written columns.
+    pub fn target_null_digest(&self, nulls: &[u64]) -> Digest {
+        let positions = self.null_preserving_columns().flatten();
+        null_digest(positions.filter_map(|at| Some((at, *nulls.get(at)?))))
+    }
+
+    /// Returns the position of each counted source column in the written rows, or `None` if the job
+    /// may create or remove its NULLs.
+    fn null_preserving_columns(&self) -> impl Iterator<Item = Option<usize>> {
+        counted_columns(&self.source).map(|(at, column)| self.unchanged_position(at, column))
+    }
+
+    /// Returns the position in the written rows of the source's copied column `at`, unless the job
+    /// drops it or may change its values.
+    fn unchanged_position(&self, mut at: usize, column: &Column) -> Option<usize> {
+        if let Some(rule) = &self.rule {
+            let own = rule.of(&column.name);
+            if own.is_some_and(|own| own.drop || own.changes_values()) {
+                return None;
+            }
+            let name = own.map_or(&*column.name, ColumnRule::name);
+            at = self
+                .rows()
+                .copied_columns()
+                .position(|it| it.name == name)?;
+        }
+        let is_changed = self.columns.get(at).is_some_and(|verdict| {
+            verdict.unlike || verdict.is_converted() || verdict.losses.iter().any(|it| it.accepted)
+        });
+        (!is_changed).then_some(at)
+    }
+
+    /// Returns whether a generation expression may read a column whose values the job changes.
+    pub(crate) fn changes_generation_inputs(&self) -> bool {
+        let generated = self
+            .rows()
+            .columns
+            .iter()
+            .filter_map(|it| it.generated.as_ref());
+        generated
+            .map(|it| it.expression.to_lowercase())
+            .any(|expression| {
+                self.source
+                    .copied_columns()
+                    .enumerate()
+                    .any(|(at, column)| {
+                        (expression.is_empty()
+                            || mentions(&expression, &column.name.to_lowercase()))
+                            && self.unchanged_position(at, column).is_none()
+                    })
+            })
+    }
+
+    /// Returns a plan for reading only, whose rows end with the stored generated columns. Returns
+    /// `None` if there is none to compare.
+    pub fn with_generated_values(&self) -> Option<TablePlan> {
+        let mut stored = self
+            .rows()
+            .columns
+            .iter()
+            .filter(|it| is_stored_generated(it))
+            .peekable();
+        if stored.peek().is_none() || self.changes_generation_inputs() {
+            return None;
+        }
+        let mut plan = None;
+        for column in stored {
+            let mut targets = self.target.columns.iter();
+            let target = self
+                .target
+                .column(&column.name)
+                .or_else(|| targets.find(|it| it.name.eq_ignore_ascii_case(&column.name)));
+            let Some(target) = target.filter(|it| it.generated.is_some()) else {
+                continue;
+            };
+            let plan = plan.get_or_insert_with(|| self.without_bounds());
+            if plan.columns.len() == plan.rows().copied_columns().count() {
+                plan.columns.push(ColumnVerdict::exact(&target.name));
+            }
+            read_last(&mut plan.source, self.source_name(&column.name));
+            read_last(&mut plan.target, &target.name);
+            if let Some(shaped) = &mut plan.shaped {
+                read_last(shaped, &column.name);
+            }
+        }
+        plan
+    }
+}
+
+fn mentions(expression: &str, name: &str) -> bool {
+    let is_word = |c: char| c.is_alphanumeric() || c == '_';
+    expression.match_indices(name).any(|(at, _)| {
+        !expression[..at].ends_with(is_word) && !expression[at + name.len()..].starts_with(is_word)
+    })
+}
+
+/// Turns a generated column into the last copied column.
+fn read_last(table: &mut TableSchema, name: &str) {
+    if let Some(at) = table.columns.iter().position(|it| it.name == name) {
+        let mut column = table.columns.remove(at);
+        column.generated = None;
+        table.columns.push(column);
+    }
+}

@@ -1,0 +1,69 @@
+//! Compares the stored generated columns of a table that a job without CDC has read back.
+//!
+//! The source may have changed since the copy, so rows are paired by all their copied values. The
+//! generated values of such a pair must be equal.
+
+use common::base::error_code::{Code, ErrorClass, Failure};
+use common::protocol::task::CompareResult;
+use common::verify::row_diff::RowMismatch;
+use common::verify::{DifferenceKind, RowDifference};
+use connector_base::{Error, Result};
+
+use super::range_comparison::FirstPass;
+use super::range_hashing::RangeReader;
+use super::row_samples::RowSamples;
+
+pub async fn compare(copied: &RangeReader<'_>) -> Result<CompareResult> {
+    let mut compared = CompareResult::default();
+    let Some(range) = copied.with_generated_values(true) else {
+        return Ok(compared);
+    };
+    let pass = match Box::pin(FirstPass::run(&range)).await {
+        Err(error)
+            if error.failure.code == Code::SourceFailed
+                && error.class == ErrorClass::Permanent
+                && copied.ctx.plan()?.snapshot =>
+        {
+            // DDL after the snapshot leaves the copy valid, but the table unverified.
+            tracing::warn!(%error, "cannot read the source's generated values");
+            (compared.at_source.rows, compared.written_since) = (1, true);
+            return Ok(compared);
+        }
+        pass => pass?,
+    };
+    let paired = |row: RowMismatch| (row.class == DifferenceKind::Different).then_some(row);
+    let first = pass.mismatches.filter_map(paired).await?.first(1).await?;
+    if first.is_empty() {
+        return Ok(compared);
+    }
+    let listed = RowSamples::new(&first).describe(&range, &first).await?;
+    Err(difference_error(copied, &listed))
+}
+
+/// Returns whether a row differs, but only in columns that the target computes.
+pub fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
+    let is_copied = |name: &str| {
+        copied
+            .table
+            .rows()
+            .copied_columns()
+            .any(|it| it.name == name)
+    };
+    !row.columns.is_empty() && !row.columns.iter().any(|it| is_copied(&it.column))
+}
+
+pub fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference]) -> Error {
+    let columns = listed.iter().take(1).flat_map(|row| &row.columns);
+    let what = format!(
+        "table {}: the target computes other generated values than the source stores ({})",
+        copied.table.source.full_name(),
+        Vec::from_iter(columns.map(|it| it.column.as_str())).join(", ")
+    );
+    let failure = Failure::new(Code::Differences, what)
+        .fix("create the target database with the source's locale, and copy again")
+        .fix(
+            "if the source's values reflect another time zone or an older function, recompute them",
+        )
+        .fix("to accept the target's values, copy with --verify none; `sterna verify` lists them");
+    Error::refused(failure)
+}

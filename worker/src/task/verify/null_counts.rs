@@ -1,0 +1,61 @@
+//! Reports the source's NULL counts of whole tables to the leader, which compares them with the
+//! NULLs that are read back from the target.
+
+use std::collections::BTreeMap;
+use std::slice::from_ref;
+
+use common::base::error_code::ErrorClass;
+use common::base::id::TableNo;
+use common::plan::{Plan, TablePlan};
+use common::protocol::snapshot_task::TableCount;
+use common::protocol::task::TaskResult;
+use connector_base::api::snapshot::Snapshot;
+use connector_base::{Error, ReadRequest, Result};
+
+/// The source's NULL counts of each table's counted columns.
+pub type SourceNulls = BTreeMap<TableNo, Vec<u64>>;
+
+/// Returns the request to count a source table, with its NULLs if the job checks them.
+pub fn count_request(plan: &Plan, table: &TablePlan) -> ReadRequest {
+    ReadRequest {
+        counted: plan.strategy.checks_columns,
+        ..ReadRequest::source(table, Vec::new(), Vec::new())
+    }
+}
+
+/// Adds the counts, if there are any, to the result of their task.
+pub fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResult {
+    if nulls.values().all(Vec::is_empty) {
+        return result;
+    }
+    let tables = (0u32..).map(TableNo).zip(&plan.tables);
+    let digests = tables.map(|(no, table)| match nulls.get(&no) {
+        Some(nulls) if !nulls.is_empty() => TaskResult::Digested(table.source_null_digest(nulls)),
+        _ => TaskResult::Done,
+    });
+    TaskResult::Batch(vec![result, TaskResult::Batch(digests.collect())])
+}
+
+/// Counts tables in a snapshot. Of a table whose columns have been renamed or dropped since, only
+/// the rows can be counted.
+pub async fn count_in_snapshot(
+    snapshot: &dyn Snapshot,
+    requests: Vec<ReadRequest>,
+) -> Result<Vec<(TableCount, Vec<u64>)>> {
+    let may_be_ddl =
+        |error: &Error| error.class == ErrorClass::Permanent || error.failure.table.is_some();
+    match snapshot.count_with_nulls(&requests).await {
+        Err(error) if may_be_ddl(&error) => {}
+        counts => return counts,
+    }
+    let mut counts = Vec::with_capacity(requests.len());
+    for mut request in requests {
+        let mut counted = snapshot.count_with_nulls(from_ref(&request)).await;
+        if counted.as_ref().is_err_and(may_be_ddl) {
+            request.counted = false;
+            counted = snapshot.count_with_nulls(from_ref(&request)).await;
+        }
+        counts.extend(counted?);
+    }
+    Ok(counts)
+}
