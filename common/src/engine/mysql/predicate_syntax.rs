@@ -27,7 +27,7 @@ impl PredicateSyntax for MysqlDialect {
             // The session may have PAD_CHAR_TO_FULL_LENGTH.
             text = format!("RTRIM({text})");
         }
-        let exact = in_list_sql(&format!("CAST({text} AS BINARY)"), literals());
+        let exact = in_list_sql(&format!("CONVERT({text} USING binary)"), literals());
         // Only the comparison in the column's collation can use an index. It is an error if the
         // column's character set lacks a character.
         let is_encodable = match column.charset.as_deref() {

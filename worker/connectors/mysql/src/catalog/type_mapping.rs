@@ -200,10 +200,12 @@ pub fn select_expression(column: &Column, form: CellForm) -> String {
 /// unconvertible characters with `?`, so a value that does not round-trip is marked with the
 /// invalid byte 0xFF for the reader to detect.
 fn as_utf8(name: &str, charset: &str) -> String {
+    // Unlike CAST, CONVERT does not return NULL for a result above `max_allowed_packet`.
     let utf8 = format!("CONVERT({name} USING utf8mb4)");
+    let bytes = format!("CONVERT({name} USING binary)");
     format!(
-        "IF(CAST(CONVERT({utf8} USING {charset}) AS BINARY) <=> CAST({name} AS BINARY), \
-         CAST({utf8} AS BINARY), CONCAT(CAST({name} AS BINARY), X'FF'))"
+        "IF(CONVERT(CONVERT({utf8} USING {charset}) USING binary) <=> {bytes}, \
+         CONVERT({utf8} USING binary), CONCAT(LEFT({bytes}, 255), X'FF'))"
     )
 }
 

@@ -47,6 +47,8 @@ pub struct TextProtocolClient {
     instance: Option<InstanceObservation>,
     /// The server's status after the last complete result.
     status: StatusFlags,
+    /// Whether the last complete set of rows came with warnings.
+    pub(crate) has_warnings: bool,
     connection_id: u64,
     pub(crate) watch: SessionWatch,
 }
@@ -100,6 +102,7 @@ impl TextProtocolClient {
             ticket: None,
             instance: None,
             status: StatusFlags::empty(),
+            has_warnings: false,
             connection_id: 0,
             watch: SessionWatch::default(),
         };
@@ -200,9 +203,15 @@ impl TextProtocolClient {
     ) -> Result<Vec<Option<String>>> {
         let usual_ms = std::mem::replace(&mut self.wire.read_deadline_ms, deadline_ms);
         self.start(select).await?;
+        let cells = self.read_cells(columns).await?;
+        self.wire.read_deadline_ms = usual_ms;
+        Ok(cells)
+    }
+
+    /// Returns the cells of a small result that has started.
+    pub async fn read_cells(&mut self, columns: usize) -> Result<Vec<Option<String>>> {
         let mut row = RowBatch::new(columns);
         self.fill(&mut row, |_, _| Ok(())).await?;
-        self.wire.read_deadline_ms = usual_ms;
         let text = |cell: &[u8]| String::from_utf8_lossy(cell).into_owned();
         Ok(row.cells().map(|cell| cell.map(text)).collect())
     }
@@ -221,6 +230,7 @@ impl TextProtocolClient {
                 match row.first() {
                     Some(&END) if is_eof(row) => {
                         self.status = parse_status(row);
+                        self.has_warnings = matches!(row, [_, low, high, ..] if (low | high) != 0);
                         ended = Some(Ok(()));
                     }
                     Some(&ERROR) => ended = Some(Err(self.server_error(row))),

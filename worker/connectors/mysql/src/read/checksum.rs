@@ -10,7 +10,7 @@ use connector_base::{ReadRequest, Result, Role};
 
 use super::reader::request_condition;
 use crate::catalog::type_mapping;
-use crate::connection::quote::table_name;
+use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::session::{MysqlHost, SessionUse};
 
 /// Returns the row count and checksum of the requested ranges, or `None` if the server cannot hash
@@ -26,7 +26,8 @@ pub async fn compute_checksum(host: &MysqlHost, request: &ReadRequest) -> Result
         let rows = session
             .query_with_timeout(&sql, deadline_ms(request))
             .await?;
-        let Some(part) = rows.first().and_then(|row| parse_checksum(row)) else {
+        let row = rows.first().filter(|_| !session.has_warnings());
+        let Some(part) = row.and_then(|row| parse_checksum(row)) else {
             return Ok(None);
         };
         digest += part;
@@ -58,7 +59,9 @@ fn checksum_queries(database: &str, request: &ReadRequest, mariadb: bool) -> Vec
             "CAST({} AS BINARY)",
             type_mapping::select_expression(column, request.form)
         );
-        format!("IFNULL(CONCAT('v', LENGTH({bytes}), ':', {bytes}), 'n')")
+        // CONCAT also returns NULL for a value above `max_allowed_packet`.
+        let name = quote_ident(&column.name);
+        format!("IF({name} <=> NULL, 'n', CONCAT('v', LENGTH({bytes}), ':', {bytes}))")
     });
     let row = format!("CONCAT({})", cells.collect::<Vec<_>>().join(", "));
     let hash = if mariadb {

@@ -69,15 +69,20 @@ fn next_transaction_id(status: &str) -> Option<&str> {
     (is_number && is_complete && !list.lines().any(is_open)).then_some(next)
 }
 
-/// Returns InnoDB's current redo log LSN, or `None` on older servers that do not report it.
+/// Returns InnoDB's current redo log LSN, or `None` on older servers that do not report it and
+/// while the redo log is disabled, which stops it.
 async fn redo_log_lsn(session: &mut MysqlSession) -> Result<Option<String>> {
     if !session.info.mariadb {
         sleep(LSN_REFRESH_DELAY).await;
     }
     let sql = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Innodb_lsn_current', \
-                 'Innodb_redo_log_current_lsn')";
-    let row = session.query_row(sql).await?;
-    Ok(row.and_then(|row| row.into_iter().nth(1).flatten()))
+                 'Innodb_redo_log_current_lsn', 'Innodb_redo_log_enabled')";
+    let rows = session.query_rows(sql).await?;
+    let values = Vec::from_iter(rows.into_iter().filter_map(|mut row| row.pop().flatten()));
+    let is_disabled = values.iter().any(|value| value == "OFF");
+    Ok(values
+        .into_iter()
+        .find(|value| !is_disabled && value != "ON"))
 }
 
 /// Returns the server's start time and DDL count, or `None` if it reads storage that another server writes, as an

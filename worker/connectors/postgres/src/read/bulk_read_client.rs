@@ -266,7 +266,10 @@ impl PgBulkConnection {
                     (b'C', Some(_)) => is_over = true,
                     (b'E', _) => outcome = Some(Err(self.server_error(body))),
                     (b'Z', _) => outcome = Some(Ok(FillStatus::Ended)),
-                    // Ignore notices and other messages without row data.
+                    (b'N', _) if reports_corruption(body) => {
+                        outcome = Some(Err(self.server_error(body)))
+                    }
+                    // Ignore other notices and messages without row data.
                     _ => {}
                 }
                 if enough || is_over || outcome.is_some() {
@@ -371,6 +374,14 @@ fn parse_message(bytes: &[u8]) -> Option<(u8, &[u8])> {
 fn body_length(header: &[u8]) -> Option<usize> {
     let length = u32::from_be_bytes([header[1], header[2], header[3], header[4]]);
     (length as usize).checked_sub(4)
+}
+
+/// Returns whether a notice has an SQLSTATE of class XX. With `zero_damaged_pages` or
+/// `ignore_checksum_failure`, the server only warns about the rows that it skips or cannot trust.
+fn reports_corruption(notice: &[u8]) -> bool {
+    notice
+        .split(|byte| *byte == 0)
+        .any(|field| field.starts_with(b"CXX"))
 }
 
 fn protocol_error() -> io::Error {

@@ -5,7 +5,7 @@
 //! bits first, so that 1 and 4294967296 collide under every seed.
 
 use common::row::digest::Digest;
-use common::schema::Column;
+use common::schema::{CanonicalType, Column};
 use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
@@ -93,10 +93,20 @@ fn hash_input(column: &Column) -> String {
     let name = ident(&column.name);
     if DIRECTLY_HASHED_TYPES.contains(&column.native_type.as_str()) {
         name
+    } else if may_be_unbounded_bpchar(column) {
+        // The text of a row keeps the trailing spaces that a cast removes.
+        format!("ROW({name})::text")
     } else {
         // The binary form of other types can contain OIDs or vary by version.
         format!("{name}::text")
     }
+}
+
+/// Also true for a domain, whose name does not reveal its base type.
+fn may_be_unbounded_bpchar(column: &Column) -> bool {
+    let name = column.native_type.as_str();
+    let is_other = name == "text" || name == "character varying" || name.ends_with([')', ']']);
+    matches!(column.canonical, CanonicalType::Text { .. }) && !is_other
 }
 
 #[cfg(test)]

@@ -457,6 +457,13 @@ impl MysqlSession {
             .ok_or_else(|| MysqlError::timed_out(&self.name, "connection already closed"))
     }
 
+    /// Returns whether the last complete result came with warnings.
+    pub fn has_warnings(&self) -> bool {
+        self.conn
+            .as_ref()
+            .is_some_and(|conn| conn.get_warnings() > 0)
+    }
+
     /// Returns false if a timeout or fatal error has closed the session.
     pub fn is_alive(&self) -> bool {
         self.conn.is_some()

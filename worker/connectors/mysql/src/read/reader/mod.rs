@@ -6,6 +6,7 @@
 //! snapshot session.
 
 pub(crate) mod row_count;
+mod warnings;
 
 use async_trait::async_trait;
 use common::base::error_code::Code;
@@ -48,7 +49,7 @@ pub struct MysqlReader {
     /// Queries that have not started yet, in reverse order.
     pending: Vec<String>,
     running: bool,
-    /// Whether the response to a COMMIT follows the rows of the last query.
+    /// Whether the warnings and the response to a COMMIT follow the rows of the last query.
     is_commit_sent: bool,
     validator: ReadValidator,
     /// The binlog position of the snapshot in which the rows are read, if any.
@@ -234,11 +235,11 @@ impl MysqlReader {
         {
             reader.is_commit_sent = reader.pending.is_empty();
             let commit = if reader.is_commit_sent {
-                "; COMMIT"
+                format!("; {}; COMMIT", warnings::SHOW)
             } else {
-                ""
+                String::new()
             };
-            let count = row_count::count_and_start(rows, host, request, &(first + commit)).await?;
+            let count = row_count::count_and_start(rows, host, request, &(first + &commit)).await?;
             (reader.counts.counted, reader.running) = (Some(count), true);
         } else if let Some(link) = &mut reader.link {
             if request.counted && !request.pinned {
@@ -329,6 +330,7 @@ pub async fn read_matching_rows(
     while let Some(row) = session.next_row().await? {
         append_driver_row(&expected, &mut batch, row)?;
     }
+    Box::pin(warnings::check_session(session, &expected.table)).await?;
     Ok(batch)
 }
 
@@ -416,9 +418,8 @@ impl SourceReader for MysqlReader {
         {
             if !self.running {
                 let Some(sql) = self.pending.pop() else {
-                    if let Some(ReadConnection::Direct(mut rows)) =
+                    if let Some(ReadConnection::Direct(rows)) =
                         self.link.take_if(|_| !self.is_borrowed)
-                        && (!self.is_commit_sent || rows.read_response().await.is_ok())
                     {
                         rows.return_to_pool();
                     }
@@ -442,6 +443,9 @@ impl SourceReader for MysqlReader {
                     None => false,
                 },
             };
+            if !self.running {
+                Box::pin(warnings::check(conn, &validator.table, self.is_commit_sent)).await?;
+            }
         }
         self.counts.pass((!batch.is_empty()).then_some(batch))
     }

@@ -1,6 +1,5 @@
 //! Counts rows with `COUNT(*)` over the same key ranges that a reader reads.
 
-use common::row::batch::RowBatch;
 use common::schema::KeyRange;
 use connector_base::shared::read::null_count::{self, ServerCounts};
 use connector_base::shared::read::row_count::{self, Coverage, deadline_ms};
@@ -60,10 +59,7 @@ pub async fn count_and_start(
     }
     let mut count = ServerCounts::default();
     for _ in &queries {
-        let mut row = RowBatch::new(1);
-        rows.fill(&mut row, |_, _| Ok(())).await?;
-        let cell = row.cells().next().flatten();
-        count.add_row(&[cell.map(|cell| String::from_utf8_lossy(cell).into_owned())])?;
+        count.add_row(&rows.read_cells(1).await?)?;
         rows.read_response().await?;
     }
     Ok(count)
