@@ -22,7 +22,7 @@ pub(super) mod table_swap;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use common::base::error_code::ErrorClass;
@@ -58,6 +58,7 @@ pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_foreign_keys::drop_acting_keys;
+use crate::task::verify::replay_snapshot::{self, ReplaySnapshot};
 
 /// Interval between checkpoints during a cutover, while other tenants keep the stream from idling.
 const CUTOVER_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
@@ -106,6 +107,7 @@ struct CdcTask<'a> {
     spool_end: Option<spool::SpoolEnd>,
     /// Passed from one stream of a replay to the next, if all of its changes were committed.
     vacated_keys: Option<VacatedKeys>,
+    snapshot: Weak<ReplaySnapshot>,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -201,6 +203,7 @@ impl<'a> CdcTask<'a> {
             has_altered: false,
             spool_end: None,
             vacated_keys: None,
+            snapshot: Weak::new(),
         }
     }
 
@@ -346,7 +349,10 @@ impl<'a> CdcTask<'a> {
         if self.to != CdcStopPoint::Open && !self.stop_exactly {
             // Read the end after opening the stream, so that schema changes detected on opening lie
             // before it.
-            self.end = self.source.followable()?.log_end().await?;
+            let has_cascades = !buffer.cascades.foreign_keys.keys().is_empty();
+            let end = replay_snapshot::choose_stop_position(self.ctx, &*self.source, has_cascades);
+            self.end = Box::pin(end).await?;
+            self.snapshot = replay_snapshot::find(&self.ctx.job.uid);
             self.stop = Some(self.end.clone());
             buffer.checkpoints.record_end_time();
         }
@@ -636,7 +642,12 @@ impl<'a> CdcTask<'a> {
     ) -> Result<()> {
         match event {
             ChangeEvent::Begin(origin) => buffer.begin_transaction(&*self.source, &origin),
-            ChangeEvent::Rows(batch) => buffer.add_batch(&*self.source, batch).await,
+            ChangeEvent::Rows(batch) => {
+                if let Some(held) = self.snapshot.upgrade() {
+                    held.record(&batch, self.spool_end.is_some());
+                }
+                buffer.add_batch(&*self.source, batch).await
+            }
             ChangeEvent::Commit { position, at } => {
                 self.progress.record_transaction(&position, at);
                 buffer.end_transaction(position, at).await

@@ -133,7 +133,7 @@ impl SourceReader for CountCheckingReader {
     }
 }
 
-fn with_rules(
+pub fn with_rules(
     reader: Box<dyn SourceReader>,
     transform: Option<Transform>,
     left_out: impl Fn((u64, u64)) + Send + 'static,

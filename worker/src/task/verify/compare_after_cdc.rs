@@ -2,8 +2,10 @@
 //! target without trusting the copy or the applied changes.
 //!
 //! The source may still receive writes while the target stays at a fixed position. A differing row
-//! counts as in flight if the change log modifies it after that position. Any other difference is
-//! real. An append without CDC compares its shared tables in the same way, but has no log to ask.
+//! counts as in flight if the change log modifies it after that position, and is then checked against
+//! its earlier values. Any other difference is real.
+//!
+//! An append without CDC compares its shared tables in the same way, but has no log to ask.
 
 use std::borrow::Cow;
 
@@ -13,17 +15,18 @@ use common::base::id::TableNo;
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
-use common::verify::DifferenceKind;
 use common::verify::row_diff::{RowMismatch, count_mismatches};
+use common::verify::{DifferenceCounts, DifferenceKind};
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::fault_injection;
 
-use super::in_flight_changes::{self, AppliedState};
+use super::in_flight_changes::AppliedState;
 use super::range_comparison::FirstPass;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
-use super::{generated_values, table_split};
+use super::rows_at_position::remove_confirmed;
+use super::{generated_values, replay_snapshot, table_split};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::explain_difference;
 use crate::task::inspect::schema_drift;
@@ -76,9 +79,13 @@ async fn read_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
     Ok(checkpoint.unwrap_or_default())
 }
 
-async fn first_pass(range: &RangeReader<'_>, at: &StartPosition) -> Result<FirstPass> {
+async fn first_pass(range: &RangeReader<'_>, no: TableNo, at: &StartPosition) -> Result<FirstPass> {
     // One write makes the checksums of a slice differ, and each costs a scan of the whole table.
-    if range.is_hash_slice()
+    // Those of a table that is being updated are likely to differ too.
+    let is_updated = replay_snapshot::find(&range.ctx.job.uid)
+        .upgrade()
+        .is_some_and(|held| held.has_updates(no));
+    if (range.is_hash_slice() || is_updated)
         && !range.scope.target.is_unknown()
         && range.ctx.source()?.followable()?.log_end().await?.order > at.position.order
     {
@@ -95,7 +102,7 @@ async fn compare(
 ) -> Result<CompareResult> {
     let widened = copied.with_generated_values(false);
     let (ctx, range) = (copied.ctx, widened.as_deref().unwrap_or(copied));
-    let pass = match first_pass(range, &at).await {
+    let pass = match first_pass(range, no, &at).await {
         Err(error) if error.failure.code == Code::SourceFailed && !writes_blocked => {
             return Err(schema_drift::explain_table_error(ctx, &copied.table, error, false).await);
         }
@@ -107,10 +114,7 @@ async fn compare(
         at_target: pass.at_target,
         ..CompareResult::default()
     };
-    let mut listed: Vec<RowMismatch> = Vec::new();
-    let mut chunks = pass.mismatches.chunks();
-    let mut next = chunks.next().await?;
-    if next.is_none() {
+    if pass.mismatches.counts == DifferenceCounts::default() {
         compared.at_target = compared.at_source;
         return Ok(compared);
     }
@@ -132,24 +136,25 @@ async fn compare(
         tables: Cow::Borrowed(&plan.tables),
         suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
     };
-    while let Some(mut mismatches) = next {
+    let (mut listed, mut chunks) = (Vec::<RowMismatch>::new(), pass.mismatches.chunks());
+    while let Some(mut mismatches) = chunks.next().await? {
         // During a cutover, the CDC task is still running and is using the change log.
         if has_log && !writes_blocked {
-            in_flight_changes::mark_in_flight(ctx, applied_state, no, &mut mismatches).await?;
+            let hashes = widened.is_none().then_some(&pass.target_rows);
+            let checking = remove_confirmed(copied, applied_state, no, hashes, &mut mismatches);
+            Box::pin(checking).await?;
         }
         compared.counts.merge(&count_mismatches(&mismatches));
-        let remaining = LISTED_MAX - listed.len();
-        listed.extend(
-            mismatches
-                .into_iter()
-                .filter(is_real_difference)
-                .take(remaining),
-        );
-        next = chunks.next().await?;
+        listed.extend(mismatches.into_iter().filter(is_real_difference));
+        listed.truncate(LISTED_MAX);
     }
     match (compared.counts.differing(), compared.counts.in_flight) {
-        // At most the representation of values differs.
-        (0, 0) => compared.at_target = compared.at_source,
+        // As of the target's position, at most the representation of values differs.
+        (0, 0) => {
+            let found = &pass.mismatches.counts;
+            compared.at_source.rows = compared.at_source.rows + found.extra - found.missing;
+            compared.at_target = compared.at_source;
+        }
         (0, _) => compared.written_since = true,
         _ if !has_log => {}
         _ => compared.missed = explain_difference(ctx, &plan, no).await?,

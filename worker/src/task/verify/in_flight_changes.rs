@@ -2,22 +2,23 @@
 //! classify their differences as in flight.
 //!
 //! The change log is read once for all tables, incrementally and only as far as needed. Only hashes
-//! of the modified rows' keys are kept.
+//! of the modified rows' keys and earlier values are kept.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::base::id::{JobUid, TableNo};
 use common::base::limits::{COMPARE_KEYS_MAX, COMPARE_LOG_DEADLINE_MS};
 use common::cdc::foreign_key_cascade::{Cascades, PendingCascades};
+use common::cdc::net_changes::OwnedRow;
 use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp, LogOrder, Position, StartPosition};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::verify::DifferenceKind;
-use common::verify::checksum::RowChecksummer;
-use common::verify::row_diff::RowMismatch;
+use common::verify::checksum::{RowChecksummer, RowHashes};
+use common::verify::row_diff::{RowMismatch, count_mismatches};
 use connector_base::api::change_stream_and_applier::{
     ChangeEvent, DdlEffect, SKIP_ALL_CHANGES, SchemaChangeEvent,
 };
@@ -66,9 +67,25 @@ struct InFlightScan {
 struct ModifiedRows {
     table: ReplicatedTable,
     hasher: RowChecksummer,
-    keys: HashSet<u128>,
+    keys: HashMap<u128, PriorRow>,
     /// Whether the table was truncated.
     truncated: bool,
+}
+
+/// The state of a modified row at the target's position, according to the changes after it.
+#[derive(Clone, Copy)]
+pub enum PriorRow {
+    Absent,
+    /// The low half of the row's hash.
+    Hash(u64),
+    /// The log lacks the old row.
+    Unknown,
+    /// In a table without a key, the number of copies that the row has gained, and its extremes.
+    Copies {
+        now: i32,
+        min: i32,
+        max: i32,
+    },
 }
 
 /// The differing rows of one table to look for in the change log.
@@ -76,9 +93,18 @@ struct KeyLookup {
     no: TableNo,
     /// Hashes of the keys that have not been found in the change log yet.
     remaining: BTreeSet<u128>,
+    /// Whether the table has no key, so that every change of a row counts.
+    is_keyless: bool,
 }
 
-/// Marks the differing rows that were modified after the target's position as in flight.
+impl KeyLookup {
+    fn is_done(&self) -> bool {
+        self.remaining.is_empty() && !self.is_keyless
+    }
+}
+
+/// Marks the differing rows that were modified after the target's position as in flight, and
+/// returns their earlier states by key hash.
 ///
 /// Fails if differences remain and DDL changed the table after that position, because it is then
 /// unknown whether the rows differed before the DDL.
@@ -87,18 +113,17 @@ pub async fn mark_in_flight(
     applied_state: &AppliedState<'_>,
     no: TableNo,
     mismatches: &mut [RowMismatch],
-) -> Result<()> {
-    if mismatches.is_empty() {
-        return Ok(());
-    }
+) -> Result<HashMap<u128, PriorRow>> {
+    let mut prior = HashMap::new();
     let source = ctx.source()?;
     // This position is after every change that the comparison can have seen.
     let end = source.followable()?.log_end().await?.order;
     if end <= applied_state.at.position.order {
-        return Ok(());
+        return Ok(prior);
     }
     let mut lookup = KeyLookup {
         no,
+        is_keyless: applied_state.tables[no.0 as usize].change_key().is_empty(),
         remaining: mismatches.iter().map(|mismatch| mismatch.key).collect(),
     };
     let mut log = LOG_SCAN.lock().await;
@@ -126,6 +151,13 @@ pub async fn mark_in_flight(
     };
     let truncated = scan.was_truncated(no);
     let undecodable = scan.undecodable.get(&no).cloned();
+    // An unlogged cascade may precede the first logged change of a row.
+    if let Some(Ok(touched)) = scan.modified.get(&no)
+        && !scan.cascaded.contains(&no)
+    {
+        let keys = mismatches.iter().map(|mismatch| mismatch.key);
+        prior.extend(keys.filter_map(|key| Some((key, *touched.keys.get(&key)?))));
+    }
     *log = Some(scan);
     read?;
     for mismatch in &mut *mismatches {
@@ -136,17 +168,12 @@ pub async fn mark_in_flight(
             mismatch.class = DifferenceKind::InFlight;
         }
     }
-    let is_open = |mismatch: &RowMismatch| {
-        !matches!(
-            mismatch.class,
-            DifferenceKind::Representation | DifferenceKind::InFlight
-        )
-    };
+    let differs = count_mismatches(mismatches).differing() > 0;
     match (undecodable, applied_state.tables.get(no.0 as usize)) {
-        (Some(statement), Some(table)) if mismatches.iter().any(is_open) => {
+        (Some(statement), Some(table)) if differs => {
             Err(unverifiable_error(ctx, table, &statement))
         }
-        _ => Ok(()),
+        _ => Ok(prior),
     }
 }
 
@@ -210,7 +237,9 @@ impl InFlightScan {
         question: &mut KeyLookup,
     ) -> Result<()> {
         match self.modified.get(&question.no) {
-            Some(Ok(touched)) => question.remaining.retain(|key| !touched.keys.contains(key)),
+            Some(Ok(touched)) => question
+                .remaining
+                .retain(|key| !touched.keys.contains_key(key)),
             Some(Err(error)) => return Err(error.clone()),
             None => {}
         }
@@ -220,7 +249,7 @@ impl InFlightScan {
         // The timeout applies per event, so a long scan fails only if the stream stalls.
         let wait_limit = Duration::from_millis(COMPARE_LOG_DEADLINE_MS);
         let mut after = self.scanned_to.clone();
-        while after.order < end && !question.remaining.is_empty() {
+        while after.order < end && !question.is_done() {
             tracing::info!(lease = %ctx.lease, from = %after, "final verification is scanning the source's change log for in-flight changes");
             let mut stream =
                 spool::read_ahead(ctx, self.request(applied_state, after.clone())).await?;
@@ -238,7 +267,7 @@ impl InFlightScan {
                     )?,
                     ChangeEvent::Commit { position, .. } | ChangeEvent::Idle { position } => {
                         self.advance_to(&position);
-                        if position.order >= end || question.remaining.is_empty() {
+                        if position.order >= end || question.is_done() {
                             return Ok(());
                         }
                     }
@@ -324,10 +353,7 @@ impl InFlightScan {
             .or_insert_with(|| ModifiedRows::new(ctx, &applied_state.tables, no));
         if let Ok(touched) = found {
             touched.table.set_spooled(is_spooled);
-            let taken = touched.visit_keys(batch, &self.cascades, |key, keys| {
-                if keeps {
-                    keys.insert(key);
-                }
+            let taken = touched.visit_keys(batch, &self.cascades, keeps, |key| {
                 if no == question.no {
                     question.remaining.remove(&key);
                 }
@@ -374,7 +400,7 @@ impl ModifiedRows {
         Ok(ModifiedRows {
             hasher: range.hasher(),
             table: ReplicatedTable::new(ctx, plan, no)?,
-            keys: HashSet::new(),
+            keys: HashMap::new(),
             truncated: false,
         })
     }
@@ -385,7 +411,8 @@ impl ModifiedRows {
         &mut self,
         batch: &ChangeBatch,
         cascades: &Cascades,
-        mut visit: impl FnMut(u128, &mut HashSet<u128>),
+        keeps: bool,
+        mut visit: impl FnMut(u128),
     ) -> Result<PendingCascades> {
         let mut due = PendingCascades::new();
         // A row outside the filter can have children inside it.
@@ -402,22 +429,45 @@ impl ModifiedRows {
             if let Some(old) = image.old.as_ref().filter(|_| !batch.unchecked) {
                 cascades.follow(batch.table, (old, image.new.as_ref()), &mut due);
             }
-            for row in [image.old, image.new].into_iter().flatten() {
-                let mut single_row = RowBatch::new(row.len());
-                if row.is_empty() {
-                    single_row.push_bare_row();
+            for (row, gain) in [(image.old, -1), (image.new, 1)] {
+                let Some(row) = row else { continue };
+                let hashes = hash_row(&mut self.hasher, &row);
+                visit(hashes.key);
+                if keeps {
+                    self.record_row(hashes, gain, batch.old_is_key);
                 }
-                for cell in &row {
-                    match cell {
-                        Some(cell) => single_row.push(cell),
-                        None => single_row.push_null(),
-                    }
-                }
-                let keys = &mut self.keys;
-                self.hasher
-                    .each(&single_row, |hashes, _| visit(hashes.key, keys));
             }
         }
         Ok(due)
     }
+
+    /// Records an old row, whose `gain` is -1, or a new row.
+    fn record_row(&mut self, hashes: RowHashes, gain: i32, old_is_key: bool) {
+        let first = match gain {
+            _ if self.truncated || self.table.has_deferrable_key => PriorRow::Unknown,
+            _ if self.table.key.is_empty() => PriorRow::Copies {
+                now: 0,
+                min: 0,
+                max: 0,
+            },
+            1 => PriorRow::Absent,
+            _ if old_is_key => PriorRow::Unknown,
+            _ => PriorRow::Hash(hashes.row as u64),
+        };
+        if let PriorRow::Copies { now, min, max } = self.keys.entry(hashes.key).or_insert(first) {
+            *now = now.saturating_add(gain);
+            (*min, *max) = (i32::min(*min, *now), i32::max(*max, *now));
+        }
+    }
+}
+
+pub fn hash_row(hasher: &mut RowChecksummer, row: &OwnedRow) -> RowHashes {
+    let mut batch = RowBatch::new(row.len());
+    if row.is_empty() {
+        batch.push_bare_row();
+    }
+    batch.push_cells(row);
+    let mut found = None;
+    hasher.each(&batch, |hashes, _| found = Some(hashes));
+    found.expect("the batch has one row")
 }

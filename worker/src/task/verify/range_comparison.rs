@@ -83,6 +83,7 @@ pub(super) struct FirstPass {
     pub mismatches: MismatchList,
     /// The sorted hashes of the source rows in differing buckets.
     source_rows: HashSpool,
+    pub target_rows: HashSpool,
 }
 
 impl FirstPass {
@@ -114,8 +115,8 @@ impl FirstPass {
         if !buckets.is_empty() {
             let differs = |key: u128| buckets.contains(&source_sums.place(key));
             pass.source_rows = source_rows.into_sorted(differs).await?;
-            let target_rows = target_rows.into_sorted(differs).await?;
-            let found = MismatchList::from_row_hashes(&pass.source_rows, &target_rows).await?;
+            pass.target_rows = target_rows.into_sorted(differs).await?;
+            let found = MismatchList::from_row_hashes(&pass.source_rows, &pass.target_rows).await?;
             pass.mismatches = range.without_foreign_rows(found).await?;
         }
         Ok(pass)

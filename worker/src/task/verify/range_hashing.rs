@@ -15,6 +15,7 @@ use common::throttle::MonitoredSide;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
 use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, split};
+use connector_base::api::snapshot::Snapshot;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result, SourceReader};
 use tokio::time::Instant;
 
@@ -58,6 +59,8 @@ pub(crate) struct RangeReader<'a> {
     rows_per_second: Option<u64>,
     /// Whether the source is read in a snapshot with a known log position.
     pub pinned: bool,
+    /// The snapshot in which the source is read instead of its current rows.
+    pub snapshot: Option<Arc<dyn Snapshot>>,
     /// If not empty, the source's rows are these columns' ranges in the job's snapshot.
     pub snapshot_parts: Vec<(Vec<String>, Vec<KeyRange>)>,
     /// Receives the digest of each source read, as the copy computes it.
@@ -85,6 +88,7 @@ impl<'a> RangeReader<'a> {
             key,
             rows_per_second,
             pinned: false,
+            snapshot: None,
             snapshot_parts: Vec::new(),
             source_digests: None,
             target_hashing: TargetHashing::Normalized,
@@ -190,6 +194,12 @@ impl<'a> RangeReader<'a> {
             filtered.fetch_add(rows, Ordering::Relaxed);
             unit_throttle.record_filtered(rows, bytes);
         };
+        if let Some(snapshot) = &self.snapshot {
+            // The same range has just been read and counted.
+            request.counted = false;
+            let reader = snapshot.read(request).await?;
+            return Ok(transforming_reader::with_rules(reader, transform, left_out));
+        }
         if let Some((columns, ranges)) = self.snapshot_parts.get(part).cloned() {
             let mut partition = ReadRequest::source(&self.table, columns, ranges)
                 .matching(row_scope::source_condition(self.ctx, &self.scope));

@@ -1,0 +1,166 @@
+//! Keeps the source's rows as of the end of a one-time copy's replay, for the old rows that the change
+//! log lacks.
+//!
+//! The snapshot is taken just before the replay chooses its stop position. Together with the last
+//! changes that were replayed, it yields the rows at that position. All workers of the process share
+//! it. It is optional: losing it leaves the tables that need it unverified.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use common::base::id::{JobUid, TableNo};
+use common::base::limits::SNAPSHOT_KEEPALIVE_MS;
+use common::cdc::{ChangeBatch, ChangeOp, FollowMode, Position};
+use common::spec::job::VerifyMode;
+use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::shared::lock_yield::LockOwner;
+use connector_base::{Connector, Result};
+use futures::FutureExt;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::runtime::work_unit_context::TaskContext;
+
+/// Memory for the changes before the stop position, of which the snapshot lacks a few milliseconds.
+const CHANGE_BYTES_MAX: usize = 4 << 20;
+/// The snapshot is closed after a minute without a task of its job, as in a pause.
+const IDLE_KEEPALIVES_MAX: u32 = (60_000 / SNAPSHOT_KEEPALIVE_MS) as u32;
+
+/// Each job's snapshot, and the task that owns it and keeps it alive.
+type Registry = BTreeMap<JobUid, (Weak<ReplaySnapshot>, JoinSet<Option<()>>)>;
+
+static SNAPSHOTS: Mutex<Registry> = Mutex::new(BTreeMap::new());
+
+pub struct ReplaySnapshot {
+    pub snapshot: Arc<dyn Snapshot>,
+    last_changes: Mutex<LastChanges>,
+    idle_keepalives: AtomicU32,
+}
+
+#[derive(Default)]
+struct LastChanges {
+    /// Each batch, and whether it came from the spool.
+    batches: VecDeque<(ChangeBatch, bool)>,
+    bytes: usize,
+}
+
+/// Returns the position at which a replay stops, after taking a snapshot if the job needs one.
+pub async fn choose_stop_position(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    has_unlogged_cascades: bool,
+) -> Result<Position> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    let dialect = plan.source.engine.dialect();
+    let is_needed = plan.follow != FollowMode::Live
+        && spec.verify == VerifyMode::Full
+        && spec.purpose.is_migration()
+        && spec.reload.is_none()
+        && spec.parallel.max_source_connections != Some(1)
+        && !dialect.logs_net_changes()
+        && (has_unlogged_cascades || !dialect.logs_old_rows());
+    if is_needed {
+        release(&ctx.job.uid);
+        match take(ctx, source).await {
+            Ok(end) => return Ok(end),
+            // The source may have no connection to spare.
+            Err(error) => tracing::info!(%error, "cannot keep a source snapshot for verification"),
+        }
+    }
+    source.followable()?.log_end().await
+}
+
+async fn take(ctx: &TaskContext, source: &dyn Connector) -> Result<Position> {
+    let owner = Arc::new(LockOwner::default());
+    let request = SnapshotRequest {
+        sessions: 1,
+        ..SnapshotRequest::default()
+    };
+    let snapshot = Arc::clone(&owner).scope(source.snapshot(&request)).await?;
+    let end = source.followable()?.log_end().await?;
+    let held = Arc::new(ReplaySnapshot {
+        snapshot: snapshot.into(),
+        last_changes: Mutex::default(),
+        idle_keepalives: AtomicU32::new(0),
+    });
+    let (handle, mut keeper) = (Arc::downgrade(&held), JoinSet::new());
+    keeper.spawn(owner.run(keep_alive(held).boxed()));
+    lock(&SNAPSHOTS).insert(ctx.job.uid.clone(), (handle, keeper));
+    Ok(end)
+}
+
+async fn keep_alive(held: Arc<ReplaySnapshot>) {
+    // The registry has one weak reference, and each running task another.
+    while Arc::weak_count(&held) > 1
+        || held.idle_keepalives.fetch_add(1, Ordering::Relaxed) < IDLE_KEEPALIVES_MAX
+    {
+        sleep(Duration::from_millis(SNAPSHOT_KEEPALIVE_MS)).await;
+        if held.snapshot.keep_alive().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Returns a handle of the job's snapshot, which does not expire while the handle exists.
+pub fn find(job: &JobUid) -> Weak<ReplaySnapshot> {
+    let handle = lock(&SNAPSHOTS)
+        .get(job)
+        .map(|(handle, _)| Weak::clone(handle))
+        .unwrap_or_default();
+    if let Some(held) = handle.upgrade() {
+        held.idle_keepalives.store(0, Ordering::Relaxed);
+    }
+    handle
+}
+
+/// Closes the job's snapshot.
+pub fn release(job: &JobUid) {
+    lock(&SNAPSHOTS).retain(|uid, (handle, _)| uid != job && handle.strong_count() > 0);
+}
+
+impl ReplaySnapshot {
+    /// Records a batch that the replay applies.
+    pub fn record(&self, batch: &ChangeBatch, is_spooled: bool) {
+        let size = |batch: &ChangeBatch| {
+            size_of::<ChangeBatch>()
+                + batch.rows.bytes()
+                + 4 * batch.rows.rows() * batch.rows.columns()
+        };
+        let mut last = lock(&self.last_changes);
+        if size(batch) > CHANGE_BYTES_MAX {
+            *last = LastChanges::default();
+            return;
+        }
+        last.bytes += size(batch);
+        last.batches.push_back((batch.clone(), is_spooled));
+        while last.bytes > CHANGE_BYTES_MAX
+            && let Some((oldest, _)) = last.batches.pop_front()
+        {
+            last.bytes -= size(&oldest);
+        }
+    }
+
+    /// Returns the last replayed batches of a table in order, and whether each came from the spool.
+    pub fn last_changes(&self, table: TableNo) -> Vec<(ChangeBatch, bool)> {
+        let last = lock(&self.last_changes);
+        last.batches
+            .iter()
+            .filter(|(batch, _)| batch.table == table)
+            .cloned()
+            .collect()
+    }
+
+    /// Returns whether rows of the table were updated at the end of the replay.
+    pub fn has_updates(&self, table: TableNo) -> bool {
+        let last = lock(&self.last_changes);
+        last.batches
+            .iter()
+            .any(|(batch, _)| batch.table == table && batch.ops.contains(&ChangeOp::Update))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
