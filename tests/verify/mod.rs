@@ -3,6 +3,8 @@
 //! result, and repair must remove every difference.
 
 pub(crate) mod assertions;
+mod busy_source;
+mod column_checks;
 mod during_cdc;
 mod memory_limits;
 mod process_failures;

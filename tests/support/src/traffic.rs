@@ -30,7 +30,8 @@ pub struct TrafficProxy {
 }
 
 impl TrafficProxy {
-    /// Rows that contain `lost` never reach the client, which must not use TLS.
+    /// Rows that contain `lost` never reach the client, which must not use TLS. If it is `NULLED`,
+    /// that value arrives as NULL instead.
     pub async fn start(first_server: u16, lost: Option<&'static str>) -> TrafficProxy {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
@@ -104,9 +105,15 @@ async fn forward(
     let mut from_server = BufReader::new(from_server);
     let results = async {
         while let Ok(kind) = from_server.read_u8().await {
-            let length = from_server.read_u32().await?;
+            let mut length = from_server.read_u32().await?;
             let mut body = vec![0; length as usize - 4];
             from_server.read_exact(&mut body).await?;
+            if kind == b'd' && lost == "NULLED" {
+                body = String::from_utf8_lossy(&body)
+                    .replace(lost, "\\N")
+                    .into_bytes();
+                length = body.len() as u32 + 4;
+            }
             if kind != b'd' || !String::from_utf8_lossy(&body).contains(lost) {
                 to_client
                     .write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())

@@ -1,7 +1,7 @@
 //! Checks the NULLs that were read back from the target against the source's own counts.
 //!
-//! A task wraps its result with the digests of these counts: `Batch([result, Digested])` for a
-//! read-back, and `Batch([result, Batch(tables)])` for a count of the source, in which a table that
+//! A task wraps its result with the digests of these counts: `Batch([Digested, result])` for a
+//! read-back, and `Batch([Batch(tables), result])` for a count of the source, in which a table that
 //! was not counted is `Done`.
 
 use crate::base::error_code::{Code, Failure};
@@ -22,10 +22,10 @@ impl Job {
             return result;
         };
         match (kind, parts.as_slice()) {
-            (TaskKind::Verify { table, .. }, [_, TaskResult::Digested(nulls)]) => {
+            (TaskKind::Verify { table, .. }, [TaskResult::Digested(nulls), _]) => {
                 *self.target_nulls.entry(*table).or_default() += *nulls;
             }
-            (_, [_, TaskResult::Batch(tables)]) if counts_source => {
+            (_, [TaskResult::Batch(tables), _]) if counts_source => {
                 for (table, counted) in (0u32..).map(TableNo).zip(tables) {
                     if let TaskResult::Digested(nulls) = counted {
                         self.source_nulls.insert(table, *nulls);
@@ -34,7 +34,7 @@ impl Job {
             }
             _ => return TaskResult::Batch(parts),
         }
-        parts.swap_remove(0)
+        parts.remove(1)
     }
 
     /// Checks the tables that have been read back. With CDC, a write during the count can explain a

@@ -65,16 +65,19 @@ pub async fn with_schema_check(
             .remedy(Remedy::on_target("drop the foreign key on the target").then(Action::Resume));
         return Err(Error::refused(failure));
     }
-    // Attached inventory items precede the result.
-    let inner = match &mut result {
-        TaskResult::Batch(parts) => parts.last_mut(),
-        plain => Some(plain),
-    };
-    if let Some(TaskResult::Surveyed(checked)) = inner {
+    if let Some(TaskResult::Surveyed(checked)) = innermost(&mut result) {
         let notes = found.warnings.into_iter().map(violation_note);
         checked.missing_keys.extend(notes);
     }
     Ok(result)
+}
+
+/// Attached inventory items and NULL counts precede the result.
+fn innermost(result: &mut TaskResult) -> Option<&mut TaskResult> {
+    match result {
+        TaskResult::Batch(parts) => innermost(parts.last_mut()?),
+        plain => Some(plain),
+    }
 }
 
 /// Validates the keys of a cutover's new side, which is the replication job's target.

@@ -33,7 +33,7 @@ pub fn attach(plan: &Plan, result: TaskResult, nulls: &SourceNulls) -> TaskResul
         Some(nulls) if !nulls.is_empty() => TaskResult::Digested(table.source_null_digest(nulls)),
         _ => TaskResult::Done,
     });
-    TaskResult::Batch(vec![result, TaskResult::Batch(digests.collect())])
+    TaskResult::Batch(vec![TaskResult::Batch(digests.collect()), result])
 }
 
 /// Counts tables in a snapshot. Of a table whose columns have been renamed or dropped since, only

@@ -100,7 +100,7 @@ pub async fn run(
         return Ok(TaskResult::Digested(digest));
     }
     Ok(TaskResult::Batch(
-        [digest, nulls].map(TaskResult::Digested).into(),
+        [nulls, digest].map(TaskResult::Digested).into(),
     ))
 }
 

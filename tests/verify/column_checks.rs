@@ -1,0 +1,81 @@
+//! Values that a read or the target's own expressions change are noticed.
+
+use test_support::processes::sterna_command::TestDir;
+use test_support::servers::postgres::PgServer;
+use test_support::test_env::{Kind, TestEnv};
+use test_support::traffic::TrafficProxy;
+
+use super::row_count::{assert_fails, command};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_is_read_as_null_fails_clone_and_verify() {
+    // A private server is quiet, so that the clone may skip the comparison.
+    let (server, dir) = (PgServer::start(&[]), TestDir::new());
+    server.create("shop");
+    server.sql(
+        "shop",
+        "CREATE TABLE item (id int PRIMARY KEY, n int, v text);
+         INSERT INTO item VALUES (1, NULL, 'NULLED'), (2, 2, NULL);
+         CREATE ROLE reader LOGIN PASSWORD 'pw'; GRANT SELECT ON item TO reader",
+    );
+    let relay = TrafficProxy::start(server.port, Some("NULLED")).await;
+    let lossy = format!("{}?sslmode=disable", relay.url(&server.url("shop")));
+    // This account cannot use CDC, so it reads a snapshot.
+    let reader = format!(
+        "postgres://reader:pw@{}",
+        lossy.rsplit_once('@').expect("a user").1
+    );
+    let [one, two, three] = ["1.db", "2.db", "3.db"].map(|it| format!("sqlite:{}", dir.file(it)));
+    for (state, args) in [
+        ("cdc", &["clone", &lossy, &one][..]),
+        ("verify", &["verify", &lossy, &one]),
+        ("snapshot", &["clone", &reader, &two]),
+        ("plain", &["clone", &lossy, &three, "--no-replay"]),
+    ] {
+        assert_fails(&command(&dir, state, args).run().await, "ST6007");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stored_generated_values_are_compared() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "generated").await;
+    source
+        .exec(&[
+            "CREATE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1'",
+            "CREATE TABLE t (id int PRIMARY KEY, g int GENERATED ALWAYS AS (f(id)) STORED, v text)",
+            "INSERT INTO t (id) VALUES (0), (1)",
+            "CREATE OR REPLACE FUNCTION f(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT -$1'",
+        ])
+        .await;
+    for (name, options) in [("replayed", &[][..]), ("unreplayed", &["--no-replay"])] {
+        let target = lab.database(Kind::Postgres, name).await;
+        for (verb, options) in [("clone", options), ("verify", &[])] {
+            let job = command(
+                &lab.dir,
+                &format!("{verb}-{name}"),
+                &[verb, &source.url, &target.url],
+            );
+            assert_fails(&job.args(options).run().await, "ST6001");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checksums_include_trailing_spaces_of_bpchar() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = lab.database(Kind::Postgres, "padded").await;
+    let target = lab.database(Kind::Postgres, "trimmed").await;
+    source
+        .exec(&["CREATE TABLE t (v bpchar)", "INSERT INTO t VALUES ('a ')"])
+        .await;
+    target
+        .exec(&["CREATE TABLE t (v bpchar)", "INSERT INTO t VALUES ('a')"])
+        .await;
+    let verify = command(
+        &lab.dir,
+        "verify",
+        &["verify", &source.url, &target.url, "--fast"],
+    );
+    assert_fails(&verify.run().await, "ST6001");
+}
