@@ -1,6 +1,7 @@
 //! Values that a read or the target's own expressions change are noticed.
 
 use test_support::processes::sterna_command::TestDir;
+use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv};
 use test_support::traffic::TrafficProxy;
@@ -78,4 +79,44 @@ async fn checksums_include_trailing_spaces_of_bpchar() {
         &["verify", &source.url, &target.url, "--fast"],
     );
     assert_fails(&verify.run().await, "ST6001");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn text_above_max_allowed_packet_arrives_or_fails() {
+    let server = MariadbServer::start(&["--max-allowed-packet=1M"]).await;
+    let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("available");
+    let source = server.create("shop").await;
+    server
+        .exec(
+            "shop",
+            &[
+                "CREATE TABLE doc (id int PRIMARY KEY, body longtext) CHARSET latin1",
+                "INSERT INTO doc VALUES (1, REPEAT(_latin1 X'E9', 700000))",
+            ],
+        )
+        .await;
+    let target = lab.database(Kind::Sqlite, "converted").await;
+    command(&lab.dir, "converted", &["clone", &source, &target.url])
+        .ok()
+        .await;
+    assert_eq!(
+        target
+            .query_bool("SELECT length(body) = 700000 FROM doc")
+            .await,
+        Ok(true)
+    );
+
+    // Only a warning tells this value from NULL.
+    server
+        .exec(
+            "shop",
+            &["ALTER TABLE doc ADD digits longtext AS (HEX(body)) VIRTUAL"],
+        )
+        .await;
+    let target = lab.database(Kind::Sqlite, "overflowed").await;
+    let args = ["clone", &source, &target.url, "--no-replay"];
+    assert_fails(
+        &command(&lab.dir, "overflowed", &args).run().await,
+        "ST4002",
+    );
 }

@@ -383,6 +383,27 @@ async fn write_counters_change_only_on_writes() {
     panic!("no background activity advanced the redo log");
 }
 
+#[tokio::test]
+async fn a_disabled_redo_log_is_no_write_counter() {
+    let Some(server) = test_support::servers::mysql9::Mysql9::start() else {
+        return;
+    };
+    let setup = [
+        "CREATE DATABASE shop",
+        "CREATE USER reader",
+        "GRANT SELECT ON shop.* TO reader",
+    ];
+    run_at(server.port, "", &setup).await;
+    let reader = Endpoint {
+        url: format!("mysql://reader@127.0.0.1:{}/shop", server.port),
+        password: None,
+    };
+    let source = MysqlConnector::new(&reader, &Secrets::default()).expect("valid");
+    assert!(source.mark().await.expect("asked").is_some());
+    run_at(server.port, "", &["ALTER INSTANCE DISABLE INNODB REDO_LOG"]).await;
+    assert_eq!(source.mark().await.expect("asked"), None);
+}
+
 /// Returns the current LSN of the InnoDB redo log.
 async fn innodb_lsn(port: u16) -> String {
     let end = "SELECT variable_value FROM information_schema.global_status WHERE variable_name = \
