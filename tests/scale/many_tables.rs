@@ -262,7 +262,8 @@ const LOCK_LIMIT: &str = "
     CREATE FUNCTION limit_locks() RETURNS event_trigger LANGUAGE plpgsql AS $$BEGIN
       ASSERT (SELECT count(DISTINCT relation) FROM pg_locks WHERE pid = pg_backend_pid()) < 230, 'too many locks';
     END$$;
-    CREATE EVENT TRIGGER limit_locks ON ddl_command_end EXECUTE FUNCTION limit_locks();";
+    CREATE EVENT TRIGGER limit_locks ON ddl_command_end EXECUTE FUNCTION limit_locks();
+    ALTER EVENT TRIGGER limit_locks ENABLE ALWAYS;";
 
 #[tokio::test]
 async fn no_transaction_locks_all_tables_of_the_source() {

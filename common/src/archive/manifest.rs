@@ -23,8 +23,8 @@ use crate::schema::Engine;
 /// [`Manifest::required_format`].
 pub const MANIFEST_FORMAT: u32 = 4;
 
-/// The format of an incremental backup that continues a table across its creation or alteration. Only
-/// the schema file shows whether a backup needs it.
+/// The format of an incremental backup that continues a table across its creation or alteration, and
+/// of a backup with large objects. Only the schema file shows whether a backup needs it.
 pub const IN_PLACE_FORMAT: u32 = 4;
 
 /// Start of the line that holds the manifest's own checksum.
@@ -62,7 +62,7 @@ pub struct Manifest {
     pub schema: StoredObject,
     pub tables: Vec<ManifestTable>,
     /// For an incremental backup, the files that list the source transactions to which its changes
-    /// belong.
+    /// belong. Any backup also lists its files of large objects here, with no rows.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions: Vec<DataObject>,
     #[serde(default, skip_serializing_if = "TableChanges::is_empty")]

@@ -214,6 +214,7 @@ pub fn replication_job_spec(
         // The publication exists only on the source, and lacks tables that are reloaded there.
         publication: None,
         has_added_tables: false,
+        large_objects: plan.copies_large_objects(spec),
         cutover: CutoverOptions::default(),
         reverse: Some(reverse),
         ..plan.with_current_names(spec)

@@ -12,6 +12,7 @@ use crate::cdc::foreign_key_cascade::Cascades;
 use crate::cutover::reverse_replication_plan::{can_mirror_schema, check_reversibility};
 use crate::cutover::translated_schema::can_translate_schema;
 use crate::schema::log_gap::LogGap;
+use crate::schema::restricted_objects::has_large_objects;
 use crate::schema::{CellForm, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
@@ -105,6 +106,13 @@ impl TablePlan {
 }
 
 impl Plan {
+    /// Returns whether the job has tasks that copy large objects.
+    pub fn copies_large_objects(&self, spec: &JobSpec) -> bool {
+        spec.large_objects
+            || has_large_objects(&self.objects)
+            || self.former.as_deref().is_some_and(has_large_objects)
+    }
+
     /// Returns the capabilities of each table of a CDC job.
     pub fn capabilities(&self, spec: &JobSpec) -> Vec<TableCapabilities> {
         let synced = self.final_sync_tables();

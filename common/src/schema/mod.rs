@@ -14,6 +14,7 @@ mod omission;
 pub mod partition_definitions;
 pub mod policies;
 pub mod ported_object;
+pub mod restricted_objects;
 mod schema_object;
 pub mod server_identity;
 mod stored_form;

@@ -46,6 +46,7 @@ use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, T
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
+use crate::task::copy::large_objects;
 use crate::task::inspect::source_and_target::inspect_both;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
@@ -172,11 +173,13 @@ pub(crate) async fn check_catalog(
     catalog: &mut Catalog,
 ) -> Vec<Check> {
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
+    let oids = Box::pin(large_objects::check(source, target, spec, &catalog.objects)).await;
     let scope = row_ownership::check(target, spec, catalog).await;
     let old_rows = change_ownership::check(source, spec, catalog).await;
     let hazards = Box::pin(cdc_hazards::check(source, target, spec, catalog)).await;
     definitions
         .into_iter()
+        .chain(oids)
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)

@@ -4,7 +4,7 @@
 mod cdc;
 mod cell_codec;
 mod cleanup;
-mod copy;
+pub(crate) mod copy;
 pub mod cutover;
 pub(crate) mod inspect;
 mod plan_scope;

@@ -181,10 +181,6 @@ pub fn archive_problems(spec: &JobSpec) -> Vec<(&'static str, &'static str)> {
         let why = "continuous replication from or to an archive is not supported: omit --follow";
         problems.push(("follow.mode", why));
     }
-    if (source || target) && spec.large_objects {
-        let why = "archives do not store large objects: omit --large-objects, and back them up with pg_dump";
-        problems.push(("large_objects", why));
-    }
     if target && spec.drift == DriftMode::Apply {
         let why = "cannot be apply for a backup, which is taken at one point in time and cannot \
              reload tables: omit --drift";

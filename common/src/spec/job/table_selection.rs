@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::JobSpec;
+use super::{BackupChainRole, JobSpec, TargetMode};
 use crate::base::glob_pattern::{Pattern, PatternSet, unmatched_patterns};
+use crate::schema::restricted_objects::{ALL_LARGE_OBJECTS, LARGE_OBJECT};
 use crate::schema::table_hierarchy::TableHierarchy;
 use crate::schema::{Engine, ObjectStage, SchemaObject, TableSchema};
 
@@ -157,7 +158,44 @@ impl JobSpec {
         let has_own_series = object.kind == "sequence"
             && self.has_filters()
             && (self.shares_tables() || self.has_rows());
-        has_own_series || (self.restores_some() && (is_shared || object.optional))
+        // An event trigger could fire while the table that it writes to is missing.
+        let is_replaced = object.kind == "event trigger"
+            && self.target_mode == TargetMode::Recreate
+            && !object.optional;
+        has_own_series
+            || (object.is_administrative() && !is_replaced)
+            || (self.restores_some() && (is_shared || object.optional))
+    }
+
+    /// Returns whether a non-table object is neither excluded nor beyond the job's part of the
+    /// database.
+    pub fn selects_object(&self, object: &SchemaObject) -> bool {
+        let is_within = match object.kind.as_str() {
+            LARGE_OBJECT => self.selects_large_objects(),
+            "foreign table" if self.excludes(&object.name) => false,
+            "subscription" if self.reverse.is_some() => false,
+            _ => !object.is_database_wide() || (self.include.is_empty() && !self.shares_tables()),
+        };
+        is_within && self.excluding(object).is_none()
+    }
+
+    /// Returns whether the job copies any large objects that the source has. They belong to no table,
+    /// and rules cannot filter or mask them.
+    pub fn selects_large_objects(&self) -> bool {
+        let title = format!("{LARGE_OBJECT} {ALL_LARGE_OBJECTS}");
+        let excludes = |glob: &String| {
+            glob.starts_with(LARGE_OBJECT) && Pattern::stored(glob).is_match(&title)
+        };
+        (self.large_objects || (self.include.is_empty() && self.rules.is_empty()))
+            && self.reload.is_none()
+            && !matches!(self.chain, Some(BackupChainRole::CopiesFor(_)))
+            && !self.exclude.iter().any(excludes)
+    }
+
+    /// Returns whether the target gets the passwords with which the source connects to other systems.
+    /// A masked or filtered copy must not have access to them.
+    pub fn copies_secrets(&self) -> bool {
+        self.rules.is_empty() && !self.source.is_archive() && !self.target.is_archive()
     }
 
     /// Returns whether the job restores only selected tables from an archive.

@@ -327,7 +327,7 @@ impl State {
             .jobs
             .get_mut(&stream)
             .expect("a cutover has a replication job");
-        if stream.spec.large_objects {
+        if stream.copies_large_objects() {
             stream.add_task(TaskKind::LargeObjects { last: true });
         }
         stream.add_cutover_verification(were_compared);

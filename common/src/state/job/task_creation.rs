@@ -239,7 +239,7 @@ impl Job {
             && !crate::plan::objects::has_pending_objects(plan)
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);
         // In snapshot mode the large objects were copied with the rows.
-        let large_objects = self.spec.large_objects && !plan.snapshot;
+        let large_objects = plan.copies_large_objects(&self.spec) && !plan.snapshot;
         let is_added =
             |kind: &TaskKind| kind.makes_objects() && (large_objects || *kind == TaskKind::Objects);
         if self.live_tasks().any(|task| is_added(&task.kind)) {
@@ -253,6 +253,12 @@ impl Job {
             self.add_task(TaskKind::LargeObjects { last });
         }
         !none || large_objects
+    }
+
+    pub(crate) fn copies_large_objects(&self) -> bool {
+        self.plan
+            .iter()
+            .any(|plan| plan.copies_large_objects(&self.spec))
     }
 
     pub(crate) fn live_tasks(&self) -> impl Iterator<Item = &Task> {

@@ -47,7 +47,7 @@ pub(crate) fn apply_to_objects(
     let (mut excluded, mut closed) = (BTreeSet::new(), BTreeSet::new());
     let mut retained = Vec::new();
     for mut object in objects {
-        if spec.excluding(&object).is_some() {
+        if !spec.selects_object(&object) {
             if excluded.insert(object.title()) {
                 notes.list(Item::excluded_object(&object));
             }

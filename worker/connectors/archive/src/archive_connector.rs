@@ -19,6 +19,7 @@ use common::protocol::task::TaskKind;
 use common::schema::access_control::AccessRule;
 use common::schema::inventory::{Item, Notes};
 use common::schema::locale::DatabaseLocale;
+use common::schema::restricted_objects::has_large_objects;
 use common::schema::table_hierarchy::TableHierarchy;
 use common::schema::{
     CellForm, EndpointFacts, Engine, InspectedTable, KeyBound, KeySample, PartitionRole,
@@ -26,6 +27,9 @@ use common::schema::{
 };
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
+use connector_base::api::large_objects::{
+    LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
+};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
@@ -39,6 +43,7 @@ use tokio::sync::OnceCell;
 use crate::backup::backup_catalog::latest_selection::{self, SelectedBackup};
 use crate::backup::backup_catalog::{self, current_time};
 use crate::backup::change_staging_applier::{self, ArchiveApplier};
+use crate::backup::large_objects::{self, ArchivedLargeObjects, LargeObjectArchiver};
 use crate::backup::partition_writer::ArchivePartitionWriter;
 use crate::backup::two_phase_commit_records::{
     ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
@@ -47,12 +52,13 @@ use crate::backup::two_phase_commit_records::{
 use crate::backup::{finalize, merge_changes};
 use crate::incremental::parent_validation;
 use crate::parquet_file::decode::ParquetProjection;
-use crate::restore::integrity_check::IntegrityLevel;
+use crate::restore::integrity_check::{IntegrityLevel, require_intact};
 use crate::restore::open_backup::{self, OpenBackup};
 use crate::restore::read_request::{
     column_indexes, full_table_request, requested_partitions, requested_ranges,
 };
 use crate::restore::reader::{ArchiveReader, TableFileSet};
+use crate::restore::schema_gaps::NEAREST_OPTION;
 use crate::restore::{adapt_table_definitions, point_in_time};
 use crate::source_format_lookup::engine_formats;
 use crate::store::object_operations::StoreFolder;
@@ -70,6 +76,7 @@ pub struct ArchiveConnector {
     recovery_target: Option<RecoveryTarget>,
     /// The backup selected on first use, cached so that all calls read the same backup.
     selected: OnceCell<SelectedBackup>,
+    large_objects: OnceCell<ArchivedLargeObjects>,
 }
 
 impl ArchiveConnector {
@@ -96,6 +103,7 @@ impl ArchiveConnector {
             version: planned.map_or(String::new(), |planned| planned.version),
             recovery_target: until,
             selected: OnceCell::new(),
+            large_objects: OnceCell::new(),
         })
     }
 
@@ -145,10 +153,36 @@ impl ArchiveConnector {
     }
 
     async fn check_files(&self, spec: &JobSpec, level: IntegrityLevel) -> Result<()> {
-        self.open_backup_for(Some(spec))
-            .await?
-            .check_files(spec, level)
-            .await
+        let backup = self.open_backup_for(Some(spec)).await?;
+        if has_large_objects(&backup.schema.objects) && spec.selects_large_objects() {
+            Box::pin(self.check_large_objects(spec, level)).await?;
+        }
+        backup.check_files(spec, level).await
+    }
+
+    async fn open_large_objects(&self) -> Result<&ArchivedLargeObjects> {
+        let opening = Box::pin(async {
+            let backup = self.open_backup().await?;
+            ArchivedLargeObjects::open(&self.bucket, &backup.name).await
+        });
+        self.large_objects.get_or_try_init(|| opening).await
+    }
+
+    async fn check_large_objects(&self, spec: &JobSpec, level: IntegrityLevel) -> Result<()> {
+        let archived = self.open_large_objects().await?;
+        if archived.is_undetermined && !spec.source.url.contains(NEAREST_OPTION) {
+            let what = format!(
+                "large objects changed between the backups before and after the recovery point, at times \
+                 that the change log does not show: restore one of these backups, or add ?{NEAREST_OPTION} \
+                 to the archive URL to restore the objects of both, or leave them out with -x 'large object *'"
+            );
+            return Err(Error::permanent(Code::NoSuchBackup, what));
+        }
+        for link in &archived.chain {
+            let files = large_objects::files_of(link).cloned().collect();
+            require_intact(&link.folder, files, level).await?;
+        }
+        Ok(())
     }
 
     /// Returns the folder of the backup that the job writes.
@@ -430,6 +464,17 @@ impl Connector for ArchiveConnector {
         Ok(())
     }
 
+    async fn large_objects(
+        &self,
+        range: std::ops::RangeInclusive<u32>,
+    ) -> Result<Vec<LargeObject>> {
+        Ok(self.open_large_objects().await?.list(range))
+    }
+
+    async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
+        self.open_large_objects().await?.read(read).await
+    }
+
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
         let backup = self.open_backup_for(Some(spec)).await?;
         backup.schema.accounts.clone().ok_or_else(|| {
@@ -536,6 +581,13 @@ impl TargetConnector for ArchiveConnector {
     async fn record_locale(&self, locale: &DatabaseLocale) -> Result<()> {
         let records = BackupJobRecords(self.backup_folder()?);
         records.put_encrypted(LOCALE_PATH, locale).await
+    }
+
+    async fn large_object_writer(&self, work: DdlRequest) -> Result<Box<dyn LargeObjectWriter>> {
+        let records = BackupJobRecords(self.backup_folder()?);
+        Ok(Box::new(
+            LargeObjectArchiver::open(&self.bucket, records, &work).await?,
+        ))
     }
 
     async fn sync_access(&self, request: AccessRequest) -> Result<Vec<AccessGap>> {

@@ -41,9 +41,11 @@ use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::extension_data::ExtensionData;
 use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
-use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::large_objects::{
+    LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
+};
 use connector_base::api::native_value_conversion::ArchiveSupport;
-use connector_base::api::object_editor::ObjectEditor;
+use connector_base::api::object_editor::{ObjectEditor, ObjectObstacle};
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -248,6 +250,28 @@ impl Connector for Postgres {
         source_operations::refresh_objects(&self.host, objects, spec).await
     }
 
+    async fn object_secrets(&self) -> Result<std::collections::BTreeMap<String, String>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        session.set_search_path(&[&self.host.schema]).await?;
+        catalog::objects::read_secrets(&mut session).await
+    }
+
+    async fn large_objects(
+        &self,
+        range: std::ops::RangeInclusive<u32>,
+    ) -> Result<Vec<LargeObject>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        catalog::large_objects::list_objects(&mut session, range).await
+    }
+
+    async fn copied_large_objects(
+        &self,
+        job: &JobUid,
+        numbers: &[u32],
+    ) -> Result<std::collections::BTreeSet<u32>> {
+        large_objects::copied_by(&self.host, job, numbers).await
+    }
+
     async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
         large_objects::read_chunks(&mut session, read).await
@@ -401,6 +425,20 @@ impl TargetConnector for Postgres {
 
     async fn define_restricted(&self, work: DdlRequest, limits: AccessLimits) -> Result<()> {
         ddl::run_ddl_task(&self.host, work, limits).await
+    }
+
+    async fn object_obstacles(
+        &self,
+        spec: &JobSpec,
+        objects: &[SchemaObject],
+    ) -> Result<std::collections::BTreeMap<String, ObjectObstacle>> {
+        dry_run::restricted_objects::find_obstacles(&self.host, spec, objects).await
+    }
+
+    async fn large_object_writer(&self, work: DdlRequest) -> Result<Box<dyn LargeObjectWriter>> {
+        Ok(Box::new(
+            large_objects::PgLargeObjectWriter::open(&self.host, work).await?,
+        ))
     }
 
     async fn put_pieces(&self, work: &DdlRequest, chunks: &[LargeObjectChunk]) -> Result<bool> {

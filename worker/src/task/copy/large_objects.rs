@@ -1,66 +1,430 @@
-//! Copies PostgreSQL large objects. The change log omits them, so they are copied last, in repeated
-//! passes until one finds no difference. That last pass also serves as verification.
+//! Copies and verifies PostgreSQL large objects, which the change log omits.
+//!
+//! Both sides list their objects in OID order with digests that they compute themselves. Only the
+//! objects that differ are transferred, and their range is then listed again. An object on the
+//! target is changed or removed only if the job created it, or was told to replace the target's.
 
-use common::base::error_code::Code;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use common::base::error_code::{Code, Failure};
+use common::cdc::FollowMode;
+use common::plan::preflight_result::{Check, CheckScope};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::SchemaObject;
+use common::schema::access_control::AccessKind;
+use common::schema::inventory::{Consequence, Inventory, Item, Reason};
+use common::schema::restricted_objects::{ALL_LARGE_OBJECTS, LARGE_OBJECT, has_large_objects};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::throttle::MonitoredSide;
-use connector_base::api::large_objects::LargeObjectCursor;
-use connector_base::{Error, Result};
+use connector_base::api::large_objects::{
+    LISTED_MAX, LargeObject, LargeObjectCursor, LargeObjectWriter, unreadable_item,
+};
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
+use connector_base::{Connector, Error, Result};
 use tokio::time::Instant;
 
+use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::throttle::rate_limiter::UnitThrottle;
 
-/// Maximum number of passes before the task fails because large objects keep changing.
-const PASSES_MAX: usize = 5;
+/// Maximum number of attempts before the task fails because large objects keep changing.
+const ATTEMPTS_MAX: usize = 5;
+const EXCLUSION: &str = "-x 'large object *'";
 
-/// Copies the large objects once or, if `last` is true, until a pass finds no difference.
+/// Makes the target's large objects equal to the source's. Without `last`, another task follows, so
+/// objects that keep changing are skipped.
 pub async fn run(ctx: &TaskContext, last: bool) -> Result<TaskResult> {
-    // A task that is released at each throttle pause would start over and might never finish.
-    let unit_throttle =
-        UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job));
-    for _ in 0..PASSES_MAX {
-        if !copy_pass(ctx, &unit_throttle).await? || !last {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if !spec.selects_large_objects() || plan.source.engine != plan.target.engine {
+        return Ok(TaskResult::Done);
+    }
+    let (source, target) = (ctx.source()?, ctx.target()?);
+    if spec.grants && !spec.target.is_archive() {
+        Box::pin(create_accounts(ctx, &*source, &*target)).await?;
+    }
+    let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
+    let mut sync = LargeObjectSync {
+        ctx,
+        source: &*source,
+        target: &*target,
+        writer: target.writable()?.large_object_writer(work).await?,
+        // A task that is released at each throttle pause would start over and might never finish.
+        throttle: UnitThrottle::without_pause_limit(ctx.shared.throttles.for_job(ctx.lease.job)),
+        last,
+    };
+    // Applications have stopped when continuous CDC ends, which a pass without changes confirms.
+    let must_be_still = last && plan.follow == FollowMode::Live;
+    for _ in 0..ATTEMPTS_MAX {
+        let (mut next, mut changed) = (Some(0), false);
+        while let Some(first) = next {
+            let (end, has_changed) = Box::pin(sync.sync_page(first)).await?;
+            next = end.checked_add(1);
+            changed |= has_changed;
+        }
+        if !changed || !must_be_still {
+            sync.writer.finish().await?;
             return Ok(TaskResult::Done);
         }
     }
-    let what = format!(
-        "large objects on the source kept changing during all {PASSES_MAX} attempts to copy them; \
-         stop the applications that write them"
-    );
-    Err(Error::permanent(Code::SourceChanged, what))
+    Err(kept_changing())
 }
 
-/// Reads all large objects and writes those that differ on the target. Returns whether any
-/// differed.
-async fn copy_pass(ctx: &TaskContext, unit_throttle: &UnitThrottle) -> Result<bool> {
-    let (source, snapshot, target) = (ctx.source()?, ctx.snapshot()?, ctx.target()?);
-    let work = ctx.ddl_request(TaskKind::Objects, Vec::new(), Vec::new())?;
-    let (mut read, mut changed) = (LargeObjectCursor::default(), false);
-    loop {
-        let started = Instant::now();
-        let reading = snapshot
-            .as_ref()
-            .map_or_else(|| source.pieces(read), |snapshot| snapshot.pieces(read));
-        let chunks = ctx.meter.timed(WaitOn::Source, reading).await?;
-        let Some(last) = chunks.last() else {
-            return Ok(changed);
+/// Copies the large objects of a database that got its first one after a cutover had planned its
+/// tasks.
+pub async fn copy_unplanned(ctx: &TaskContext) -> Result<()> {
+    let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
+    if plan.source.engine != plan.target.engine
+        || plan.copies_large_objects(spec)
+        || !spec.selects_large_objects()
+    {
+        return Ok(());
+    }
+    if !ctx.source()?.large_objects(0..=u32::MAX).await?.is_empty() {
+        Box::pin(run(ctx, true)).await?;
+    }
+    Ok(())
+}
+
+/// Creates the owners and grantees, because the task that migrates privileges may run later.
+async fn create_accounts(
+    ctx: &TaskContext,
+    source: &dyn Connector,
+    target: &dyn Connector,
+) -> Result<()> {
+    let access = AccessMigration {
+        source,
+        target,
+        engine: ctx.plan()?.source.engine,
+        spec: &ctx.job.spec,
+        plan: None,
+    };
+    let mut rules = access.read_rules().await?;
+    rules.retain(|rule| {
+        rule.kind <= AccessKind::Membership || rule.object.starts_with("LARGE OBJECTS ")
+    });
+    access.apply(rules, ctx.lease_check()).await
+}
+
+fn kept_changing() -> Error {
+    let what = format!(
+        "large objects on the source kept changing during all {ATTEMPTS_MAX} attempts to copy them; \
+         stop the applications that write them"
+    );
+    Error::permanent(Code::SourceChanged, what)
+}
+
+fn conflict(numbers: &[u32]) -> Error {
+    let what = format!(
+        "the target has other large objects with the same OIDs: {}",
+        describe(numbers)
+    );
+    let failure = Failure::new(Code::TargetNotEmpty, what)
+        .fix("if they are not needed, remove them on the target with lo_unlink")
+        .fix("or overwrite them: add --large-objects to --target-mode recreate or truncate")
+        .fix(format!("or copy no large objects: {EXCLUSION}"));
+    Error::refused(failure)
+}
+
+fn describe(numbers: &[u32]) -> String {
+    format_name_list(&Vec::from_iter(numbers.iter().map(u32::to_string)))
+}
+
+/// Returns whether the user has declared the target's large objects to be outdated copies.
+fn may_overwrite(spec: &JobSpec) -> bool {
+    spec.has_rows() || (spec.large_objects && spec.is_destructive())
+}
+
+/// The objects of both sides, up to the OID for which both lists are complete.
+struct Page {
+    source: BTreeMap<u32, LargeObject>,
+    target: BTreeMap<u32, LargeObject>,
+    end: u32,
+}
+
+impl Page {
+    fn new(source: Vec<LargeObject>, target: Vec<LargeObject>, end: u32) -> Page {
+        let limits =
+            [&source, &target].map(|list| list.get(LISTED_MAX - 1).map_or(end, |it| it.number));
+        let end = limits[0].min(limits[1]);
+        let [source, target] = [source, target].map(|list| {
+            let within = list.into_iter().filter(|it| it.number <= end);
+            BTreeMap::from_iter(within.map(|it| (it.number, it)))
+        });
+        Page {
+            source,
+            target,
+            end,
+        }
+    }
+
+    /// Returns the readable source objects whose contents the target lacks.
+    fn outdated(&self) -> BTreeSet<u32> {
+        let differs = |it: &&LargeObject| {
+            it.digest.is_some()
+                && self
+                    .target
+                    .get(&it.number)
+                    .is_none_or(|copy| copy.digest != it.digest)
         };
-        read = last.read();
-        let bytes: u64 = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
-        let writing = target.writable()?.put_pieces(&work, &chunks);
-        changed |= ctx.meter.timed(WaitOn::Target, writing).await?;
-        ctx.meter.add_rows(0, bytes);
-        // Count each chunk as one row. No transaction is open during the wait.
-        let (worked, size) = (started.elapsed(), (chunks.len() as u64, bytes));
-        unit_throttle
-            .wait(
-                &ctx.shared.lease_validity,
-                worked,
-                &MonitoredSide::ALL,
-                size,
-            )
+        self.source
+            .values()
+            .filter(differs)
+            .map(|it| it.number)
+            .collect()
+    }
+
+    fn existing(&self, numbers: &BTreeSet<u32>) -> Vec<u32> {
+        Vec::from_iter(
+            numbers
+                .iter()
+                .copied()
+                .filter(|it| self.target.contains_key(it)),
+        )
+    }
+}
+
+struct LargeObjectSync<'a> {
+    ctx: &'a TaskContext,
+    source: &'a dyn Connector,
+    target: &'a dyn Connector,
+    writer: Box<dyn LargeObjectWriter>,
+    throttle: UnitThrottle,
+    last: bool,
+}
+
+impl LargeObjectSync<'_> {
+    async fn list(&mut self, range: RangeInclusive<u32>) -> Result<Page> {
+        let (started, snapshot, end) = (Instant::now(), self.ctx.snapshot()?, *range.end());
+        let listing = match &snapshot {
+            Some(snapshot) => snapshot.large_objects(range.clone()),
+            None => self.source.large_objects(range.clone()),
+        };
+        let both = futures::future::try_join(listing, self.writer.list(range));
+        let (source, target) = self.ctx.meter.timed(WaitOn::Source, both).await?;
+        if source.iter().any(|it| it.digest.is_none()) {
+            let mut omitted = Inventory::default();
+            omitted.extend([unreadable_item()]);
+            // A failback must not lose them unnoticed either.
+            let spec = JobSpec {
+                reverse: None,
+                ..self.ctx.job.spec.clone()
+            };
+            omitted.require_acceptance(&spec).map_err(Error::refused)?;
+        }
+        self.pace(started, (0, 0)).await;
+        Ok(Page::new(source, target, end))
+    }
+
+    async fn pace(&mut self, started: Instant, size: (u64, u64)) {
+        let validity = &self.ctx.shared.lease_validity;
+        self.throttle
+            .wait(validity, started.elapsed(), &MonitoredSide::ALL, size)
             .await;
     }
+
+    /// Syncs the objects from `first` on. Returns the last OID covered, and whether any differed.
+    async fn sync_page(&mut self, first: u32) -> Result<(u32, bool)> {
+        let mut page = self.list(first..=u32::MAX).await?;
+        let mut outdated = page.outdated();
+        let has_changed = !outdated.is_empty();
+        for _ in 0..ATTEMPTS_MAX {
+            if outdated.is_empty() {
+                break;
+            }
+            self.transfer(&page, &outdated).await?;
+            page = self.list(first..=page.end).await?;
+            // An object that was written since the first list is newer than the job's rows.
+            outdated = &outdated & &page.outdated();
+        }
+        if self.last && !outdated.is_empty() {
+            return Err(kept_changing());
+        }
+        self.finish_page(&page).await?;
+        Ok((page.end, has_changed))
+    }
+
+    async fn transfer(&mut self, page: &Page, outdated: &BTreeSet<u32>) -> Result<()> {
+        let (ctx, snapshot) = (self.ctx, self.ctx.snapshot()?);
+        if !may_overwrite(&ctx.job.spec) {
+            let mut foreign = page.existing(outdated);
+            let own = self.copies_among(&foreign).await?;
+            foreign.retain(|number| !own.contains(number));
+            if !foreign.is_empty() {
+                return Err(conflict(&foreign));
+            }
+        }
+        let (mut waiting, mut read) = (outdated.clone(), LargeObjectCursor::default());
+        while let Some(next) = waiting.first().copied() {
+            if read.bytes == 0 || read.number != next {
+                read = LargeObjectCursor {
+                    number: next.saturating_sub(1),
+                    bytes: 0,
+                };
+            }
+            let started = Instant::now();
+            let reading = match &snapshot {
+                Some(snapshot) => snapshot.pieces(read),
+                None => self.source.pieces(read),
+            };
+            let mut chunks = ctx.meter.timed(WaitOn::Source, reading).await?;
+            let Some(last) = chunks.last() else {
+                break;
+            };
+            read = last.read();
+            chunks.retain(|chunk| waiting.contains(&chunk.number));
+            waiting.retain(|number| {
+                *number > read.number || (*number == read.number && read.bytes > 0)
+            });
+            let bytes: u64 = chunks.iter().map(|chunk| chunk.bytes.len() as u64).sum();
+            ctx.meter
+                .timed(WaitOn::Target, self.writer.write(&chunks, &page.source))
+                .await?;
+            ctx.meter.add_rows(0, bytes);
+            // Count each chunk as one row. No transaction is open during the wait.
+            self.pace(started, (chunks.len() as u64, bytes)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns those of the target's objects that the job has copied. For reverse replication, these
+    /// include the originals of the copies on the other side.
+    async fn copies_among(&mut self, numbers: &[u32]) -> Result<BTreeSet<u32>> {
+        let job = &self.ctx.job;
+        if numbers.is_empty() || job.spec.target.is_archive() {
+            return Ok(numbers.iter().copied().collect());
+        }
+        let mut own = self.target.copied_large_objects(&job.uid, numbers).await?;
+        if let Some(first) = job.spec.reverse.as_ref().and_then(|it| it.owner.as_ref()) {
+            own.extend(self.source.copied_large_objects(first, numbers).await?);
+            own.extend(self.target.copied_large_objects(first, numbers).await?);
+        }
+        Ok(own)
+    }
+
+    /// Removes the copies of deleted objects, and updates comments, owners and privileges.
+    async fn finish_page(&mut self, page: &Page) -> Result<()> {
+        let ctx = self.ctx;
+        let spec = &ctx.job.spec;
+        let with_access = spec.grants || spec.target.is_archive();
+        let mut differing = Vec::new();
+        for (number, copy) in &page.target {
+            if page.source.get(number).is_none_or(|it| {
+                it.digest.is_some() && (it.comment != copy.comment || (with_access && it != copy))
+            }) {
+                differing.push(*number);
+            }
+        }
+        let own = self.copies_among(&differing).await?;
+        let (mut deleted, mut changed) = (Vec::new(), Vec::new());
+        for number in differing {
+            match page.source.get(&number) {
+                Some(object) if own.contains(&number) || may_overwrite(spec) => {
+                    changed.push(object.clone())
+                }
+                None if own.contains(&number) => deleted.push(number),
+                _ => {}
+            }
+        }
+        self.writer.update(&changed, &deleted).await
+    }
+}
+
+/// Returns the omission if a job leaves the source's large objects behind.
+/// For a comparison, makes their entry in `objects` differ if they do.
+pub async fn review(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    objects: &mut [SchemaObject],
+) -> Result<Option<Item>> {
+    let Some(entry) = objects.iter_mut().find(|it| it.kind == LARGE_OBJECT) else {
+        return Ok(None);
+    };
+    let is_other_engine = spec.source.engine() != spec.target.engine();
+    if is_other_engine || !spec.selects_large_objects() {
+        if !spec.include.is_empty() || spec.excluding(entry).is_some() {
+            return Ok(Some(Item::excluded(LARGE_OBJECT, ALL_LARGE_OBJECTS)));
+        }
+        let (reason, why) = if is_other_engine {
+            (
+                Reason::NoEquivalent,
+                "only the columns that hold their OIDs are copied to another engine",
+            )
+        } else {
+            (
+                Reason::NotRequested,
+                "rules cannot filter or mask them; --large-objects copies them unchanged",
+            )
+        };
+        let item = Item::omitted(LARGE_OBJECT, ALL_LARGE_OBJECTS, reason, Consequence::Rows);
+        return Ok(Some(
+            item.with_note(format!("large objects are not migrated: {why}")),
+        ));
+    }
+    if matches!(spec.purpose, JobPurpose::Verify(_) | JobPurpose::Repair(_)) {
+        let differing = first_differences(source, target, true).await?;
+        if !differing.is_empty() {
+            entry.statements = vec![format!("the source's contents of {}", describe(&differing))];
+        }
+    }
+    Ok(None)
+}
+
+/// Checks that a job would overwrite none of the target's large objects.
+pub async fn check(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Option<Check> {
+    let copies =
+        spec.purpose.is_migration() && spec.selects_large_objects() && has_large_objects(objects);
+    if !copies || spec.target.is_archive() || may_overwrite(spec) {
+        return None;
+    }
+    let (name, scope) = ("large-objects", CheckScope::Target);
+    Some(match first_differences(source, target, false).await {
+        Err(error) => check_not_run(name, scope, error),
+        Ok(numbers) if numbers.is_empty() => {
+            Check::passed(name, scope, "no conflicting large objects")
+        }
+        Ok(numbers) => {
+            let failure = conflict(&numbers).failure;
+            let check = Check::failed(name, scope, failure.code, failure.what)
+                .means("large objects keep their OIDs, because table columns refer to them");
+            failure
+                .fixes
+                .iter()
+                .fold(check, |check, fix| check.fix(format!("-- {fix}")))
+        }
+    })
+}
+
+/// Returns the first objects that have other contents on the target, or with `counts_missing`, none.
+async fn first_differences(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    counts_missing: bool,
+) -> Result<Vec<u32>> {
+    let mut next = Some(0);
+    while let Some(first) = next {
+        let copies = target.large_objects(first..=u32::MAX).await?;
+        if copies.is_empty() && !counts_missing {
+            break;
+        }
+        let page = Page::new(
+            source.large_objects(first..=u32::MAX).await?,
+            copies,
+            u32::MAX,
+        );
+        let mut differing = page.outdated();
+        differing.retain(|number| counts_missing || page.target.contains_key(number));
+        if !differing.is_empty() {
+            return Ok(Vec::from_iter(differing));
+        }
+        next = page.end.checked_add(1);
+    }
+    Ok(Vec::new())
 }

@@ -1,6 +1,6 @@
 //! Tasks of the bulk copy: partitions, large objects and source snapshots.
 
-pub(super) mod large_objects;
+pub(crate) mod large_objects;
 pub(super) mod partition;
 pub(crate) mod read_ahead;
 pub(super) mod row_digest;

@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use super::late_writes;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc;
+use crate::task::copy::large_objects;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -49,6 +50,7 @@ pub async fn run(ctx: &TaskContext, drain: DrainTask) -> Result<TaskResult> {
         source.followable()?.ensure_not_superseded().await?;
         cdc::take_fence(ctx).await?
     } else {
+        Box::pin(large_objects::copy_unplanned(ctx)).await?;
         checkpoint
     };
     if order(&checkpoint) < end {

@@ -13,6 +13,7 @@ use common::plan::preflight_result::Check;
 use common::plan::{mapping, naming, unlogged_cascades};
 use common::protocol::task::TaskResult;
 use common::schema::inventory::{Inventory, Item};
+use common::schema::restricted_objects::has_large_objects;
 use common::schema::{
     Catalog, CdcAvailability, EndpointFacts, Engine, ExistingObjects, InspectedTable, SchemaObject,
     TableRef, TableSchema,
@@ -28,7 +29,7 @@ use super::match_target_tables::{
     map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
 };
 use super::table_selection;
-use super::{added_tables, backup_base, inventory, lineage};
+use super::{added_tables, backup_base, inventory, lineage, restricted_objects};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
@@ -167,11 +168,7 @@ pub async fn inspect_both(
     ));
     let others = table_selection::parent_job_tables(spec, from, &tables);
     let other_flavour = mapping::flavors_differ(&at_source.facts, &at_target.facts);
-    let migrated = if from == to && !other_flavour {
-        at_source.objects.len()
-    } else {
-        0
-    };
+    let migrated = usize::from(from == to && !other_flavour) * at_source.objects.len();
     table_selection::ensure_parents_exist(spec, from, to, &tables, &at_target.tables)?;
     let mut tables = table_selection::select_tables(spec, from, tables, migrated)?;
     preflight::blocking_error(table_limit::check(tables.len()).as_slice()).map_or(Ok(()), Err)?;
@@ -196,6 +193,10 @@ pub async fn inspect_both(
         }
     };
     let existing = existing.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
+    let (ends, objects) = ((source, target), &mut at_source.objects);
+    let reviewing = restricted_objects::review(ends, spec, objects, existing.as_deref());
+    inventory.withdraw(Box::pin(reviewing).await?);
+    at_target.notes.retain(|_| spec.purpose.is_migration());
     let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
     Ok(InspectedPair {
         at_source,
@@ -205,11 +206,7 @@ pub async fn inspect_both(
         target_tables,
         inventory,
         notes,
-        target_notes: if spec.purpose.is_migration() {
-            at_target.notes
-        } else {
-            Vec::new()
-        },
+        target_notes: at_target.notes,
         target_conflict,
         existing,
     })
@@ -408,6 +405,13 @@ impl InspectedPair {
         spec: &JobSpec,
         slots: u32,
     ) -> Result<SampledSource> {
+        // The change log omits large objects, so only a snapshot keeps them consistent with the rows.
+        let needs_snapshot = spec.snapshot.always
+            || (has_large_objects(&self.at_source.objects)
+                && spec.selects_large_objects()
+                && self.at_source.facts.engine == self.target.engine
+                && !spec.allow_changing_source
+                && !spec.has_rows());
         let mut log = match spec.follow {
             _ if !spec.purpose.is_migration() => None,
             // An archive does not change.
@@ -415,7 +419,7 @@ impl InspectedPair {
             FollowMode::Off => None,
             // Without tables, there are no changes to replay.
             _ if self.tables.is_empty() => None,
-            FollowMode::Auto if spec.snapshot.always => Some(CdcAvailability::OnRequest),
+            FollowMode::Auto if needs_snapshot => Some(CdcAvailability::OnRequest),
             _ => Some(match source.followable() {
                 Ok(log) => log.log_facts(&self.tables, spec).await?,
                 Err(error) => CdcAvailability::Unusable(error.failure),

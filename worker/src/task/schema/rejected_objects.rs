@@ -20,7 +20,7 @@ pub(super) async fn find(ctx: &TaskContext) -> Result<Vec<Item>> {
     let optional = plan
         .objects
         .iter()
-        .filter(|it| !it.is_state() && original.contains(&it.title()));
+        .filter(|it| !it.is_value() && original.contains(&it.title()));
     let optional = Vec::from_iter(optional.cloned());
     if optional.is_empty() || spec.target.is_archive() || spec.reverse.is_some() {
         return Ok(Vec::new());

@@ -4,12 +4,14 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
-use common::cdc::refresh_planned_objects::former_objects;
+use common::cdc::refresh_planned_objects::{altered_kind, former_objects};
 use common::plan::{TablePlan, naming};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::access_limits::{AccessLimits, is_routine, row_security_removals};
-use common::schema::{SchemaObject, TableSchema};
+use common::schema::restricted_objects::SECRET_PLACEHOLDER;
+use common::schema::{ObjectStage, SchemaObject, TableSchema};
 use common::spec::job::TargetMode;
+use common::transform::table_schema::rename_object_schemas;
 use connector_base::{DdlRequest, Result, Role};
 
 use crate::runtime::progress_meter::WaitOn;
@@ -19,9 +21,44 @@ pub async fn run(
     ctx: &TaskContext,
     kind: TaskKind,
     tables: Vec<TablePlan>,
-    objects: Vec<SchemaObject>,
+    mut objects: Vec<SchemaObject>,
 ) -> Result<TaskResult> {
+    if kind == TaskKind::Objects && ctx.job.spec.copies_secrets() {
+        add_secrets(ctx, &mut objects).await?;
+    }
     define(ctx, ctx.ddl_request(kind, tables, objects)?).await
+}
+
+/// Makes each object set its passwords in the transaction that creates it.
+async fn add_secrets(ctx: &TaskContext, objects: &mut [SchemaObject]) -> Result<()> {
+    let has_placeholder = |object: &SchemaObject| {
+        object
+            .statements
+            .iter()
+            .any(|sql| sql.contains(SECRET_PLACEHOLDER))
+    };
+    if !objects.iter().any(has_placeholder) {
+        return Ok(());
+    }
+    let secrets = ctx.source()?.object_secrets().await?;
+    // Titles and statements may name a schema that the job renames.
+    let secrets = secrets.into_iter().map(|(title, sql)| SchemaObject {
+        kind: String::new(),
+        name: title,
+        stage: ObjectStage::AfterData,
+        statements: vec![sql],
+        undo: Vec::new(),
+        optional: false,
+        needs: Vec::new(),
+    });
+    let secrets = rename_object_schemas(secrets.collect(), &ctx.job.spec, &mut Default::default());
+    for object in objects.iter_mut().filter(|it| has_placeholder(it)) {
+        let title = format!("{} {}", altered_kind(object), object.name);
+        if let Some(secret) = secrets.iter().find(|secret| secret.name == title) {
+            object.statements.extend_from_slice(&secret.statements);
+        }
+    }
+    Ok(())
 }
 
 /// Creates tables after the copy. The target refuses a create task as stale by then, because it can

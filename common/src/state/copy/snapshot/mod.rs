@@ -179,7 +179,7 @@ impl Job {
             let check_schema = self.mark.is_none() || self.mark != self.snapshot.mark;
             self.add_snapshot_task(SnapshotTask::Count { check_schema });
         }
-        if self.spec.large_objects {
+        if self.copies_large_objects() {
             self.add_task(TaskKind::LargeObjects { last: true });
         }
         SnapshotStep::Copying

@@ -14,6 +14,7 @@ use common::base::id::{Millis, PartitionNo, TableNo};
 use common::cdc::Checkpoint;
 use common::plan::TablePlan;
 use common::schema::inventory::{Item, Notes};
+use common::schema::restricted_objects::has_large_objects;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
@@ -22,7 +23,7 @@ use super::two_phase_commit_records::{
     ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
     PLAIN_OBJECTS_PATH, PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
 };
-use super::{change_staging_applier, schema_cache};
+use super::{change_staging_applier, large_objects, schema_cache};
 use crate::error::unless_denied;
 use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
@@ -385,6 +386,12 @@ async fn build_manifest(
         superseded_by: start.superseded_by,
         notes,
     };
+    if has_large_objects(&schema.objects) {
+        manifest
+            .transactions
+            .extend(large_objects::finished_files(records).await?);
+        manifest.format = archive::IN_PLACE_FORMAT;
+    }
     manifest.format = manifest.required_format();
     parent_validation::link_to_parent(&records.0, manifest).await
 }

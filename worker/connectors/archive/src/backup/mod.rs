@@ -5,6 +5,7 @@ pub mod backup_catalog;
 pub(crate) mod change_compaction;
 pub(crate) mod change_staging_applier;
 pub(crate) mod finalize;
+pub(crate) mod large_objects;
 pub(crate) mod merge_changes;
 pub(crate) mod partition_writer;
 pub(crate) mod schema_cache;

@@ -14,6 +14,6 @@ pub(crate) mod point_in_time;
 pub(crate) mod read_request;
 pub(crate) mod reader;
 mod schema_at_point;
-mod schema_gaps;
+pub(crate) mod schema_gaps;
 pub(crate) mod stored_layout;
 pub mod transaction_log;

@@ -13,7 +13,7 @@ use crate::store::schema_file::BackupSchema;
 use crate::store::schema_timeline::EarlierDefinition;
 
 /// The option of an archive URL that accepts table definitions of another moment.
-const NEAREST_OPTION: &str = "definitions=nearest";
+pub(crate) const NEAREST_OPTION: &str = "definitions=nearest";
 
 /// The nearest times around the recovery point to which a table can be restored, as far as known.
 #[derive(Clone, Copy, Debug, Default)]

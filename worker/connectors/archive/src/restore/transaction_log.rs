@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::decoded_batch_channel::run_blocking;
 use crate::backup::backup_catalog::ChainLink;
 use crate::backup::change_compaction::iter_rows;
+use crate::backup::large_objects::is_large_object_file;
 use crate::parquet_file::decode::{self, ParquetProjection};
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
@@ -50,7 +51,9 @@ pub async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> 
     let layout = Arc::new(ParquetLayout::for_transactions()?);
     let mut all = Vec::new();
     for object in &link.manifest.transactions {
-        all.extend(read_leading_columns(link, object, &layout, 5, parse).await?);
+        if !is_large_object_file(object) {
+            all.extend(read_leading_columns(link, object, &layout, 5, parse).await?);
+        }
     }
     Ok(all)
 }

@@ -26,7 +26,7 @@ use super::endpoint_role_and_diagnostics::{HostInfo, Role, WaitCondition};
 use super::error::{Error, Result};
 use super::extension_data::ExtensionData;
 pub use super::inspection::Inspection;
-use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
 use super::row_reader::{ReadRequest, SourceReader};
 use super::snapshot::{Snapshot, SnapshotRequest};
@@ -207,6 +207,26 @@ pub trait Connector: Send + Sync {
     /// Updates `objects` with current state that the change log omits: sequence values and enum
     /// values.
     async fn refresh(&self, objects: &mut Vec<SchemaObject>, spec: &JobSpec) -> Result<()>;
+
+    /// Returns, by object title, the statements that replace the placeholders for passwords in the
+    /// inspected definitions. They must be neither stored nor logged.
+    async fn object_secrets(&self) -> Result<std::collections::BTreeMap<String, String>> {
+        Ok(Default::default())
+    }
+
+    /// Lists the first [`LISTED_MAX`](super::large_objects::LISTED_MAX) large objects in a range of OIDs.
+    async fn large_objects(&self, _: std::ops::RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns those of the OIDs under which a job has created large objects in this database.
+    async fn copied_large_objects(
+        &self,
+        _: &common::base::id::JobUid,
+        _: &[u32],
+    ) -> Result<std::collections::BTreeSet<u32>> {
+        Ok(Default::default())
+    }
 
     /// Reads the next chunks of large objects, starting at the given cursor. Returns an empty list
     /// at the end.

@@ -67,3 +67,16 @@ pub trait ObjectEditor: Send {
         }
     }
 }
+
+/// Why a target did not create an object in a trial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ObjectObstacle {
+    /// The account lacks a privilege, according to this message.
+    Denied(String),
+    Rejected(String),
+    /// The target has another definition, which the job keeps.
+    Exists,
+    /// The object needs something that the trial did not create.
+    Unknown,
+}

@@ -6,7 +6,7 @@ use common::protocol::snapshot_task::TableCount;
 use common::schema::TableSchema;
 
 use super::error::{Error, Result};
-use super::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::row_reader::{ReadRequest, SourceReader};
 
 /// Parameters for opening a source snapshot. See `Connector::snapshot`.
@@ -60,6 +60,11 @@ pub trait Snapshot: Send + Sync {
     ) -> Result<Vec<(TableCount, Vec<u64>)>> {
         let counts = self.count(requests).await?.into_iter();
         Ok(counts.map(|count| (count, Vec::new())).collect())
+    }
+
+    /// Lists large objects in the snapshot. See `Connector::large_objects`.
+    async fn large_objects(&self, _: std::ops::RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
+        Ok(Vec::new())
     }
 
     /// Reads the next chunks of large objects in the snapshot. See `Connector::pieces`.

@@ -24,8 +24,8 @@ use super::applier_tables::ApplierTables;
 use super::change_stream_and_applier::{ApplierRequest, TargetApplier};
 use super::error::{Error, Result};
 use super::foreign_keys::{KeyOperation, ParentTable};
-use super::large_objects::LargeObjectChunk;
-use super::object_editor::ObjectEditor;
+use super::large_objects::{LargeObjectChunk, LargeObjectWriter};
+use super::object_editor::{ObjectEditor, ObjectObstacle};
 use super::row_reader::{BatchSize, ReadRequest};
 use crate::shared::lease_validity::LeaseCheck;
 
@@ -86,6 +86,25 @@ pub trait TargetConnector: Send + Sync {
     /// Stores the source's locale in a backup, for the comparison before a restore.
     async fn record_locale(&self, _locale: &DatabaseLocale) -> Result<()> {
         Ok(())
+    }
+
+    /// Tries to create the restricted ones of `objects` without leaving a trace. Returns the obstacles
+    /// by title.
+    async fn object_obstacles(
+        &self,
+        _: &JobSpec,
+        objects: &[SchemaObject],
+    ) -> Result<std::collections::BTreeMap<String, ObjectObstacle>> {
+        let _ = objects;
+        Ok(Default::default())
+    }
+
+    /// Opens a writer that is fenced like [`Self::define`].
+    async fn large_object_writer(&self, _: DdlRequest) -> Result<Box<dyn LargeObjectWriter>> {
+        Err(Error::permanent(
+            Code::Usage,
+            "this target cannot store large objects",
+        ))
     }
 
     /// Writes the large object chunks that are missing or different on the target. Returns whether

@@ -51,6 +51,14 @@ pub fn fill_placeholder(definition: &str, database: &str) -> String {
     result
 }
 
+/// Returns the quoted names of the tables in other databases that a view from [`insert_placeholder`]
+/// reads.
+pub fn external_tables(view: &str) -> Vec<String> {
+    let segments = split_segments(view).into_iter();
+    let tables = segments.filter(|segment| segment.is_table && segment.parts.len() == 2);
+    tables.map(|segment| segment.parts.join(".")).collect()
+}
+
 fn replace_qualifier(definition: &str, database: &str, replacement: &str) -> String {
     let quoted = quote_ident(database);
     if !definition.contains(&quoted) {

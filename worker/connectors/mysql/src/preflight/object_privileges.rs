@@ -4,8 +4,10 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, ErrorClass};
+use common::plan::naming::shell_word;
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
+use common::spec::job::exact_pattern;
 use connector_base::shared::preflight::check_result_builders::{
     format_name_list, object_conflict_check,
 };
@@ -13,6 +15,7 @@ use connector_base::shared::preflight::object_conflicts::reject_kind_conflicts;
 use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, PROBE_NAME, column_text, is_privilege_error};
+use crate::catalog::database_name_rewrite::external_tables;
 use crate::catalog::schema_objects::parse_definer;
 use crate::connection::privileges::{Grants, classify_probe};
 use crate::connection::quote::{quote_ident, text_literal};
@@ -60,6 +63,9 @@ pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
             )
             .fix(format!("GRANT {privileges} ON {database}.* TO {grantee}")));
     }
+    if let Some(failed) = Box::pin(check_external_tables(ctx, name, &missing)).await? {
+        return Ok(failed);
+    }
     let refused = rejected_by_binlog_rules(ctx, &missing).await?;
     if refused.is_empty() {
         return check_definers(ctx, name, &missing).await;
@@ -72,6 +78,40 @@ pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
          functions must be declared DETERMINISTIC, NO SQL or READS SQL DATA";
     let check = ctx.failed(name, Code::CheckFound, found);
     Ok(check.means(impact).fix(TRUST_FUNCTION_CREATORS))
+}
+
+/// Fails if a view reads a table of another database that is missing or unreadable on the target.
+async fn check_external_tables(
+    ctx: &mut MysqlCheckContext<'_>,
+    name: &str,
+    missing: &[SchemaObject],
+) -> Result<Option<Check>> {
+    let (mut found, mut exclusions) = (Vec::new(), Vec::new());
+    for view in missing {
+        if view.kind != "view" || view.optional {
+            continue;
+        }
+        for table in external_tables(view.statements.last().map_or("", String::as_str)) {
+            let Err(failed) = ctx
+                .query_rows(&format!("SELECT 1 FROM {table} LIMIT 0"))
+                .await
+            else {
+                continue;
+            };
+            if failed.error.class != ErrorClass::Permanent {
+                return Err(failed.into());
+            }
+            found.push(format!("{} reads {table}", view.title()));
+            exclusions.push(format!("-x {}", shell_word(&exact_pattern(&view.title()))));
+            break;
+        }
+    }
+    Ok((!found.is_empty()).then(|| {
+        ctx.failed(name, Code::CheckFound, format_name_list(&found))
+            .means("the target lacks these tables, or the user may not read them")
+            .fix("-- copy the other database first, and grant SELECT on it")
+            .fix(format!("-- or exclude the views: {}", exclusions.join(" ")))
+    }))
 }
 
 /// Warns about definers that exist on the target but cannot read the target database, as is common

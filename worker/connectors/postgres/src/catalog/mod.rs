@@ -5,6 +5,7 @@ pub(crate) mod extension_tables;
 pub(crate) mod hypertables;
 pub(crate) mod inspection;
 pub(crate) mod inventory;
+pub(crate) mod large_objects;
 pub(crate) mod objects;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;

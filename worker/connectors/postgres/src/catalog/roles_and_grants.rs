@@ -32,6 +32,45 @@ pub const EXTENSION_OBJECTS: &str = "SELECT x.keyword || (pg_identify_object(x.c
      JOIN pg_depend e ON e.classid = x.class AND e.objid = x.id WHERE e.deptype = 'e' AND e.refclassid = \
      'pg_extension'::regclass AND x.id >= 16384";
 
+/// The rows of the CTE `o` for administrative objects, which have rank 6. The target may lack them or
+/// restrict their owners, so their rules are optional.
+const ADMINISTRATIVE_OBJECTS: &str = "SELECT upper(replace(replace(i.type, '-', ' '), 'server', 'foreign server')) \
+     || ' ' || i.identity, x.owner, x.acl, x.acl_type, NULL, NULL::oid, 6 FROM (SELECT tableoid, oid, fdwowner, \
+     fdwacl, 'F'::text FROM pg_foreign_data_wrapper UNION ALL SELECT tableoid, oid, srvowner, srvacl, 'S' FROM \
+     pg_foreign_server UNION ALL SELECT tableoid, oid, lanowner, lanacl, 'l' FROM pg_language UNION ALL SELECT \
+     tableoid, oid, opcowner, NULL, NULL FROM pg_opclass UNION ALL SELECT tableoid, oid, opfowner, NULL, NULL FROM \
+     pg_opfamily UNION ALL SELECT tableoid, oid, conowner, NULL, NULL FROM pg_conversion UNION ALL SELECT \
+     tableoid, oid, evtowner, NULL, NULL FROM pg_event_trigger UNION ALL SELECT \
+     'pg_publication'::regclass, oid, pubowner, NULL, NULL FROM pg_publication WHERE pubname !~ \
+     '^sterna_[0-9a-f]{32}$') x(class, id, owner, acl, acl_type), pg_identify_object(x.class, x.id, 0) i WHERE \
+     x.id >= 16384 AND NOT EXISTS (SELECT FROM pg_depend e WHERE e.classid = x.class AND e.objid = x.id AND \
+     e.deptype = 'e')";
+
+/// The CTE `changed`: the differences from `pg_init_privs` of the built-in objects, and of the members
+/// of extensions that [`EXTENSION_OBJECTS`] omits. Listing all their privileges would be slow.
+const CHANGED_PRIVILEGES: &str = "changed AS MATERIALIZED (SELECT x.keyword || ' ' || \
+     (pg_identify_object(x.class, x.id, 0)).identity AS name, x.col, d.* FROM (SELECT tableoid, oid, 0, \
+     'ROUTINE'::text, ''::text, proowner, proacl, 'f'::text FROM pg_proc WHERE pronamespace = 11 AND oid < 16384 \
+     UNION ALL SELECT tableoid, oid, 0, 'TABLE', '', relowner, relacl, 'r' FROM pg_class WHERE relnamespace = 11 \
+     AND oid < 16384 UNION ALL SELECT c.tableoid, c.oid, attnum, 'TABLE', format(' (%I)', attname), relowner, \
+     attacl, 'c' FROM pg_attribute JOIN pg_class c ON c.oid = attrelid WHERE NOT attisdropped UNION ALL SELECT \
+     tableoid, oid, 0, 'TYPE', '', typowner, typacl, 'T' FROM pg_type UNION ALL SELECT tableoid, oid, 0, 'SCHEMA', \
+     '', nspowner, nspacl, 'n' FROM pg_namespace WHERE oid = 11 OR oid >= 16384 UNION ALL SELECT tableoid, oid, 0, \
+     'LANGUAGE', '', lanowner, lanacl, 'l' FROM pg_language UNION ALL SELECT tableoid, oid, 0, 'FOREIGN DATA \
+     WRAPPER', '', fdwowner, fdwacl, 'F' FROM pg_foreign_data_wrapper UNION ALL SELECT tableoid, oid, 0, 'FOREIGN \
+     SERVER', '', srvowner, srvacl, 'S' FROM pg_foreign_server) x(class, id, sub, keyword, col, owner, acl, \
+     acl_type) LEFT JOIN pg_init_privs i ON (i.classoid, i.objoid, i.objsubid) = (x.class, x.id, x.sub), LATERAL \
+     (SELECT grantee, privilege_type, is_grantable, bool_and(v.is_added) AS is_added FROM (VALUES (true, x.acl), \
+     (false, coalesce(i.initprivs, acldefault(x.acl_type::\"char\", x.owner)))) v(is_added, acl), \
+     aclexplode(nullif(v.acl, '{}')) WHERE grantee <> x.owner GROUP BY 1, 2, 3 HAVING bool_and(v.is_added) = \
+     bool_or(v.is_added)) d WHERE x.acl IS NOT NULL AND x.acl IS DISTINCT FROM i.initprivs AND (x.id < 16384 OR \
+     EXISTS (SELECT FROM pg_depend e WHERE e.classid = x.class AND e.objid = x.id AND e.deptype = 'e')))";
+
+/// The rows of the CTE `o` that make Sterna's role a member of the owners of large objects. The task
+/// that copies the objects assigns them. A name contains its owner, so these rules never differ.
+const LARGE_OBJECT_OWNERS: &str = "SELECT 'LARGE OBJECTS OF ' || lomowner::regrole, lomowner, NULL, NULL, NULL, \
+     NULL, 4 FROM pg_largeobject_metadata GROUP BY lomowner";
+
 /// The roles to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RoleScope {
@@ -60,11 +99,12 @@ pub async fn read_rules(
         memberships_query(),
         owners_query(),
         privileges_query(),
+        changed_privileges_query(),
         default_privileges_query(),
         settings_query(),
     ];
     let sql = format!(
-        "WITH RECURSIVE {}, {}, rules(kind, account, object, \"table\", \"grant\", revoke, optional, \
+        "WITH RECURSIVE {CHANGED_PRIVILEGES}, {}, {}, rules(kind, account, object, \"table\", \"grant\", revoke, optional, \
          database_wide, rank) AS ({}) SELECT kind, account, object, \"table\", \"grant\", revoke, optional, \
          database_wide FROM rules ORDER BY rank, object, account, \"grant\"",
         objects_cte(default_schema),
@@ -90,7 +130,7 @@ fn other_objects_query() -> String {
         )
     };
     let no_acl = ("NULL::aclitem[]", "NULL");
-    let is_declared = " AND (x.typtype IN ('e', 'd', 'r') OR EXISTS (SELECT FROM pg_class c WHERE \
+    let is_declared = " AND (x.typtype IN ('b', 'e', 'd', 'r') OR EXISTS (SELECT FROM pg_class c WHERE \
                        c.oid = x.typrelid AND c.relkind = 'c'))";
     let not_write_block = " AND x.proname !~ '^sterna_gate_'";
     let others = [
@@ -133,8 +173,9 @@ fn objects_cte(default_schema: &str) -> String {
          (SELECT min(d.refobjid) FROM pg_depend d WHERE d.classid = c.tableoid AND d.objid = c.oid AND \
          d.refclassid = c.tableoid AND d.deptype IN ('a', 'i')) ELSE c.oid END), c.oid, \
          CASE c.relkind WHEN 'S' THEN 3 ELSE 2 END FROM pg_class c JOIN pg_namespace n ON \
-         n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'v', 'm', 'S') AND {USER_SCHEMAS} AND {} \
-         UNION ALL {} UNION ALL {EXTENSION_OBJECTS}), \
+         n.oid = c.relnamespace WHERE c.relkind IN ('r', 'p', 'f', 'v', 'm', 'S') AND {USER_SCHEMAS} AND {} \
+         UNION ALL {} UNION ALL {EXTENSION_OBJECTS} UNION ALL {ADMINISTRATIVE_OBJECTS} \
+         UNION ALL {LARGE_OBJECT_OWNERS}), \
          acl(name, tab, rank, grantee, privilege, col, is_grantable, is_revoked) AS MATERIALIZED (\
          SELECT o.name, o.tab, o.rank, x.grantee, x.privilege_type, '', x.is_grantable, false FROM o, \
          aclexplode(nullif(coalesce(o.acl, acldefault(o.acl_type::\"char\", o.owner)), '{{}}')) x \
@@ -168,7 +209,9 @@ fn roles_cte(scope: RoleScope) -> String {
          coalesce((to_jsonb(m) ->> 'inherit_option')::bool, r.rolinherit) AS inherits, r.rolinherit, \
          coalesce((to_jsonb(m) ->> 'set_option')::bool, true) AS sets FROM pg_auth_members m JOIN pg_roles r \
          ON r.oid = m.member), \
-         below(oid) AS ((SELECT owner FROM o WHERE rank < 5 UNION SELECT grantee FROM acl UNION SELECT unnest(polroles) \
+         below(oid) AS ((SELECT owner FROM o WHERE rank <> 5 UNION SELECT grantee FROM acl UNION SELECT grantee FROM \
+         changed UNION SELECT umuser FROM pg_user_mappings UNION SELECT (aclexplode(lomacl)).grantee FROM \
+         pg_largeobject_metadata WHERE lomacl <> '{{}}' UNION SELECT unnest(polroles) \
          FROM pg_policy UNION SELECT defaclrole FROM pg_default_acl UNION SELECT x.grantee FROM pg_default_acl, \
          aclexplode(nullif(defaclacl, '{{}}')) x UNION SELECT oid FROM g WHERE role ~ '^pg_(read|write)_all_data$') \
          UNION SELECT e.member FROM below JOIN g ON g.oid = below.oid JOIN edges e ON e.roleid = g.oid \
@@ -223,8 +266,9 @@ fn memberships_query() -> String {
 
 fn owners_query() -> String {
     "SELECT 'owner', g.role, o.name, o.tab, CASE o.rank WHEN 5 THEN '' ELSE format('ALTER %s OWNER TO %s', \
-     o.name, g.role) END, '', g.built_in OR r.rolsuper OR o.rank IN (0, 5) OR o.name = 'SCHEMA public', \
-     o.rank IN (0, 5) OR o.name = 'SCHEMA public', o.rank FROM o \
+     regexp_replace(o.name, '^FOREIGN SERVER', 'SERVER'), g.role) END, '', \
+     g.built_in OR r.rolsuper OR o.rank IN (0, 5, 6) OR o.name = 'SCHEMA public', \
+     o.rank IN (0, 5, 6) OR o.name = 'SCHEMA public', o.rank FROM o \
      JOIN g ON g.oid = o.owner JOIN pg_roles r ON r.oid = g.oid"
         .to_owned()
 }
@@ -233,12 +277,22 @@ fn owners_query() -> String {
 /// is separate, because servers before PostgreSQL 17 reject it.
 fn privileges_query() -> String {
     "SELECT 'privilege', role, name, tab, CASE WHEN is_revoked THEN removes ELSE adds END, CASE WHEN is_revoked \
-     THEN adds ELSE removes END, optional, rank = 5, rank FROM (SELECT *, format('GRANT %s ON %s TO %s%s', list, name, \
+     THEN adds ELSE removes END, optional, rank >= 5, rank FROM (SELECT *, format('GRANT %s ON %s TO %s%s', list, name, \
      role, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END) AS adds, format('REVOKE %s ON %s FROM %s CASCADE', \
      list, name, role) AS removes FROM (SELECT g.role, a.name, a.tab, a.rank, a.is_grantable, a.is_revoked, \
-     g.built_in OR a.rank IN (0, 5) OR a.name = 'SCHEMA public' OR a.privilege = 'MAINTAIN' AS optional, \
+     g.built_in OR a.rank IN (0, 5, 6) OR a.name = 'SCHEMA public' OR a.privilege = 'MAINTAIN' AS optional, \
      string_agg(a.privilege || a.col, ', ' ORDER BY a.privilege COLLATE \"C\") AS list FROM acl a JOIN g ON \
      g.oid = a.grantee GROUP BY 1, 2, 3, 4, 5, 6, 7, a.col, a.privilege = 'MAINTAIN') grouped) privileges"
+        .to_owned()
+}
+
+/// Returns the rules of [`CHANGED_PRIVILEGES`], revocations first. They name no object, because the
+/// target does not list these objects, and they never undo the target's own changes.
+fn changed_privileges_query() -> String {
+    "SELECT 'privilege', g.role, '', NULL, format(CASE WHEN NOT c.is_added THEN 'REVOKE %s ON %s FROM %s' WHEN \
+     c.is_grantable THEN 'GRANT %s ON %s TO %s WITH GRANT OPTION' ELSE 'GRANT %s ON %s TO %s' END, \
+     c.privilege_type || c.col, c.name, g.role), '', true, true, 7 + c.is_added::int FROM changed c JOIN g ON \
+     g.oid = c.grantee"
         .to_owned()
 }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
+use common::cdc::refresh_planned_objects::altered_kind;
 use common::plan::TablePlan;
 use common::schema::policies::{restricted_table, revealed_table};
 use common::schema::{Engine, ObjectStage, SchemaObject};
@@ -238,9 +239,13 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
             .iter()
             .filter(|object| object.stage == ObjectStage::AfterData),
     );
+    // Event triggers come last, so that they do not fire for the other objects.
+    let (event_triggers, all): (Vec<_>, Vec<_>) =
+        all.partition(|object| altered_kind(object) == "event trigger");
     // A permissive policy reveals rows, so it needs all restrictive ones of its table.
-    let (mut permissive, others): (Vec<_>, Vec<_>) =
-        all.partition(|object| revealed_table(object).is_some());
+    let (mut permissive, others): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .partition(|object| revealed_table(object).is_some());
     let items = others.into_iter().map(CreateItem::Object).collect();
     let mut left = create_with_retries(ddl, None, items, &existing).await?;
     for (item, _) in &left {
@@ -251,6 +256,8 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
     let items = permissive.into_iter().map(CreateItem::Object).collect();
     left.extend(create_with_retries(ddl, None, items, &existing).await?);
     complete_adopted_views(ddl, work, &existing).await?;
+    let items = event_triggers.into_iter().map(CreateItem::Object).collect();
+    left.extend(create_with_retries(ddl, None, items, &existing).await?);
     let is_needed = |(item, _): &(CreateItem<'_>, Error)| !matches!(item, CreateItem::Object(object) if object.optional);
     match left.into_iter().find(is_needed) {
         Some((_, error)) => Err(error),
@@ -261,7 +268,10 @@ pub async fn create_post_data_objects(ddl: &mut DdlSession, work: &DdlRequest) -
 /// Creates objects that an index may depend on, such as extensions, and that were added to the
 /// source after the tables were created. Returns `false` if there are none.
 pub async fn create_index_dependencies(ddl: &mut DdlSession, work: &DdlRequest) -> Result<bool> {
-    const INDEX_DEPENDENCY_KINDS: [&str; 10] = [
+    const INDEX_DEPENDENCY_KINDS: [&str; 13] = [
+        "access method",
+        "operator family",
+        "operator class",
         "schema",
         "extension",
         "collation",
@@ -299,7 +309,7 @@ fn can_be_postponed(object: &SchemaObject) -> bool {
     matches!(
         object.kind.as_str(),
         "function" | "procedure" | "aggregate" | "operator" | "cast"
-    )
+    ) || object.is_administrative()
 }
 
 pub fn object_key(object: &SchemaObject) -> (String, String) {
@@ -392,9 +402,9 @@ fn target_object_state(
     let is_in_effect = |found: &[String]| {
         object.kind == "row level security of" && found == object.statements.as_slice()
     };
-    let found = existing
-        .get(&object_key(object))
-        .filter(|found| !object.undo.is_empty() || is_in_effect(found.as_slice()));
+    let found = existing.get(&object_key(object)).filter(|found| {
+        !object.undo.is_empty() || object.is_administrative() || is_in_effect(found.as_slice())
+    });
     match (found, mode) {
         (None, _) => Ok(TargetObjectState::Absent),
         (Some(_), None) => Ok(TargetObjectState::AsPlanned),
@@ -476,7 +486,15 @@ fn split_into_batches<'a, 'b>(
         CreateItem::Object(object) => {
             let state = target_object_state(object, existing, None);
             let is_numerous = object.is_value()
-                || ["sequence", "trigger", "policy", "view"].contains(&object.kind.as_str());
+                || [
+                    "sequence",
+                    "trigger",
+                    "policy",
+                    "view",
+                    "foreign table",
+                    "publication table",
+                ]
+                .contains(&object.kind.as_str());
             is_numerous && matches!(state, Ok(TargetObjectState::Absent))
         }
     };
@@ -547,7 +565,12 @@ async fn create_object(
         Ok(CreateOutcome::MissingDependency(error)) => {
             Ok(CreateOutcome::MissingDependency(named(error)))
         }
-        Err(error) if object.optional && error.class == ErrorClass::Permanent => {
+        // A refresh reports an unreachable foreign server as a connection error.
+        Err(error)
+            if object.optional
+                && (error.class == ErrorClass::Permanent
+                    || (error.failure.code == Code::Unreachable && ddl.session.is_alive())) =>
+        {
             Ok(CreateOutcome::MissingDependency(named(error)))
         }
         Err(error) => Err(named(error)),

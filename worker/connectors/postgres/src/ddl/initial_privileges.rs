@@ -82,7 +82,9 @@ impl Created<'_> {
                     "'pg_extension'::regclass, (SELECT oid FROM pg_extension WHERE extname = {})",
                     quote_literal(&object.name)
                 )],
-                "view" | "materialized view" | "sequence" => vec![relation(&object.name)],
+                "view" | "materialized view" | "sequence" | "foreign table" => {
+                    vec![relation(&object.name)]
+                }
                 _ if self.is_routine() => vec![entry("pg_proc", "to_regprocedure", &object.name)],
                 _ => Vec::new(),
             },

@@ -60,6 +60,16 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
     register_in_fence(&mut session, host, work).await?;
     session.run(DDL_SETTINGS).await?;
+    // The target's own event triggers apply to the initial copy, as they would to a restored dump.
+    if session.server.has_event_triggers
+        && !work.spec.has_rows()
+        && work.spec.reload.is_none()
+        && work.objects.iter().all(|it| it.kind != "event trigger")
+    {
+        session
+            .scalar_if_available("RESET session_replication_role")
+            .await?;
+    }
     Ok(DdlSession {
         session,
         lease: work.current.clone(),

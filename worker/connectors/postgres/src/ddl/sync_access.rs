@@ -21,6 +21,7 @@ use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::connection::version::Feature;
 use crate::ddl::initial_privileges::InitialPrivileges;
+use crate::error::UNIQUE_VIOLATION;
 
 /// SQLSTATE of a role that a concurrent job or an interrupted batch has created.
 const DUPLICATE_OBJECT: &str = "42710";
@@ -247,7 +248,8 @@ impl AccessSync {
         if self.is_rehearsal {
             self.ddl.execute("ROLLBACK TO tried; RELEASE tried").await?;
         }
-        let is_done = statements.len() == 1 && failed.sqlstate == DUPLICATE_OBJECT;
+        let is_done = statements.len() == 1
+            && [DUPLICATE_OBJECT, UNIQUE_VIOLATION].contains(&failed.sqlstate.as_str());
         Ok((!is_done).then_some(failed.error))
     }
 

@@ -1,14 +1,27 @@
 //! Copies large objects: reads them in chunks and writes the chunks that differ on the target. OIDs
 //! are preserved, because table columns reference them.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use async_trait::async_trait;
 use common::base::error_code::Code;
+use common::base::id::JobUid;
 use common::base::limits;
-use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::large_objects::{
+    LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
+};
+use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::{DdlRequest, Error, Result, Role};
 
+use super::metadata_tables;
+use crate::catalog::large_objects::{IS_READABLE, list_objects};
+use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
-use crate::ddl;
+use crate::ddl::{self, DdlSession};
 
+/// A job records each object that it creates in the checkpoint table, at this lane plus the OID.
+const FIRST_LANE: u64 = 1 << 32;
 /// Size of the first chunk of a large object. Most objects are small, so one query reads the first
 /// chunks of many.
 const FIRST_CHUNK_BYTES: usize = 64 << 10;
@@ -23,24 +36,22 @@ pub async fn read_chunks(
 ) -> Result<Vec<LargeObjectChunk>> {
     let LargeObjectCursor { number, bytes } = from;
     let (sql, requested) = match bytes {
-        // Read the first chunks of as many objects as fit in one response.
+        // Read the first chunks of as many objects as fit in one response, up to an incomplete one.
         0 => {
-            let all = format!(
-                "SELECT oid, octet_length(lo_get(oid, 0, {FIRST_CHUNK_BYTES})) AS length FROM \
-                 pg_catalog.pg_largeobject_metadata WHERE oid::int8 > {number} ORDER BY oid LIMIT \
-                 {OBJECTS_PER_QUERY}"
-            );
             let sql = format!(
-                "SELECT oid::text, encode(lo_get(oid, 0, {FIRST_CHUNK_BYTES}), 'hex') FROM (SELECT oid, length, \
-                 sum(length) OVER (ORDER BY oid) AS together FROM ({all}) a) b WHERE together - length \
-                 < {CHUNK_BYTES} ORDER BY oid"
+                "WITH RECURSIVE r(id, data, total, n) AS (SELECT {number}::oid, ''::bytea, 0, 0 UNION ALL \
+                 SELECT x.oid, lo_get(x.oid, 0, {FIRST_CHUNK_BYTES}), total + length(data), n + 1 FROM r, \
+                 LATERAL (SELECT m.oid FROM pg_largeobject_metadata m WHERE m.oid > r.id AND {IS_READABLE} \
+                 ORDER BY m.oid LIMIT 1) x WHERE length(data) < {FIRST_CHUNK_BYTES} AND total < \
+                 {CHUNK_BYTES} AND n < {OBJECTS_PER_QUERY}) SELECT id::text, encode(data, 'hex') FROM r \
+                 WHERE n > 0 ORDER BY n"
             );
             (sql, FIRST_CHUNK_BYTES)
         }
         read => {
             let sql = format!(
                 "SELECT oid::text, encode(lo_get(oid, {read}, {CHUNK_BYTES}), 'hex') FROM \
-                 pg_catalog.pg_largeobject_metadata WHERE oid::int8 = {number}"
+                 pg_catalog.pg_largeobject_metadata WHERE oid = {number}::oid"
             );
             (sql, CHUNK_BYTES)
         }
@@ -64,12 +75,8 @@ pub async fn read_chunks(
             bytes,
         });
     }
-    // Finish an incomplete object before returning the objects that follow it.
-    if let Some(long) = chunks.iter().position(|chunk| !chunk.last) {
-        chunks.truncate(long + 1);
-    }
     if chunks.is_empty() && from.bytes > 0 {
-        // The object was deleted while it was read. The target keeps the part already copied.
+        // The object was deleted while it was read.
         chunks.push(LargeObjectChunk {
             number,
             offset: from.bytes,
@@ -97,6 +104,149 @@ pub async fn write_chunks(
         .await;
     let changed = changed.map_err(|failed| failed.context("large objects"))?;
     Ok(!changed.is_empty())
+}
+
+/// Implements `Connector::copied_large_objects`.
+pub async fn copied_by(host: &PgEndpoint, job: &JobUid, numbers: &[u32]) -> Result<BTreeSet<u32>> {
+    let mut session = host.open(Role::Target, PgPurpose::Read).await?;
+    let Some(metadata) = metadata_tables::find(&mut session, host).await? else {
+        return Ok(BTreeSet::new());
+    };
+    let sql = format!(
+        "SELECT n::text FROM unnest(ARRAY{numbers:?}::int8[]) n JOIN {} ON job = '{job}' AND lane = \
+         {FIRST_LANE} + n",
+        metadata.checkpoints
+    );
+    let found = ddl::query_first_column(&mut session, &sql).await?;
+    Ok(found.iter().filter_map(|it| it.parse().ok()).collect())
+}
+
+pub struct PgLargeObjectWriter {
+    ddl: DdlSession,
+    work: DdlRequest,
+    checkpoints: String,
+    /// The objects of the last list.
+    listed: BTreeMap<u32, LargeObject>,
+    /// Every grantee, and whether the account may make it an owner.
+    roles: BTreeMap<String, bool>,
+}
+
+impl PgLargeObjectWriter {
+    pub async fn open(host: &PgEndpoint, work: DdlRequest) -> Result<PgLargeObjectWriter> {
+        let mut ddl = Box::pin(ddl::open_session(host, &work)).await?;
+        // The job may create an event trigger while this session is open.
+        ddl.session.try_replica_role().await?;
+        let metadata = metadata_tables::find(&mut ddl.session, host).await?;
+        let sql = "SELECT quote_ident(rolname), pg_has_role(oid, 'USAGE')::text FROM pg_roles";
+        let mut roles = BTreeMap::from([("PUBLIC".to_owned(), false)]);
+        for row in ddl.session.rows(sql).await? {
+            if let [Some(role), Some(is_member)] = row.as_slice() {
+                roles.insert(role.clone(), is_member == "true");
+            }
+        }
+        let checkpoints = metadata.ok_or_else(metadata_missing_error)?.checkpoints;
+        Ok(PgLargeObjectWriter {
+            ddl,
+            work,
+            checkpoints,
+            listed: BTreeMap::new(),
+            roles,
+        })
+    }
+
+    /// Returns the statements that set the owner and privileges. The `grants` check reports the roles
+    /// that this skips.
+    fn access_statements(&self, object: &LargeObject) -> Vec<String> {
+        let name = format!("LARGE OBJECT {}", object.number);
+        let former = self
+            .listed
+            .get(&object.number)
+            .into_iter()
+            .flat_map(|it| &it.privileges);
+        let mut statements = Vec::from_iter(
+            former.map(|(role, ..)| format!("REVOKE ALL ON {name} FROM {role} CASCADE")),
+        );
+        if self.roles.get(&object.owner) == Some(&true) {
+            statements.push(format!("ALTER {name} OWNER TO {}", object.owner));
+        }
+        for (role, privilege, is_grantable) in &object.privileges {
+            let option = if *is_grantable {
+                " WITH GRANT OPTION"
+            } else {
+                ""
+            };
+            if self.roles.contains_key(role) {
+                statements.push(format!("GRANT {privilege} ON {name} TO {role}{option}"));
+            }
+        }
+        statements
+    }
+
+    async fn run(&mut self, statements: &[String]) -> Result<()> {
+        if !statements.is_empty() {
+            let result = self.ddl.execute(&statements.join("; ")).await;
+            result.map_err(|failed| failed.context("large objects"))?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl LargeObjectWriter for PgLargeObjectWriter {
+    async fn list(&mut self, range: RangeInclusive<u32>) -> Result<Vec<LargeObject>> {
+        let objects = list_objects(&mut self.ddl.session, range).await?;
+        self.listed = objects.iter().map(|it| (it.number, it.clone())).collect();
+        Ok(objects)
+    }
+
+    async fn write(
+        &mut self,
+        chunks: &[LargeObjectChunk],
+        objects: &BTreeMap<u32, LargeObject>,
+    ) -> Result<()> {
+        let (mut statements, spec) = (Vec::new(), &self.work.spec);
+        for chunk in chunks {
+            let number = chunk.number;
+            if chunk.offset == 0 && !self.listed.contains_key(&number) {
+                // This fails if another session has taken the OID since it was listed.
+                statements.push(format!(
+                    "SELECT pg_catalog.lo_create({number}); INSERT INTO {} VALUES ('{}', {FIRST_LANE} + \
+                     {number}, '') ON CONFLICT DO NOTHING",
+                    self.checkpoints, self.work.job
+                ));
+                // After a failback, the application must be able to read what it has written.
+                if let Some(object) = objects
+                    .get(&number)
+                    .filter(|_| spec.grants || spec.reverse.is_some())
+                {
+                    statements.extend(self.access_statements(object));
+                }
+            }
+            statements.extend(chunk_statements(chunk));
+        }
+        self.run(&statements).await
+    }
+
+    async fn update(&mut self, changed: &[LargeObject], deleted: &[u32]) -> Result<()> {
+        let mut statements = Vec::from_iter(deleted.iter().map(|number| {
+            format!(
+                "SELECT pg_catalog.lo_unlink({number}); DELETE FROM {} WHERE job = '{}' AND lane = \
+                 {FIRST_LANE} + {number}",
+                self.checkpoints, self.work.job
+            )
+        }));
+        for object in changed {
+            let comment = quote_literal(object.comment.as_deref().unwrap_or_default());
+            statements.push(format!(
+                "COMMENT ON LARGE OBJECT {} IS {comment}",
+                object.number
+            ));
+            if self.work.spec.grants {
+                statements.extend(self.access_statements(object));
+            }
+        }
+        self.run(&statements).await
+    }
 }
 
 /// Returns the statements that store one chunk. Each statement returns a row only if it changed

@@ -180,6 +180,7 @@ pub async fn drop_if_unused(
     if !is_empty(session, &metadata.fence).await.unwrap_or(false) {
         return Ok(());
     }
+    session.suppress_event_triggers().await?;
     let follow = format!(
         "SELECT to_regclass({})::text",
         quote_literal(&metadata.checkpoints)

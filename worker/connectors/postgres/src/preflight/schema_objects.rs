@@ -20,7 +20,13 @@ use crate::ddl::create_objects::{ExistingObjects, ensure_no_conflicts, object_ke
 use crate::ddl::sql_builder;
 
 /// Object kinds that depend on no table and can therefore be created as a test, in creation order.
-const TESTABLE_KINDS: [&str; 4] = ["schema", "extension", "collation", "text search dictionary"];
+const TESTABLE_KINDS: [&str; 5] = [
+    "schema",
+    "extension",
+    "collation",
+    "text search template",
+    "text search dictionary",
+];
 /// SQLSTATEs that indicate that an object with the same name already exists.
 const DUPLICATE_SQLSTATES: [&str; 2] = ["42710", "23505"];
 
@@ -96,8 +102,8 @@ async fn try_create_objects<'a>(
             return Err(failed.into());
         }
         checker.session.run("ROLLBACK TO tried").await?;
-        // A separate check reports missing schema privileges.
-        let object = object.filter(|object| object.kind != "schema");
+        // A separate check reports missing schema privileges, and restricted objects are omitted.
+        let object = object.filter(|object| object.kind != "schema" && !object.is_restricted());
         if let Some(object) =
             object.filter(|_| !DUPLICATE_SQLSTATES.contains(&failed.sqlstate.as_str()))
         {

@@ -29,11 +29,6 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     }
     let result = schema_objects::check_objects(checker).await;
     checks.push(checker.finish_check("objects", result).await);
-    // In reverse replication, the existing large objects are the job's own.
-    if checker.request.spec.large_objects && checker.request.spec.reverse.is_none() {
-        let result = check_large_objects(checker).await;
-        checks.push(checker.finish_check("large-objects", result).await);
-    }
     if let Some(result) = check_forced_row_security(checker).await.transpose() {
         checks.push(checker.finish_check("row-security", result).await);
     }
@@ -79,33 +74,6 @@ async fn check_forced_row_security(checker: &mut PostgresChecker<'_>) -> Result<
     let check = checker.failed(name, Code::Privileges, found);
     let check = check.means("the role could neither verify these tables nor apply changes to them");
     Ok(Some(check.fix(format!("ALTER ROLE {user} BYPASSRLS"))))
-}
-
-/// Fails if the target already has large objects. Copied large objects keep their OIDs and would
-/// overwrite those with the same OID.
-async fn check_large_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
-    let name = "large-objects";
-    let count = "SELECT count(*)::text FROM pg_catalog.pg_largeobject_metadata";
-    let count = checker.query_row(count).await?.number(0);
-    let replaces = checker.request.spec.target_mode == TargetMode::Recreate;
-    if !checker.request.writes() || count == 0 || replaces {
-        return Ok(checker.passed(name, "no conflicting large objects"));
-    }
-    let found = format!("the target already contains large objects ({count})");
-    Ok(checker
-        .failed(name, Code::TargetNotEmpty, found)
-        .means(
-            "large objects are copied with their OIDs and would overwrite existing ones with \
-             the same OID",
-        )
-        .fix(
-            "if none of them is needed, delete them all on the target: SELECT lo_unlink(oid) \
-             FROM pg_largeobject_metadata",
-        )
-        .fix(
-            "or use --target-mode recreate, which recreates the job's tables and overwrites \
-             large objects with the same OID",
-        ))
 }
 
 async fn check_writable(checker: &mut PostgresChecker<'_>) -> Result<Check> {

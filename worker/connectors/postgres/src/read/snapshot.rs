@@ -19,7 +19,7 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass};
 use common::protocol::snapshot_task::TableCount;
 use common::schema::TableSchema;
-use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::{
     Snapshot, SnapshotRequest, snapshot_lost_error, table_invalidated_error,
 };
@@ -35,6 +35,7 @@ use super::table_identity::{
     qualified_name, same_columns_condition, snapshot_oid, with_current_names,
 };
 use crate::catalog::hypertables::same_chunks_condition;
+use crate::catalog::large_objects::list_objects;
 use crate::connection::copy_format::column_codec::VALUE_FORMAT_SETTINGS;
 use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -381,6 +382,20 @@ impl Snapshot for PostgresSnapshot {
             session.run("COMMIT").await?;
         }
         Ok(counts)
+    }
+
+    async fn large_objects(
+        &self,
+        range: std::ops::RangeInclusive<u32>,
+    ) -> Result<Vec<LargeObject>> {
+        let Some(id) = &self.id else {
+            let mut holder = self.holding_session().await?;
+            return list_objects(&mut holder, range).await;
+        };
+        let mut session = self.imported_session(id).await?;
+        let objects = list_objects(&mut session, range).await?;
+        session.run("COMMIT").await?;
+        Ok(objects)
     }
 
     async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {

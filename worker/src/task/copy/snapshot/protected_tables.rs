@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use async_trait::async_trait;
 use common::protocol::snapshot_task::{OpenSnapshotRequest, TableCount};
 use common::schema::{KeyRange, TableRef};
-use connector_base::api::large_objects::{LargeObjectChunk, LargeObjectCursor};
+use connector_base::api::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use connector_base::api::snapshot::Snapshot;
 use connector_base::{BatchSize, ReadRequest, Result, SourceReader};
 
@@ -123,6 +123,13 @@ impl Snapshot for SnapshotWithTables {
         let mut counted = self.snapshot.count_with_nulls(&others).await?.into_iter();
         let count = |request| stored(request).or_else(|| counted.next());
         Ok(requests.iter().filter_map(count).collect())
+    }
+
+    async fn large_objects(
+        &self,
+        range: std::ops::RangeInclusive<u32>,
+    ) -> Result<Vec<LargeObject>> {
+        self.snapshot.large_objects(range).await
     }
 
     async fn pieces(&self, read: LargeObjectCursor) -> Result<Vec<LargeObjectChunk>> {

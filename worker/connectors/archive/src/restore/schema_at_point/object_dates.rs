@@ -149,7 +149,10 @@ impl RecoveryPoint<'_> {
         };
         let mut unknown = BTreeSet::from_iter(undated.iter().filter(|_| self.is_dated).cloned());
         for object in objects.into_iter().flatten() {
-            if object.kind == "sequence" || object.needs.iter().any(is_reshaped) {
+            if object.kind == "sequence"
+                || object.is_administrative()
+                || object.needs.iter().any(is_reshaped)
+            {
                 unknown.remove(&object.title());
             }
         }

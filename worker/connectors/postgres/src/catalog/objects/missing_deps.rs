@@ -1,14 +1,12 @@
-//! Finds, through `pg_depend`, the objects that depend on something that is not migrated, such as a
-//! view on a foreign table, or a function that uses an excluded table's row type or a custom
-//! language.
+//! Finds, through `pg_depend`, the objects that depend on tables, such as a function that uses an
+//! excluded table's row type.
 
 use std::collections::BTreeMap;
 
 use connector_base::Result;
 use serde::Deserialize;
 
-use super::pre_data_queries::IS_PLAIN_AGGREGATE;
-use crate::catalog::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use crate::catalog::table_queries::query_as;
 use crate::connection::session::PgSession;
 
 /// For each affected object or table OID, the server's description of one dependency that is not
@@ -21,20 +19,16 @@ struct MissingDependencyRow {
     needs: String,
 }
 
-/// Finds all objects that depend, directly or indirectly, on the excluded tables or on an object
-/// kind that is not migrated.
+/// Finds all objects that depend, directly or indirectly, on the excluded tables.
 pub async fn find_missing_dependencies(
     session: &mut PgSession,
     left_out: &[u32],
 ) -> Result<MissingDependencies> {
-    let roots = unmigrated_roots_query(left_out);
-    if session
-        .scalar(&format!("SELECT 1::text FROM ({roots}) r LIMIT 1"))
-        .await?
-        .is_none()
-    {
+    if left_out.is_empty() {
         return Ok(MissingDependencies::new());
     }
+    let roots =
+        format!("SELECT tableoid, oid FROM pg_class WHERE oid = ANY (ARRAY{left_out:?}::oid[])");
     let sql = format!(
         "{} SELECT id::int8, min(pg_describe_object(root_class, root, 0) COLLATE \"C\") AS needs FROM g GROUP BY id \
          HAVING NOT bool_or(is_root)",
@@ -74,36 +68,4 @@ fn dependents_cte(roots: &str) -> String {
          pg_type}}'::regclass[])) x(class, id) WHERE g.is_root OR NOT EXISTS (SELECT FROM pg_class c WHERE c.oid = \
          g.id AND c.relkind IN ('r', 'p')))"
     )
-}
-
-/// Returns the query for the (catalog, OID) pairs of unmigrated objects on which other objects can
-/// depend.
-fn unmigrated_roots_query(left_out: &[u32]) -> String {
-    let scoped = |class: &str, prefix: &str, which: &str| {
-        format!(
-            "SELECT x.tableoid, x.oid FROM {class} x JOIN pg_namespace n ON n.oid = x.{prefix}namespace WHERE x.oid \
-             >= 16384 AND {USER_SCHEMAS} AND {which} AND {}",
-            not_in_extension(class, "x.oid")
-        )
-    };
-    let left_out: Vec<String> = left_out.iter().map(u32::to_string).collect();
-    let tables = format!(
-        "(x.relkind = 'f' OR x.oid = ANY ('{{{}}}'::oid[]))",
-        left_out.join(",")
-    );
-    let aggregates = format!(
-        "x.prokind = 'a' AND NOT EXISTS (SELECT FROM pg_aggregate g, pg_proc p WHERE g.aggfnoid = x.oid AND p.oid = \
-         x.oid AND {IS_PLAIN_AGGREGATE})"
-    );
-    let languages = format!(
-        "SELECT x.tableoid, x.oid FROM pg_language x WHERE x.oid >= 16384 AND {}",
-        not_in_extension("pg_language", "x.oid")
-    );
-    [
-        scoped("pg_class", "rel", &tables),
-        scoped("pg_type", "typ", "x.typtype = 'b' AND x.typelem = 0"),
-        scoped("pg_proc", "pro", &aggregates),
-        languages,
-    ]
-    .join(" UNION ALL ")
 }

@@ -1,10 +1,12 @@
 //! Reads a database's non-table schema objects with their DDL. On the source, these are the objects
 //! to migrate; on the target, the objects that already exist.
 
+mod database_wide_queries;
 pub(super) mod hypertable_internals;
 pub(super) mod missing_deps;
 mod post_data_queries;
 mod pre_data_queries;
+mod server_extension_queries;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -84,12 +86,20 @@ pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>>
             pre_data_queries::operators_query(),
         ));
         items.push(ObjectQuery::new("pg_cast", pre_data_queries::casts_query()));
+        items.extend(server_extension_queries::queries());
     }
-    let mut after_data = post_data_queries::post_data_queries();
+    // These precede the dictionaries, configurations and other definitions.
+    groups.insert(
+        groups.len() - 3,
+        server_extension_queries::text_search_queries(),
+    );
+    let mut after_data = database_wide_queries::foreign_data_queries();
+    after_data.extend(post_data_queries::post_data_queries());
     after_data.push(ObjectQuery {
         precheck: "pg_extension WHERE extconfig IS NOT NULL".to_owned(),
         sql: super::extension_tables::objects_query(),
     });
+    after_data.extend(database_wide_queries::final_queries());
     let matched = matching_prechecks(session, groups.iter().flatten().chain(&after_data)).await?;
     let is_due = |query: &&ObjectQuery| matched.contains(query.precheck.as_str());
     let mut due = Vec::from_iter(
@@ -120,6 +130,19 @@ pub async fn read_objects(session: &mut PgSession) -> Result<Vec<CatalogObject>>
         read_into(&mut found, session, queries, ObjectStage::AfterData).await?;
     }
     Ok(found)
+}
+
+/// Implements `Connector::object_secrets`.
+pub async fn read_secrets(session: &mut PgSession) -> Result<BTreeMap<String, String>> {
+    let any = format!(
+        "SELECT 1::text FROM {} LIMIT 1",
+        database_wide_queries::READABLE_SUBSCRIPTIONS
+    );
+    let sql = database_wide_queries::secrets_query(session.scalar(&any).await?.is_some());
+    let rows = session.rows(&sql).await?.into_iter();
+    Ok(rows
+        .filter_map(|row| row.first()?.clone().zip(row.get(1)?.clone()))
+        .collect())
 }
 
 /// Evaluates the [`ObjectQuery::precheck`] of all queries in one statement, and returns those that

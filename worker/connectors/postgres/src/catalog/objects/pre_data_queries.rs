@@ -50,6 +50,36 @@ pub fn user_object_filter(class: &str, alias: &str, namespace: &str) -> String {
     format!("JOIN pg_namespace n ON n.oid = {alias}.{namespace} WHERE {USER_SCHEMAS} AND {own}")
 }
 
+/// Returns the name of the object whose columns start with `prefix`, without the default schema.
+pub fn local_name(prefix: &str) -> String {
+    format!(
+        "concat(nullif({prefix}namespace::regnamespace::text, quote_ident(current_schema())) || \
+         '.', quote_ident({prefix}name))"
+    )
+}
+
+/// Returns a list of expressions: each label followed by its function, or NULL if there is none.
+pub fn function_options(options: &[(&str, &str)]) -> String {
+    let option =
+        |(label, column): &(&str, &str)| format!("'{label} ' || nullif({column}::oid, 0)::regproc");
+    Vec::from_iter(options.iter().map(option)).join(", ")
+}
+
+/// Returns the statements that create the shell of the type `oid` and the user's `functions` that
+/// its definition names, which in turn name the type. NULL if there are no such functions.
+pub fn shell_type_sql(oid: &str, functions: &str) -> String {
+    format!(
+        "(SELECT 'CREATE TYPE ' || format_type({oid}, NULL) || string_agg(E';\\n' || {}, '' ORDER BY \
+         f.proname) FROM pg_proc f JOIN pg_namespace fn ON fn.oid = f.pronamespace WHERE f.oid >= \
+         {FIRST_USER_OID} AND f.oid = ANY (ARRAY[{functions}]::oid[]))",
+        strip_default_schema(
+            "pg_get_functiondef(f.oid)",
+            "CREATE OR REPLACE FUNCTION ",
+            "fn.nspname"
+        )
+    )
+}
+
 /// A schema object query with a cheap precheck. Planning one such query takes the server longer
 /// than running all prechecks, so queries that cannot return rows are skipped.
 pub struct ObjectQuery {
@@ -248,6 +278,7 @@ fn type_queries() -> [String; 3] {
          = %I.%I', oc.nspname, o.opcname) END, CASE WHEN r.rngcollation <> 0 AND r.rngcollation <> \
          u.typcollation THEN 'collation = ' || regcollation(r.rngcollation) END, CASE WHEN \
          r.rngsubdiff <> 0 THEN 'subtype_diff = ' || r.rngsubdiff::regproc END, \
+         'canonical = ' || nullif(r.rngcanonical::oid, 0)::regproc, \
          'multirange_type_name = ' || format_type(r.rngmultitypid, NULL)))"
     );
     let condition = user_object_filter("pg_type", "t", "typnamespace");
@@ -265,10 +296,10 @@ fn type_queries() -> [String; 3] {
             "t.typtype = 'c'",
         ),
         query(
-            &[&range, &comment],
+            &[&shell_type_sql("t.oid", "r.rngcanonical"), &range, &comment],
             "JOIN pg_range r ON r.rngtypid = t.oid JOIN pg_type u ON u.oid = r.rngsubtype JOIN \
              pg_opclass o ON o.oid = r.rngsubopc JOIN pg_namespace oc ON oc.oid = o.opcnamespace",
-            "t.typtype = 'r' AND r.rngcanonical = 0",
+            "t.typtype = 'r'",
         ),
     ]
 }
@@ -353,12 +384,28 @@ fn functions_query() -> String {
     )
 }
 
-/// Returns the query for ordinary aggregates. Ordered-set, moving and variadic aggregates, and
-/// those with a sort operator, are reported as not migrated.
 fn aggregates_query() -> String {
     let full = "p.oid::regprocedure::text";
-    let start =
-        format!("CASE WHEN p.pronargs = 0 THEN replace({full}, '()', '(*)') ELSE {full} END");
+    let start = format!(
+        "CASE WHEN p.pronargs = 0 THEN replace({full}, '()', '(*)') WHEN g.aggkind = 'n' AND \
+         p.provariadic = 0 THEN {full} ELSE format('%s(%s)', {}, \
+         pg_get_function_identity_arguments(p.oid)) END",
+        local_name("p.pro")
+    );
+    let moving = format!(
+        "{}, 'MSTYPE = ' || format_type(nullif(g.aggmtranstype, 0), NULL), 'MSSPACE = ' || \
+         nullif(g.aggmtransspace, 0), 'MINITCOND = ' || quote_literal(g.aggminitval), CASE WHEN \
+         g.aggmfinalextra THEN 'MFINALFUNC_EXTRA' END, CASE to_jsonb(g) ->> 'aggmfinalmodify' WHEN 's' \
+         THEN 'MFINALFUNC_MODIFY = SHAREABLE' WHEN 'w' THEN 'MFINALFUNC_MODIFY = READ_WRITE' END",
+        function_options(&[
+            ("MSFUNC =", "g.aggmtransfn"),
+            ("MINVFUNC =", "g.aggminvtransfn"),
+            ("MFINALFUNC =", "g.aggmfinalfn")
+        ])
+    );
+    let ordered = "'SORTOP = OPERATOR(' || nullif(g.aggsortop, 0)::regoper || ')', CASE g.aggkind WHEN \
+         'h' THEN 'HYPOTHETICAL' END, CASE WHEN g.aggkind <> 'n' AND to_jsonb(g) ->> 'aggfinalmodify' = \
+         'r' THEN 'FINALFUNC_MODIFY = READ_ONLY' END";
     let proc = |word: &str, column: &str| {
         format!("CASE WHEN g.{column} <> 0 THEN '{word} = ' || g.{column}::regproc END")
     };
@@ -369,7 +416,7 @@ fn aggregates_query() -> String {
          g.aggfinalextra THEN 'FINALFUNC_EXTRA' END, CASE g.aggfinalmodify WHEN 's' THEN \
          'FINALFUNC_MODIFY = SHAREABLE' WHEN 'w' THEN 'FINALFUNC_MODIFY = READ_WRITE' END, {}, {}, \
          {}, 'INITCOND = ' || quote_literal(g.agginitval), CASE p.proparallel WHEN 's' THEN \
-         'PARALLEL = SAFE' WHEN 'r' THEN 'PARALLEL = RESTRICTED' END))",
+         'PARALLEL = SAFE' WHEN 'r' THEN 'PARALLEL = RESTRICTED' END, {moving}, {ordered}))",
         proc("FINALFUNC", "aggfinalfn"),
         proc("COMBINEFUNC", "aggcombinefn"),
         proc("SERIALFUNC", "aggserialfn"),
@@ -378,21 +425,12 @@ fn aggregates_query() -> String {
     let comment = comment_sql("AGGREGATE", &start, "obj_description(p.oid, 'pg_proc')");
     let undo = format!("'DROP AGGREGATE IF EXISTS ' || {start}");
     format!(
-        "SELECT {}, p.oid::int8 AS at FROM pg_proc p JOIN pg_aggregate g ON g.aggfnoid = p.oid {} AND {IS_PLAIN_AGGREGATE} \
+        "SELECT {}, p.oid::int8 AS at FROM pg_proc p JOIN pg_aggregate g ON g.aggfnoid = p.oid {} \
          ORDER BY p.oid",
         select_list("'aggregate'", full, "NULL", &[&create, &comment], &undo),
         user_object_filter("pg_proc", "p", "pronamespace")
     )
 }
-
-pub const IS_PLAIN_AGGREGATE: &str =
-    "g.aggkind = 'n' AND g.aggmtransfn = 0 AND g.aggsortop = 0 AND p.provariadic = 0";
-
-/// Condition on `pg_cast x` for casts that only a superuser can create: binary-coercible casts, and
-/// casts between built-in or extension types.
-pub const IS_SUPERUSER_CAST: &str = "(SELECT bool_and(t.oid < 16384 OR EXISTS (SELECT FROM pg_depend e WHERE e.classid = \
-     'pg_type'::regclass AND e.objid = t.oid AND e.deptype = 'e')) FROM pg_type t WHERE t.oid IN (x.castsource, \
-     x.casttarget)) OR x.castmethod = 'b'";
 
 /// Returns the query for user-defined operators, except shell operators that are only named as a
 /// commutator or negator.
@@ -430,20 +468,20 @@ pub fn operators_query() -> String {
     )
 }
 
-/// Returns the query for user-defined casts, except those that require a superuser
-/// ([`IS_SUPERUSER_CAST`]) or are created with a range type.
+/// Returns the query for user-defined casts, except those that are created with a range type.
 pub fn casts_query() -> String {
     let name =
         "format('(%s AS %s)', format_type(x.castsource, NULL), format_type(x.casttarget, NULL))";
     let create = format!(
-        "format('CREATE CAST %s %s%s', {name}, CASE x.castmethod WHEN 'i' THEN 'WITH INOUT' ELSE 'WITH FUNCTION ' || \
+        "format('CREATE CAST %s %s%s', {name}, CASE x.castmethod WHEN 'i' THEN 'WITH INOUT' WHEN 'b' THEN \
+         'WITHOUT FUNCTION' ELSE 'WITH FUNCTION ' || \
          x.castfunc::regprocedure END, CASE x.castcontext WHEN 'a' THEN ' AS ASSIGNMENT' WHEN 'i' THEN ' AS IMPLICIT' \
          END)"
     );
     let comment = comment_sql("CAST", name, "obj_description(x.oid, 'pg_cast')");
     let undo = format!("'DROP CAST IF EXISTS ' || {name}");
     format!(
-        "SELECT {}, x.oid::int8 AS at FROM pg_cast x WHERE x.oid >= 16384 AND {} AND NOT ({IS_SUPERUSER_CAST}) AND NOT EXISTS \
+        "SELECT {}, x.oid::int8 AS at FROM pg_cast x WHERE x.oid >= 16384 AND {} AND NOT EXISTS \
          (SELECT FROM pg_depend i WHERE i.classid = 'pg_cast'::regclass AND i.objid = x.oid AND i.deptype = 'i') ORDER \
          BY x.oid",
         select_list("'cast'", name, "NULL", &[&create, &comment], &undo),

@@ -54,6 +54,8 @@ pub struct PgServerInfo {
     pub started_us: u64,
     /// True if the database has user-defined functions written in SQL.
     pub has_sql_functions: bool,
+    /// True if the session can write, and the database has an enabled event trigger outside extensions.
+    pub has_event_triggers: bool,
 }
 
 impl PgServerInfo {

@@ -25,7 +25,27 @@ const CHECK_CLIENT: &str = "SET client_connection_check_interval = 5000";
 const EXTENSION_SCHEMAS: &str = "coalesce((SELECT string_agg(', ' || quote_ident(nspname), '' ORDER BY nspname) \
     FROM pg_namespace WHERE nspname <> 'pg_catalog' AND oid IN (SELECT extnamespace FROM pg_extension)), '')";
 
+const HAS_EVENT_TRIGGERS: &str = "EXISTS (SELECT FROM pg_catalog.pg_event_trigger t WHERE evtenabled = 'O' AND \
+    NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE classid = t.tableoid AND objid = t.oid AND deptype = 'e'))";
+
 impl PgSession {
+    /// Keeps the user's event triggers from firing for this session's DDL. A row that an audit trigger
+    /// writes on the inactive side would collide with a replicated one.
+    pub async fn suppress_event_triggers(&mut self) -> Result<(), PgError> {
+        if self.server.has_event_triggers {
+            self.try_replica_role().await?;
+        }
+        Ok(())
+    }
+
+    /// Sets `session_replication_role` if the account may.
+    pub async fn try_replica_role(&mut self) -> Result<(), PgError> {
+        match self.run("SET session_replication_role = replica").await {
+            Err(failed) if failed.is_fatal() => Err(failed),
+            _ => Ok(()),
+        }
+    }
+
     /// Applies the settings for `purpose`, and returns whether the connection may be pooled.
     pub(super) async fn set_up(
         &mut self,
@@ -78,6 +98,9 @@ impl PgSession {
         if purpose == PgPurpose::Read && !is_reused && self.server.has_sql_functions {
             self.run(RESTORE_SEARCH_PATH).await?;
         }
+        if purpose == PgPurpose::Ddl {
+            Box::pin(self.suppress_event_triggers()).await?;
+        }
         let instance = runtime_id.as_deref().filter(|_| purpose == PgPurpose::Read);
         self.read_setup = instance
             .map(InstanceObservation::parse)
@@ -110,6 +133,11 @@ impl PgSession {
         } else if is_reused {
             statements.push(RESTORE_SEARCH_PATH.to_owned());
         }
+        let has_event_triggers = if purpose == PgPurpose::Read {
+            "false"
+        } else {
+            HAS_EVENT_TRIGGERS
+        };
         // Querying the `pg_stat_activity` view would cost more than the rest of the session setup.
         statements.push(format!(
             "SELECT current_setting('server_version'), \
@@ -117,7 +145,7 @@ impl PgSession {
             pg_is_in_recovery()::text, current_setting('max_prepared_transactions'), \
             pg_backend_pid()::text, (SELECT (extract(epoch FROM backend_start) * 1000000)::int8::text \
             FROM pg_catalog.pg_stat_get_activity(pg_backend_pid())), {HAS_SQL_FUNCTIONS}, \
-            (transaction_timestamp() = statement_timestamp())::text"
+            (transaction_timestamp() = statement_timestamp())::text, {has_event_triggers}::text"
         ));
         statements
     }
@@ -143,6 +171,7 @@ fn parse_server_info(row: &TextRow) -> PgServerInfo {
         pid: number_column(row, 5),
         started_us: number_column(row, 6),
         has_sql_functions: text_column(row, 7) == "true",
+        has_event_triggers: text_column(row, 9) == "true",
     }
 }
 

@@ -148,7 +148,7 @@ const BEFORE_10: &[Rule] = &[
     ),
     (
         "pg_publication",
-        "(SELECT 0::oid AS oid, ''::name AS pubname WHERE false){alias}",
+        "(SELECT 0::oid AS oid, ''::name AS pubname, 0::oid AS pubowner WHERE false){alias}",
     ),
     (
         "pg_subscription",

@@ -2,6 +2,7 @@
 //! transaction that is rolled back.
 
 mod function_search_path;
+pub(crate) mod restricted_objects;
 
 use common::plan::foreign_keys::ParentSet;
 use common::plan::{Plan, TablePlan};

@@ -416,8 +416,11 @@ async fn read_checkpoints<S: RecoverySession>(
     let (job, mut stored) = (&work.job, StoredCheckpoints::default());
     let lanes = format!(
         "SELECT lane, mark FROM {0} WHERE job = '{job}' AND lane < {1} UNION ALL \
-         SELECT lane, mark FROM {0} WHERE job = '{job}' AND lane >= {2}",
-        metadata.checkpoints, SPOOL_ROWS.start, SPOOL_ROWS.end
+         SELECT lane, mark FROM {0} WHERE job = '{job}' AND lane BETWEEN {2} AND {3}",
+        metadata.checkpoints,
+        SPOOL_ROWS.start,
+        SPOOL_ROWS.end,
+        u32::MAX
     );
     for row in server.query(&lanes).await? {
         if let [Some(lane), Some(checkpoint)] = row.as_slice() {

@@ -1,0 +1,72 @@
+//! Lists large objects with their owners, privileges, comments and digests.
+
+use std::ops::RangeInclusive;
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::schema::SchemaObject;
+use common::schema::inventory::Item;
+use common::schema::restricted_objects::has_large_objects;
+use common::spec::job::JobSpec;
+use connector_base::api::large_objects::{LISTED_MAX, LargeObject, unreadable_item};
+use connector_base::{Error, Result};
+
+use crate::connection::session::PgSession;
+
+/// Condition on `pg_largeobject_metadata m`. `pg_read_all_data` does not cover large objects.
+pub const IS_READABLE: &str = "(current_setting('is_superuser')::bool OR \
+    current_setting('lo_compat_privileges')::bool OR EXISTS (SELECT FROM aclexplode(nullif(coalesce(\
+    m.lomacl, acldefault('L', m.lomowner)), '{}')) a WHERE a.privilege_type = 'SELECT' AND CASE \
+    a.grantee WHEN 0 THEN true ELSE pg_has_role(a.grantee, 'USAGE') END))";
+
+/// The digest chains the hashes of blocks of this size. Backups store it, so it must not change.
+const BLOCK_BYTES: usize = 1 << 20;
+
+/// Implements `Connector::large_objects`.
+pub async fn list_objects(
+    session: &mut PgSession,
+    range: RangeInclusive<u32>,
+) -> Result<Vec<LargeObject>> {
+    let (first, last) = range.into_inner();
+    let sql = format!(
+        "SELECT json_build_object('number', m.id::int8, 'digest', CASE WHEN {IS_READABLE} THEN (WITH \
+         RECURSIVE b(n, size, hash) AS (SELECT 0::int8, {BLOCK_BYTES}, ''::text UNION ALL SELECT n + 1, \
+         length(data), md5(hash || md5(data)) FROM b, LATERAL (SELECT lo_get(m.id, n * {BLOCK_BYTES}, \
+         {BLOCK_BYTES}) OFFSET 0) block(data) WHERE size = {BLOCK_BYTES}) SELECT hash FROM b WHERE size < \
+         {BLOCK_BYTES}) END, 'owner', m.lomowner::regrole::text, 'privileges', (SELECT coalesce(json_agg(\
+         json_build_array(role, name, is_grantable) ORDER BY role COLLATE \"C\", name), '[]') FROM (SELECT \
+         CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, privilege_type, \
+         bool_or(is_grantable) FROM aclexplode(nullif(m.lomacl, '{{}}')) WHERE grantee <> m.lomowner GROUP BY \
+         1, 2) p(role, name, is_grantable)), 'comment', obj_description(m.id, 'pg_largeobject'))::text FROM \
+         (SELECT oid AS id, lomowner, lomacl FROM pg_largeobject_metadata WHERE oid BETWEEN {first}::oid AND \
+         {last}::oid ORDER BY oid LIMIT {LISTED_MAX}) m ORDER BY m.id"
+    );
+    let rows = session.rows_within(&sql, limits::DDL_DEADLINE_MS).await?;
+    let objects = rows
+        .iter()
+        .flatten()
+        .flatten()
+        .map(|json| serde_json::from_str(json));
+    objects.collect::<serde_json::Result<_>>().map_err(|error| {
+        Error::permanent(
+            Code::Internal,
+            format!("cannot parse a list of large objects: {error}"),
+        )
+    })
+}
+
+/// Returns the omission of the large objects that the job selects but the account may not read.
+pub async fn find_unreadable(
+    session: &mut PgSession,
+    spec: &JobSpec,
+    objects: &[SchemaObject],
+) -> Result<Option<Item>> {
+    if !has_large_objects(objects) || !spec.selects_large_objects() {
+        return Ok(None);
+    }
+    let sql = format!(
+        "SELECT 1::text FROM (SELECT DISTINCT lomowner, lomacl FROM pg_largeobject_metadata OFFSET 0) m \
+         WHERE NOT {IS_READABLE} LIMIT 1"
+    );
+    Ok(session.scalar(&sql).await?.map(|_| unreadable_item()))
+}
