@@ -27,6 +27,7 @@ use common::schema::{
 };
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
+use connector_base::api::extension_data::{ExtensionData, ExtensionReader, ExtensionWriter};
 use connector_base::api::large_objects::{
     LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
 };
@@ -43,6 +44,7 @@ use tokio::sync::OnceCell;
 use crate::backup::backup_catalog::latest_selection::{self, SelectedBackup};
 use crate::backup::backup_catalog::{self, current_time};
 use crate::backup::change_staging_applier::{self, ArchiveApplier};
+use crate::backup::extension_data::{ArchivedExtensionData, ExtensionDataArchiver};
 use crate::backup::large_objects::{self, ArchivedLargeObjects, LargeObjectArchiver};
 use crate::backup::partition_writer::ArchivePartitionWriter;
 use crate::backup::two_phase_commit_records::{
@@ -475,6 +477,10 @@ impl Connector for ArchiveConnector {
         self.open_large_objects().await?.read(read).await
     }
 
+    fn extension_data(&self) -> Result<&dyn ExtensionData> {
+        Ok(self)
+    }
+
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
         let backup = self.open_backup_for(Some(spec)).await?;
         backup.schema.accounts.clone().ok_or_else(|| {
@@ -539,6 +545,21 @@ impl Connector for ArchiveConnector {
 
     fn writable(&self) -> Result<&dyn TargetConnector> {
         Ok(self)
+    }
+}
+
+#[async_trait]
+impl ExtensionData for ArchiveConnector {
+    async fn reader(&self, _: Role) -> Result<Box<dyn ExtensionReader>> {
+        let name = self.open_backup().await?.name;
+        Ok(Box::new(
+            ArchivedExtensionData::load(&self.bucket, &name).await?,
+        ))
+    }
+
+    async fn writer(&self, _: Option<&[SchemaObject]>) -> Result<Box<dyn ExtensionWriter>> {
+        let records = BackupJobRecords(self.backup_folder()?);
+        Ok(Box::new(ExtensionDataArchiver::new(records)))
     }
 }
 

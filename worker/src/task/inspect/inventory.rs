@@ -71,6 +71,12 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
     }
     if plan.follow == FollowMode::Live {
         let mut inventory = Box::pin(take(&*source, spec, &seen, left_out)).await?;
+        inventory.withdraw(omitted_keys(plan, spec, &seen.tables));
+        let (target, objects) = (ctx.target()?, &mut seen.objects);
+        inventory.extend(Box::pin(large_objects::review(&*source, &*target, spec, objects)).await?);
+        let rows =
+            extension_data::inspection::list_tables(&*source, &*target, spec, objects, false);
+        inventory.extend(Box::pin(rows).await?);
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());
     }

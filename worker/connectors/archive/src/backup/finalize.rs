@@ -15,6 +15,7 @@ use common::cdc::Checkpoint;
 use common::plan::TablePlan;
 use common::schema::inventory::{Item, Notes};
 use common::schema::restricted_objects::has_large_objects;
+use connector_base::api::extension_data::OBJECT_KIND;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, ResolveRequest, Result};
 
@@ -23,7 +24,7 @@ use super::two_phase_commit_records::{
     ACCOUNTS_PATH, BackupJobRecords, BackupStartRecord, JOB_RECORDS_PREFIX, LOCALE_PATH,
     PLAIN_OBJECTS_PATH, PartitionFilesRecord, SCHEMA_OBJECTS_PATH,
 };
-use super::{change_staging_applier, large_objects, schema_cache};
+use super::{change_staging_applier, extension_data, large_objects, schema_cache};
 use crate::error::unless_denied;
 use crate::incremental::parent_validation;
 use crate::store::object_operations::StoreFolder;
@@ -386,14 +387,31 @@ async fn build_manifest(
         superseded_by: start.superseded_by,
         notes,
     };
-    if has_large_objects(&schema.objects) {
-        manifest
-            .transactions
-            .extend(large_objects::finished_files(records).await?);
+    let other_files = Box::pin(files_outside_tables(records, &schema)).await?;
+    if !other_files.is_empty() {
+        manifest.transactions.extend(other_files);
+
         manifest.format = archive::IN_PLACE_FORMAT;
     }
     manifest.format = manifest.required_format();
     parent_validation::link_to_parent(&records.0, manifest).await
+}
+
+/// Returns the files of large objects and extension tables.
+async fn files_outside_tables(
+    records: &BackupJobRecords,
+    schema: &BackupSchema,
+) -> Result<Vec<DataObject>> {
+    let mut files = Vec::new();
+    if has_large_objects(&schema.objects) {
+        files.extend(large_objects::finished_files(records).await?);
+    }
+    if schema.objects.iter().any(|it| it.kind == OBJECT_KIND) {
+        let path = extension_data::RECORD_PATH;
+        let listed: Option<Vec<DataObject>> = records.get(path).await?;
+        files.extend(listed.ok_or_else(|| missing_record_error(records, path))?);
+    }
+    Ok(files)
 }
 
 /// Deletes files that the manifest does not list, such as those of aborted epochs.

@@ -4,6 +4,7 @@
 pub mod backup_catalog;
 pub(crate) mod change_compaction;
 pub(crate) mod change_staging_applier;
+pub(crate) mod extension_data;
 pub(crate) mod finalize;
 pub(crate) mod large_objects;
 pub(crate) mod merge_changes;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::decoded_batch_channel::run_blocking;
 use crate::backup::backup_catalog::ChainLink;
 use crate::backup::change_compaction::iter_rows;
+use crate::backup::extension_data::is_extension_file;
 use crate::backup::large_objects::is_large_object_file;
 use crate::parquet_file::decode::{self, ParquetProjection};
 use crate::parquet_file::schema_and_writer_settings::ParquetLayout;
@@ -51,7 +52,7 @@ pub async fn read_transactions(link: &ChainLink) -> Result<Vec<ArchivedCommit>> 
     let layout = Arc::new(ParquetLayout::for_transactions()?);
     let mut all = Vec::new();
     for object in &link.manifest.transactions {
-        if !is_large_object_file(object) {
+        if !is_large_object_file(object) && !is_extension_file(object) {
             all.extend(read_leading_columns(link, object, &layout, 5, parse).await?);
         }
     }

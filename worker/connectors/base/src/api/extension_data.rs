@@ -36,6 +36,9 @@ pub struct ExtensionTable {
     pub is_database_wide: bool,
     /// Whether a job is switched on that works on another database. Sterna does not start it.
     pub has_foreign_jobs: bool,
+    /// Whether the rows differ between the backups before and after a recovery point.
+    #[serde(skip)]
+    pub is_undated: bool,
     /// `None` if the account cannot read all rows.
     pub has_rows: Option<bool>,
 }

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use common::base::error_code::{Code, ErrorClass};
 use common::cutover::Side;
 use common::schema::SchemaObject;
-use common::schema::inventory::{Consequence, Item, Reason};
+use common::schema::inventory::{Consequence, Disposition, Item, Reason};
 use common::spec::job::{JobPurpose, JobSpec};
 use connector_base::api::extension_data::{
     ALL_ROWS, Contents, ExtensionReader, ExtensionTable, OBJECT_KIND,
@@ -23,22 +23,30 @@ fn has_tables(objects: &[SchemaObject]) -> bool {
 /// A database and its inspected objects.
 type Inspected<'a> = (&'a dyn Connector, &'a mut Vec<SchemaObject>);
 
-/// Lists the extension tables whose rows the job leaves out, and prepares the comparison of the others.
+/// Accounts for the extension tables that have rows, and makes the omitted ones optional.
 pub async fn run(
     (source, target): (Inspected<'_>, Inspected<'_>),
     spec: &JobSpec,
 ) -> Result<Vec<Item>> {
-    let items = left_out(source.0, target.0, spec, source.1).await?;
+    let items = list_tables(
+        source.0,
+        target.0,
+        spec,
+        source.1,
+        spec.purpose.is_migration(),
+    )
+    .await?;
     for table in source.1.iter_mut().filter(|it| it.kind == OBJECT_KIND) {
-        table.optional = items
-            .iter()
-            .any(|it| it.kind == ITEM_KIND && it.name == table.name);
+        table.optional = items.iter().any(|it| {
+            it.disposition != Disposition::Migrated && it.kind == ITEM_KIND && it.name == table.name
+        });
     }
     add_digests(source, target, spec).await?;
     Ok(items)
 }
 
-async fn left_out(
+/// Without `tries_merges`, lists only the tables that are excluded or unreadable, or have no equivalent.
+pub async fn list_tables(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
@@ -55,7 +63,10 @@ async fn left_out(
     let mut reader = open_reader(source, Role::Source).await?;
     let mut tried = Vec::new();
     for table in reader.tables() {
-        if table.has_rows == Some(false) {
+        let exists = objects
+            .iter()
+            .any(|it| it.kind == OBJECT_KIND && it.name == table.name);
+        if !exists || table.has_rows == Some(false) {
             continue;
         }
         if is_excluded(spec, &table) {
@@ -94,8 +105,11 @@ async fn left_out(
                 .filter(|it| it.has_foreign_jobs)
                 .map(foreign_jobs),
         );
-        items.extend(try_merges(&mut *reader, target, spec, objects, tried).await?);
+        items.extend(tried.iter().filter_map(undated_rows));
+        items.extend(try_merges(&mut *reader, target, spec, objects, &tried).await?);
     }
+    // An earlier omission of the same table takes precedence.
+    items.extend(tried.iter().map(|it| Item::migrated(ITEM_KIND, &it.name)));
     Ok(items)
 }
 
@@ -111,6 +125,24 @@ fn foreign_jobs(table: &ExtensionTable) -> Item {
         Consequence::Behavior,
     )
     .with_note(note)
+}
+
+fn is_stable(table: &ExtensionTable) -> bool {
+    matches!(table.contents, Contents::Settings | Contents::Jobs)
+}
+
+fn undated_rows(table: &ExtensionTable) -> Option<Item> {
+    let note = format!(
+        "{ITEM_KIND} {} changed between the backups around the recovery point, and is restored as of one of them",
+        table.name
+    );
+    let item = Item::omitted(
+        "history of extension data",
+        &table.name,
+        Reason::ChangedLater,
+        Consequence::Behavior,
+    );
+    (table.is_undated && is_stable(table)).then(|| item.with_note(note))
 }
 
 /// A job for selected tables does not ask for the rows, although its tables may need them.
@@ -129,7 +161,7 @@ async fn try_merges(
     target: &dyn Connector,
     spec: &JobSpec,
     objects: &[SchemaObject],
-    tables: Vec<ExtensionTable>,
+    tables: &[ExtensionTable],
 ) -> Result<Vec<Item>> {
     let existing = open_reader(target, Role::Target).await?.tables();
     let is_absent = |table: &ExtensionTable| existing.iter().all(|it| it.name != table.name);
@@ -143,7 +175,7 @@ async fn try_merges(
     let needed = &objects[..last.map_or(0, |at| at + 1)];
     let mut writer = target.extension_data()?.writer(Some(needed)).await?;
     let (mut items, mut incomplete) = (Vec::new(), BTreeSet::new());
-    for table in &tables {
+    for table in tables {
         if table.contents == Contents::Log && incomplete.contains(&table.extension) {
             items.push(omitted(
                 spec,
@@ -167,7 +199,7 @@ async fn try_merges(
             Err(Error {
                 class: ErrorClass::Permanent,
                 failure,
-            }) => {
+            }) if failure.code != Code::ArchiveDamaged => {
                 let reason = match failure.code {
                     Code::Privileges => Reason::MissingPrivilege,
                     _ => Reason::Rejected,
@@ -197,8 +229,7 @@ async fn add_digests(
     let mut left = open_reader(source, Role::Source).await?;
     let mut right = open_reader(target, Role::Target).await?;
     for table in left.tables() {
-        let is_stable = matches!(table.contents, Contents::Settings | Contents::Jobs);
-        if !is_stable || table.has_rows != Some(true) || is_excluded(spec, &table) {
+        if !is_stable(&table) || table.has_rows != Some(true) || is_excluded(spec, &table) {
             continue;
         }
         let summary = |text: String| SchemaObject {

@@ -138,7 +138,7 @@ async fn open_reader(connector: &dyn Connector, role: Role) -> Result<Box<dyn Ex
 async fn carried(
     ctx: &TaskContext,
     mut tables: Vec<ExtensionTable>,
-    into: &dyn Connector,
+    (into, to): (&dyn Connector, Side),
     pass: Pass,
 ) -> Result<Vec<ExtensionTable>> {
     let (plan, spec) = (ctx.whole_plan().await?, &ctx.job.spec);
@@ -154,10 +154,13 @@ async fn carried(
             && (pass != Pass::MissingSettings || table.contents == Contents::Settings)
     });
     if !spec.target.is_archive() && tables.iter().any(|it| find(it).is_none()) {
-        // The comparison of the schemas reports a later extension that only one side has.
+        // The comparison of the schemas reports a later extension that only one side has, and the
+        // inventory one that is unreadable on the source.
         let existing = open_reader(into, Role::Target).await?.tables();
         tables.retain(|table| {
-            find(table).is_some() || existing.iter().any(|it| it.name == table.name)
+            let is_unlisted = table.has_rows.is_some() || to.is_source();
+            find(table).is_some()
+                || (is_unlisted && existing.iter().any(|it| it.name == table.name))
         });
     }
     Ok(tables)
@@ -304,8 +307,8 @@ async fn merge(
     };
     let spec = &ctx.job.spec;
     let mut reader = open_reader(&*from, Role::Source).await?;
-    let tables = carried(ctx, reader.tables(), &*into, pass).await?;
-    if tables.is_empty() {
+    let tables = carried(ctx, reader.tables(), (&*into, to), pass).await?;
+    if tables.is_empty() && !spec.target.is_archive() {
         return Ok((false, Vec::new()));
     }
     let mut ownership = Ownership::default();
