@@ -50,7 +50,7 @@ pub struct JobArgs {
     #[arg(long = "map-schema", value_name = "FROM=TO", value_parser = parse_schema_mapping)]
     #[arg(help_heading = heading::MAPPING)]
     pub schemas: Vec<(String, String)>,
-    /// Also copy PostgreSQL large objects
+    /// Copy PostgreSQL large objects even with table patterns or rules
     #[arg(long, help_heading = heading::SELECTION)]
     pub large_objects: bool,
     /// Also copy the accounts that have privileges on the source database, with their passwords and

@@ -59,10 +59,7 @@ async fn check_unlogged_changes() {
     source
         .exec(&["ALTER TABLE t0 ADD CONSTRAINT of_t3 FOREIGN KEY (n) REFERENCES t3"])
         .await;
-    let (urls, options) = (
-        (&*source.url, &*target.url),
-        ["--drift", "apply", "--large-objects"],
-    );
+    let (urls, options) = ((&*source.url, &*target.url), ["--drift", "apply"]);
     let fixture = CutoverFixture::start_with(dir, urls, &hold_hook(), &[], &options).await;
     assert_all_obstacles_listed(&fixture, &pair).await;
     assert_reload_is_advised(&fixture, &pair).await;

@@ -124,11 +124,11 @@ async fn objects_with_unmigrated_dependencies_are_reported() {
     target.exec(&[operator]).await;
     let ended = lab.copy(&source, &target, &["-x", "u"]).await;
     for note in [
-        "view near depends on foreign table far",
-        "view nearer depends on foreign table far",
+        "view near is not migrated: it depends on foreign table far",
+        "view nearer is not migrated: it depends on view near",
         "function of_u() depends on table u",
-        "function own() depends on language own",
-        "trigger own on t depends on language own",
+        "function own() is not migrated: it depends on language own",
+        "trigger own on t is not migrated: it depends on function own()",
     ] {
         assert!(ended.stdout.contains(note), "{note}: {ended}");
     }

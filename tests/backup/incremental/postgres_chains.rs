@@ -77,13 +77,3 @@ async fn a_partial_backup_does_not_end_the_complete_chain() {
     chain.source.exec(&["UPDATE a SET n = 1"]).await;
     chain.assert_continues().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn large_objects_are_refused_for_archives() {
-    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
-    let refused = chain.create(&["--large-objects"]).run().await;
-    assert!(
-        refused.code == 2 && refused.stderr.contains("--large-objects"),
-        "{refused}"
-    );
-}

@@ -2,6 +2,7 @@
 //! tables in docs/reference/objects.md. One object of each kind is created, and the plan must
 //! either create or report it. The lists must cover every system catalog of the server.
 
+mod administrative;
 mod mysql;
 mod postgres;
 mod sqlite;
@@ -66,7 +67,10 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
             continue;
         }
         let target = env.database(kind, "tgt").await;
-        let args = ["plan", &source.url, &target.url, "-o", "json"];
+        let mut args = vec!["plan", &source.url, &target.url, "-o", "json"];
+        if source.kind == Kind::Postgres {
+            args.extend(["--accept", "omitted-rows:contents"]);
+        }
         let planned = Sterna::new(env.dir.path(), &args).run().await;
         let plan = planned.json();
         assert_eq!(planned.code, 0, "to {title}: {:#}", plan["problems"]);

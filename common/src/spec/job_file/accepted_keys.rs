@@ -133,7 +133,7 @@ sections! {
         "schema_map": StringMap = Unset, ["--map-schema"],
             "Target name of each source schema, such as `{ sales = \"shop\" }`.";
         "large_objects": Boolean = Bool(false), ["--large-objects"],
-            "Also copy PostgreSQL large objects.";
+            "Copy PostgreSQL large objects even with table patterns or rules.";
         "grants": Boolean = Bool(false), ["--grants"],
             "Also copy accounts and their privileges (same engine only).";
         "table": Tables(&TABLE) = Unset, [], "Transformation rules.";

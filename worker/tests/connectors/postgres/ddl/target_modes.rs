@@ -197,9 +197,15 @@ async fn inspection_returns_what_planning_needs() {
     assert!(special.columns.is_empty() && special.native.is_some());
     let id = &table("p").columns[0];
     assert!(id.auto_increment, "{id:?}");
-    let notes = job.inspection.notes.join("\n");
-    for named in ["1 large objects", "cast (point AS date)", "publication pub"] {
-        assert!(notes.contains(named), "{named}: {notes}");
+    for title in [
+        "large object contents",
+        "cast (point AS date)",
+        "publication pub",
+    ] {
+        assert!(
+            job.inspection.objects.iter().any(|it| it.title() == title),
+            "{title}"
+        );
     }
     // A read-only role gets the same inspection result.
     server.sql(

@@ -150,7 +150,9 @@ fn foreign_tables() -> ObjectQuery {
          a.attcollation <> t.typcollation THEN 'COLLATE ' || regcollation(a.attcollation) END, CASE \
          a.attgenerated WHEN '' THEN 'DEFAULT ' || pg_get_expr(d.adbin, d.adrelid) ELSE format('GENERATED \
          ALWAYS AS (%s)%s', pg_get_expr(d.adbin, d.adrelid), CASE a.attgenerated WHEN 's' THEN ' STORED' \
-         END) END, CASE WHEN a.attnotnull THEN 'NOT NULL' END), ', ' ORDER BY a.attnum) FROM pg_attribute a \
+         END) END, (SELECT 'CONSTRAINT ' || quote_ident(k.conname) FROM pg_constraint k WHERE k.conrelid = \
+         x.oid AND k.contype = 'n' AND k.conkey[1] = a.attnum AND k.conname <> x.relname || '_' || a.attname || \
+         '_not_null'), CASE WHEN a.attnotnull THEN 'NOT NULL' END), ', ' ORDER BY a.attnum) FROM pg_attribute a \
          JOIN pg_type t ON t.oid = a.atttypid LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum \
          = a.attnum WHERE {columns}), s.srvname, ' ' || {}) FROM pg_foreign_table f JOIN pg_foreign_server \
          s ON s.oid = f.ftserver WHERE f.ftrelid = x.oid)",
