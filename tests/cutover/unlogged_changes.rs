@@ -1,6 +1,7 @@
 //! Cutover after source changes that the change log does not record: new constraints, a new view, a
 //! dropped table and large objects. The job has too many tables to verify while writes are blocked.
 
+use test_support::accounts::use_superuser;
 use test_support::processes::sterna_command::TestDir;
 use test_support::servers::postgres::bin_dir;
 
@@ -116,4 +117,41 @@ async fn check_unlogged_changes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cutover_migrates_or_reports_unlogged_changes() {
     Box::pin(check_unlogged_changes()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
+    let dir = TestDir::new();
+    use_superuser(dir.path(), "only a superuser can create an event trigger");
+    let engines = [Engine::PostgresPrepared; 2];
+    let pair = DatabasePair::new(engines, &dir).await.expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    source
+        .exec(&[
+            "CREATE TABLE audit (id serial PRIMARY KEY, tag text)",
+            "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS \
+         'BEGIN INSERT INTO public.audit (tag) VALUES (tg_tag); END'",
+            "SELECT lo_from_bytea(1, 'gone'), lo_from_bytea(2, 'old')",
+            "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()",
+        ])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let triggers = "SELECT count(*)::text FROM pg_event_trigger";
+    assert_eq!(query_strings(target, triggers).await, ["0"]);
+    fixture.switch("cutover").await;
+    target
+        .exec(&[
+            "CREATE VIEW recent AS SELECT 1",
+            "SELECT lo_unlink(1), lo_put(2, 0, 'new')",
+        ])
+        .await;
+    fixture.switch("reverse").await;
+    let dir = fixture.complete().await;
+    let contents = "SELECT tag FROM audit UNION ALL SELECT encode(lo_get(oid), 'escape') FROM \
+                    pg_largeobject_metadata";
+    for side in [source, target] {
+        assert_eq!(query_strings(side, contents).await, ["CREATE VIEW", "new"]);
+    }
+    pair.tear_down().await;
+    drop(dir);
 }

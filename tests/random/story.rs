@@ -90,6 +90,7 @@ pub enum Setup {
     MultiStepMigration,
     /// The target keeps the storage engine of the deferred table.
     KeepEngine,
+    LargeObjects,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

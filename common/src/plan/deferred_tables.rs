@@ -86,8 +86,15 @@ impl Plan {
     }
 
     /// Returns whether a materialized view may read a deferred table, directly or through other
-    /// objects, so that its refresh must follow the final sync.
+    /// objects, so that its refresh must follow the final sync. So must a publication, which forbids
+    /// deletes from a table without a replica identity.
     pub(crate) fn materializes_deferred_rows(&self) -> bool {
+        let is_keyless = |no| self.table(no).target.primary_key.is_empty();
+        if self.objects.iter().any(|it| it.kind == "publication")
+            && self.deferred_tables().any(is_keyless)
+        {
+            return true;
+        }
         let tables = self
             .deferred_tables()
             .map(|no| self.table(no).target.name.as_str());

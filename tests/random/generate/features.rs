@@ -58,6 +58,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::LostIndex, 50, "repair !append"),
     (Setup::MultiStepMigration, 60, "add-column apply|restore !from-sqlite !to-sqlite !truncate"),
     (Setup::KeepEngine, 40, "deferred-table from-mariadb to-mariadb !truncate"),
+    (Setup::LargeObjects, 25, "from-postgres same-engine !stock-source !standby-source !row-filter !rename-rule !mask-rule"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

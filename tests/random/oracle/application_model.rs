@@ -152,7 +152,11 @@ pub fn offer_write(number: usize) -> [String; 3] {
 
 /// Returns the statements that create the source's views, policies and privileges.
 pub fn objects(story: &Story) -> Vec<&'static str> {
-    let all: [(Setup, &[&str]); 3] = [
+    let all: [(Setup, &[&str]); 4] = [
+        (
+            Setup::LargeObjects,
+            &["DO $$ BEGIN PERFORM lo_from_bytea(7000, 'a file'); END $$"],
+        ),
         (
             Setup::View,
             &["CREATE VIEW debtor AS SELECT id, balance FROM customer WHERE balance < 0"],

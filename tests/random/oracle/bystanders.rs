@@ -110,7 +110,7 @@ const PUBLICATION: [&str; 4] = [
     "SELECT COUNT(*) FROM pg_publication_tables \
      WHERE pubname = 'dba_feed' AND tablename = 'customer'",
     "",
-    "DROP PUBLICATION dba_feed",
+    "DROP PUBLICATION IF EXISTS dba_feed",
 ];
 
 /// A role that gets access to every new table, but must never be able to read the customers.

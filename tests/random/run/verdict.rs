@@ -209,6 +209,16 @@ impl Run<'_> {
             bystander
                 .remove(self.sites.database(bystander.side))
                 .await?;
+            // A job for the whole database migrates the active side's publications.
+            if matches!(
+                bystander.setup,
+                Setup::SourcePublication | Setup::TargetPublication
+            ) && self.story.from == self.story.to
+            {
+                for database in self.sites.databases() {
+                    bystander.remove(database).await?;
+                }
+            }
         }
         // After a switch, a deferred table reaches the inactive side only with the next one.
         let omits_cascades = self.sites.database(self.active).kind == Kind::Mariadb;

@@ -115,7 +115,7 @@ async fn a_backup_chain_restores_everything_but_passwords() {
         "SELECT lo_unlink(20001), lo_put(20002, 9, 'more'), lo_from_bytea(7, 'new');
          ALTER LARGE OBJECT 20003 OWNER TO clerk",
     );
-    create().args(&["--since", "last"]).ok().await;
+    create().args(&["--since", "latest"]).ok().await;
     sterna(
         &dir,
         &["restore", &archive, &target, "--grants", "--no-governor"],

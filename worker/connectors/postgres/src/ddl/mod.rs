@@ -61,11 +61,12 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
     register_in_fence(&mut session, host, work).await?;
     session.run(DDL_SETTINGS).await?;
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
-    if session.server.has_event_triggers
-        && !work.spec.has_rows()
+    let is_initial = !work.spec.has_rows()
         && work.spec.reload.is_none()
-        && work.objects.iter().all(|it| it.kind != "event trigger")
-    {
+        && work.objects.iter().all(|it| it.kind != "event trigger");
+    // TimescaleDB passes DDL on to chunks in event triggers.
+    let has_hypertables = work.tables.iter().any(|it| it.target.is_hypertable());
+    if session.server.has_event_triggers && (is_initial || has_hypertables) {
         session
             .scalar_if_available("RESET session_replication_role")
             .await?;
