@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use common::engine::type_name_parser::contains_word;
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::{ExistingObjects, ObjectStage, SchemaObject};
-use common::spec::job::JobSpec;
+use common::spec::job::{JobPurpose, JobSpec};
 use common::transform::table_schema::rename_object_schemas;
 use connector_base::api::object_editor::ObjectObstacle;
 use connector_base::{Connector, Result};
@@ -27,6 +27,12 @@ pub async fn review(
     if spec.reload.is_some() || spec.reverse.is_some() {
         return Ok(Vec::new());
     }
+    let existing = existing.map_or(&[][..], |it| &it.objects);
+    if matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some()) {
+        // The job that is verified updates these objects only when it ends, and lists its omissions.
+        exempt_from_comparison(spec, objects, existing);
+        return Ok(Vec::new());
+    }
     let mut items = Vec::from_iter(large_objects::review(source, target, spec, objects).await?);
     if spec.source.engine() != spec.target.engine()
         || !objects.iter().any(SchemaObject::is_restricted)
@@ -34,7 +40,6 @@ pub async fn review(
         return Ok(items);
     }
     if !spec.purpose.is_migration() {
-        let existing = existing.map_or(&[][..], |it| &it.objects);
         items.extend(exempt_from_comparison(spec, objects, existing));
         return Ok(items);
     }
@@ -173,10 +178,11 @@ fn exempt_from_comparison(
 ) -> Vec<Item> {
     let existing = BTreeMap::from_iter(existing.iter().map(|it| (it.title(), &it.statements)));
     let differing = objects.extract_if(.., |object| {
+        if !object.is_administrative() || !spec.selects_object(object) {
+            return false;
+        }
         let expected = on_target(spec, object);
-        object.is_administrative()
-            && spec.selects_object(object)
-            && existing.get(&expected.title()) != Some(&&expected.statements)
+        existing.get(&expected.title()) != Some(&&expected.statements)
     });
     let why = "the target lacks it or has another definition";
     Vec::from_iter(differing.map(|object| omitted(&object, Reason::NoEquivalent, why)))
