@@ -4,6 +4,7 @@ mod catalog_options;
 mod column_defaults;
 mod existing_objects;
 mod extensions;
+mod foreign_keys;
 pub(crate) mod grants;
 mod hypertables;
 mod incompatible_keys;

@@ -92,7 +92,9 @@ impl Run<'_> {
     /// Records the source's state at a whole second in which nothing is written, because the binlog
     /// has no finer timestamps.
     pub(super) async fn mark_restore_point(&mut self) -> Checked<bool> {
-        if !self.backups.has_chain || self.active != Side::Source {
+        // A table that unlogged cascades reach is restored only as of its copies.
+        let is_copied = self.story.has(Setup::ExternalParent) && self.story.from == Kind::Mariadb;
+        if !self.backups.has_chain || self.active != Side::Source || is_copied {
             return Ok(false);
         }
         let _idle = self.application.suspend().await;
@@ -140,7 +142,7 @@ impl Run<'_> {
             writer.check(&site.database, expected.transactions).await?;
             let restored = Dump::take(&site.database, self.story.from, &dir.join("dump")).await;
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
-            // The restore has no `--grants`, and omits publications and keys to other databases.
+            // The restore has no `--grants`, and omits publications and keys to absent databases.
             comparison.ignore_definitions(&["GRANT ", "dba_feed", "dba_crm"]);
             comparison.ignore_sterna_objects();
             // A sequence's value is not in the log, so it need only be past its column's values.

@@ -9,7 +9,7 @@ use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::{cascading_clause, reached_from_outside, reached_through};
 use common::engine::mapping::indexes_and_keys::unsupported_foreign_key_reason;
 use common::plan::foreign_keys::{CutoverKeys, ParentSet};
-use common::plan::{Plan, mapping, naming};
+use common::plan::{Plan, mapping, naming, unlogged_cascades};
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::table_index::TableIndex;
 use common::schema::{EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
@@ -122,6 +122,23 @@ fn cascaded_tables(spec: &JobSpec, tables: &[TableSchema], own: &ParentSet) -> O
             .filter(|it| it.foreign_keys.iter().any(is_external));
         children.map(TableSchema::full_name).collect()
     })
+}
+
+/// Lists the keys among the source's current `tables` whose parents the running job does not know.
+pub fn omitted_keys(plan: &Plan, spec: &JobSpec, tables: &[TableSchema]) -> Vec<Item> {
+    let chosen = spec.choose(plan.source.engine, tables);
+    let tables = Vec::from_iter(tables.iter().filter(|it| chosen.contains(&it.full_name())));
+    let (parents, mut items) = (plan.key_parents(tables.iter().copied()), Vec::new());
+    for table in tables {
+        let keys = table
+            .foreign_keys
+            .iter()
+            .filter(|key| !parents.has_parent_of(key));
+        items.extend(
+            keys.map(|key| omission(table, key, &(Reason::MissingDependency, String::new()))),
+        );
+    }
+    items
 }
 
 fn omission(table: &TableSchema, key: &ForeignKey, (reason, why): &Obstacle) -> Item {

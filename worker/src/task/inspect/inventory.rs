@@ -10,6 +10,7 @@ use common::schema::inventory::{Consequence, Inventory, Item, Reason};
 use common::spec::job::JobSpec;
 use connector_base::{Connector, Inspection, Result};
 
+use super::foreign_keys::omitted_keys;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// How often inspection must overlook a table again before the table counts as omitted. An
@@ -72,11 +73,6 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
     if plan.follow == FollowMode::Live {
         let mut inventory = Box::pin(take(&*source, spec, &seen, left_out)).await?;
         inventory.withdraw(omitted_keys(plan, spec, &seen.tables));
-        let (target, objects) = (ctx.target()?, &mut seen.objects);
-        inventory.extend(Box::pin(large_objects::review(&*source, &*target, spec, objects)).await?);
-        let rows =
-            extension_data::inspection::list_tables(&*source, &*target, spec, objects, false);
-        inventory.extend(Box::pin(rows).await?);
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());
     }

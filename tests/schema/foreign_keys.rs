@@ -1,0 +1,219 @@
+//! Foreign keys to tables outside a job, keys that loading bypasses, and keys that wait for a cutover.
+
+use test_support::oracle::row_diff;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
+
+use crate::cutover::fixture::CutoverFixture;
+
+const PEOPLE: &str =
+    "CREATE TABLE person (id int PRIMARY KEY); INSERT INTO person VALUES (1), (2), (3), (4)";
+const ADDRESSES: &str = "CREATE TABLE country (code varchar(2) PRIMARY KEY); CREATE TABLE address (id int \
+    PRIMARY KEY, land varchar(2), CONSTRAINT address_land FOREIGN KEY (land) REFERENCES country (code))";
+const ORPHAN: &str = "INSERT INTO orders VALUES (9, 9)";
+
+/// Deletes cascade from `parent` through `orders` to `line`.
+fn orders(parent: &str) -> String {
+    format!(
+        "CREATE TABLE orders (id int PRIMARY KEY, person int, CONSTRAINT buyer FOREIGN KEY (person) \
+         REFERENCES {parent} (id) ON DELETE CASCADE); CREATE TABLE line (id int PRIMARY KEY, CONSTRAINT \
+         part FOREIGN KEY (id) REFERENCES orders (id) ON DELETE CASCADE); \
+         INSERT INTO orders VALUES (1, 1), (2, 2), (3, 3), (4, 4); INSERT INTO line SELECT id FROM orders"
+    )
+}
+
+async fn assert_enforced(database: &Database) {
+    let refused = database.query_bool(ORPHAN).await;
+    assert!(
+        refused.as_ref().is_err_and(|it| it.contains("buyer")),
+        "{refused:?}"
+    );
+}
+
+async fn until_true(database: &Database, query: &str) {
+    until(query, short_wait(), || async {
+        (database.query_bool(query).await == Ok(true)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
+    let env = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let accounts = env.database(Kind::Mariadb, "accounts").await;
+    let source = env.database(Kind::Mariadb, "src").await;
+    let target = env.database(Kind::Mariadb, "tgt").await;
+    accounts.script(PEOPLE).await;
+    // A table of the same name is not the parent.
+    source.script(PEOPLE).await;
+    source
+        .script(&orders(&format!("{}.person", accounts.name)))
+        .await;
+    let archive = format!("file://{}", env.dir.file("archive"));
+    let backup = |option| {
+        Sterna::new(
+            env.dir.path(),
+            &["backup", "create", &source.url, &archive, option],
+        )
+    };
+    backup("--keep-log").ok().await;
+    accounts.script("DELETE FROM person WHERE id = 1").await;
+    source
+        .script("DELETE FROM person WHERE id = 2; INSERT INTO orders VALUES (5, 3)")
+        .await;
+    backup("--since=latest").ok().await;
+    Sterna::new(env.dir.path(), &["restore", &archive, &target.url])
+        .ok()
+        .await;
+    row_diff::assert_same(&source, &target, &[]).await;
+    assert_enforced(&target).await;
+    for side in [&source, &target] {
+        side.script("DROP TABLE line, orders").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_to_an_excluded_table_cascades_through_cutover_and_failback() {
+    let env = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let source = env.database(Kind::Mariadb, "src").await;
+    let target = env.database(Kind::Mariadb, "tgt").await;
+    source
+        .script(&format!("{PEOPLE}; {}", orders("person")))
+        .await;
+    target.script(PEOPLE).await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &["-x", "person"]).await;
+    source.script("DELETE FROM person WHERE id = 1").await;
+    job.switch("cutover").await;
+    assert_enforced(&target).await;
+    target
+        .script("DELETE FROM person WHERE id = 2; DELETE FROM orders WHERE id = 3")
+        .await;
+    job.switch("reverse").await;
+    job.complete().await;
+    let drop_parent = "SET foreign_key_checks = 0; DROP TABLE person";
+    target.script(drop_parent).await;
+    row_diff::assert_same(&source, &target, &["person"]).await;
+    assert_eq!(
+        source.query_bool("SELECT sum(id) = 4 FROM line").await,
+        Ok(true)
+    );
+    assert_enforced(&source).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_keys_are_validated_after_the_load() {
+    for (kind, land, code) in [
+        (Kind::Postgres, "us", 10),
+        (Kind::Sqlite, "us", 10),
+        (Kind::Mariadb, "xx", 0),
+    ] {
+        let env = TestEnv::new(&[Kind::Mariadb, kind])
+            .await
+            .expect("available");
+        let source = env.database(Kind::Mariadb, "src").await;
+        let target = env.database(kind, "tgt").await;
+        // `xx` has no parent on the source either.
+        source
+            .script(&format!(
+                "{ADDRESSES}; SET foreign_key_checks = 0; INSERT INTO country VALUES ('US'); \
+             INSERT INTO address VALUES (1, 'US'), (2, '{land}'), (3, NULL)"
+            ))
+            .await;
+        target.script(ADDRESSES).await;
+        let ended = clone(&env.dir, &source.url, &target.url)
+            .args(&["--target-mode", "truncate"])
+            .run()
+            .await;
+        let named = format!("1 in address (parent country), such as (land) = ({land})");
+        assert!(
+            ended.code == code && ended.to_string().contains(&named),
+            "{ended}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replicated_row_that_violates_an_existing_key_prevents_a_cutover() {
+    let env = TestEnv::new(&[Kind::Mariadb, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Mariadb, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source.script(ADDRESSES).await;
+    target.script(ADDRESSES).await;
+    let (urls, options) = (
+        (source.url.as_str(), target.url.as_str()),
+        ["--target-mode", "truncate"],
+    );
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
+    source
+        .script("INSERT INTO country VALUES ('US'); INSERT INTO address VALUES (1, 'us')")
+        .await;
+    until_true(&target, "SELECT count(*) = 1 FROM address").await;
+    let refused = job.run(&["cutover", "--yes", "--wait"]).await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains("address_land"),
+        "{refused}"
+    );
+    source.script("UPDATE address SET land = 'US'").await;
+    job.complete_with(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
+    const VALID_KEYS: &str =
+        "SELECT count(*) = 2 FROM pg_constraint WHERE contype = 'f' AND convalidated";
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source
+        .script(&format!("{PEOPLE}; {}", orders("person")))
+        .await;
+    let role = &target.name;
+    let setup =
+        format!("CREATE ROLE {role} LOGIN REPLICATION; ALTER DATABASE {role} OWNER TO {role}");
+    target.script(&format!("{PEOPLE}; {setup}")).await;
+    let url = target.url.replace("postgres@", &format!("{role}@"));
+    let (dir, options) = (TestDir::new(), ["-x", "person"]);
+    let planned = Sterna::new(dir.path(), &["plan", &source.url, &url])
+        .args(&options)
+        .ok()
+        .await;
+    assert!(
+        planned.stdout.contains("lacks the privilege to reference"),
+        "{planned}"
+    );
+    let grant = format!("GRANT SELECT, REFERENCES ON person TO {role}");
+    target.script(&grant).await;
+    let urls = (source.url.as_str(), url.as_str());
+    let hold = FaultHold::new();
+    let fault = [("STERNA_FAULT", hold.at_each("cutover-settle-midway"))];
+    let job = CutoverFixture::start_with(dir, urls, "", &fault, &options).await;
+    // The first attempt is rolled back after it has created the keys.
+    job.run(&["cutover", "--yes"]).await.expect_ok();
+    until_true(
+        &target,
+        "SELECT count(*) = 2 FROM pg_constraint WHERE contype = 'f'",
+    )
+    .await;
+    job.run(&["cutover", "abort"]).await.expect_ok();
+    hold.release();
+    job.until_step("undone").await;
+    source
+        .script("DELETE FROM person WHERE id = 1; UPDATE orders SET person = 2")
+        .await;
+    job.switch("cutover").await;
+    assert_enforced(&target).await;
+    until_true(&target, VALID_KEYS).await;
+    target.script("DELETE FROM orders WHERE id = 3").await;
+    job.run(&["reverse", "--no-reverse", "--yes", "--wait"])
+        .await
+        .expect_ok();
+    job.complete().await;
+    target.script("DROP TABLE person CASCADE").await;
+    row_diff::assert_same(&source, &target, &["person"]).await;
+    assert_eq!(source.query_bool(VALID_KEYS).await, Ok(true));
+}
