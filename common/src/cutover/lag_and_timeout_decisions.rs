@@ -153,7 +153,17 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
     let counters_ms = plan.tables.len() as u64 * DOWNTIME_PER_TABLE_MS;
     let mut sync_ms = plan.final_sync_ms(&job.final_sync_tables());
     if plan.fires_triggers() {
-        sync_ms += plan.tables_with_cutover_keys().len() as u64 * KEYS_PER_TABLE_MS;
+        let keyed = plan.tables_with_cutover_keys();
+        sync_ms += keyed.len() as u64 * KEYS_PER_TABLE_MS;
+        // The keys of a partitioned table are validated at once.
+        if keyed
+            .iter()
+            .any(|no| plan.table(*no).target.member.is_some())
+        {
+            let members = plan.tables.iter().filter(|it| it.target.member.is_some());
+            sync_ms +=
+                members.map(|it| it.source.bytes_estimate).sum::<u64>() / VERIFIED_BYTES_PER_MS;
+        }
     }
     Some(BASE_DOWNTIME_MS + lag_ms + sync_ms + bytes / VERIFIED_BYTES_PER_MS + counters_ms)
 }

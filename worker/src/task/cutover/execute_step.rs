@@ -132,15 +132,17 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
     } else {
         guard.disarm(&end.work).await?;
     }
-    if side == Side::Target && !step.is_first {
-        match alter_cutover_keys(ctx, ctx.plan()?, KeyOperation::Validate, &step.dropped).await {
-            Err(error) if error.class == ErrorClass::Permanent => {
-                tracing::warn!(lease = %ctx.lease, %error, "foreign keys of the target remain NOT VALID");
-            }
-            validated => validated?,
-        }
+    let plan = ctx.plan()?;
+    if side == Side::Source || step.is_first || plan.strategy.cutover_keys.is_none() {
+        return Ok(TaskResult::Done);
     }
-    Ok(TaskResult::Done)
+    match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {
+        Err(error) if error.class == ErrorClass::Permanent => Ok(TaskResult::Noted(vec![format!(
+            "foreign keys of the target remain NOT VALID: {}",
+            error.failure.what
+        )])),
+        validated => validated.map(|()| TaskResult::Noted(Vec::new())),
+    }
 }
 
 /// Adds the keys that have waited for the first cutover. Those that would act on replicated changes

@@ -18,7 +18,7 @@ pub enum ParentTable {
 pub enum KeyOperation {
     /// Adds the missing keys without reading rows, where the server can.
     Add,
-    /// Validates the added keys without blocking writes. A violated key stays as it is.
+    /// Validates the added keys without blocking writes. Fails at the end if rows violate any.
     Validate,
     /// Drops the keys, on a target that fires triggers for replicated changes.
     Drop,

@@ -8,7 +8,7 @@ use common::plan::TablePlan;
 use common::schema::{PartitionRole, TableRef, TableSchema};
 use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::shared::fault_injection;
-use connector_base::{DdlRequest, Result, Role};
+use connector_base::{DdlRequest, Error, Result, Role};
 
 use super::{DdlSession, existing_relations, open_session, query_each_relation, sql_builder};
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -90,15 +90,23 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
         TablePlan::keeps_definition,
     )
     .await?;
-    for key in keys {
-        if key.state == KeyState::NotValidated
-            && let Err(failed) = session.run_within(&key.validate, DDL_DEADLINE_MS).await
-            && failed.sqlstate != FOREIGN_KEY_VIOLATION
-        {
-            return Err(failed.into());
+    let mut violated = Vec::new();
+    for key in keys.iter().filter(|it| it.state == KeyState::NotValidated) {
+        match session.run_within(&key.validate, DDL_DEADLINE_MS).await {
+            Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {
+                violated.push(key.validate.as_str())
+            }
+            validated => _ = validated?,
         }
     }
-    Ok(())
+    if violated.is_empty() {
+        return Ok(());
+    }
+    let what = format!(
+        "correct the rows without a parent, then run {}",
+        violated.join("; ")
+    );
+    Err(Error::permanent(Code::SchemaDiffers, what))
 }
 
 /// Implements `TargetConnector::fires_triggers`.
