@@ -12,6 +12,8 @@ use connector_base::{Connector, Inspection, Result};
 
 use super::foreign_keys::omitted_keys;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::copy::large_objects;
+use crate::task::schema::extension_data;
 
 /// How often inspection must overlook a table again before the table counts as omitted. An
 /// application may create and drop the same table all the time.
@@ -65,14 +67,19 @@ fn has_parent_job(spec: &JobSpec) -> bool {
 /// the source's current contents.
 pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)> {
     let (plan, spec, source) = (ctx.plan()?, &ctx.job.spec, ctx.source()?);
-    let (seen, left_out) = source.inspect_source(spec).await?;
+    let (mut seen, left_out) = source.inspect_source(spec).await?;
     let mut omitted = Vec::new();
     if plan.follow == FollowMode::Off || has_parent_job(spec) {
         return Ok((seen, omitted));
     }
+    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
     if plan.follow == FollowMode::Live {
         let mut inventory = Box::pin(take(&*source, spec, &seen, left_out)).await?;
         inventory.withdraw(omitted_keys(plan, spec, &seen.tables));
+        let (target, objects) = (ctx.target()?, &mut seen.objects);
+        inventory.extend(Box::pin(large_objects::review(&*source, &*target, spec, objects)).await?);
+        let rows = extension_data::inspection::left_out(&*source, &*target, spec, objects, false);
+        inventory.extend(Box::pin(rows).await?);
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());
     }
@@ -80,7 +87,6 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
         // The plan learns of these only after the prechecks of a cutover.
         omitted.extend(plan.new_unported_objects(spec, &seen.objects).items);
     }
-    let planned = BTreeSet::from_iter(plan.tables.iter().map(|it| it.source.full_name()));
     for name in seen.tables.iter().map(TableSchema::full_name) {
         let is_skipped =
             !planned.contains(&name) && is_shadow_table(&name, |it| planned.contains(it));

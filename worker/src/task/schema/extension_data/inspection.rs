@@ -28,7 +28,7 @@ pub async fn run(
     (source, target): (Inspected<'_>, Inspected<'_>),
     spec: &JobSpec,
 ) -> Result<Vec<Item>> {
-    let items = list_tables(
+    let items = left_out(
         source.0,
         target.0,
         spec,
@@ -46,11 +46,12 @@ pub async fn run(
 }
 
 /// Without `tries_merges`, lists only the tables that are excluded or unreadable, or have no equivalent.
-pub async fn list_tables(
+pub async fn left_out(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
     objects: &[SchemaObject],
+    tries_merges: bool,
 ) -> Result<Vec<Item>> {
     let mut items = Vec::new();
     if !has_tables(objects)
@@ -86,7 +87,7 @@ pub async fn list_tables(
             tried.push(table);
         }
     }
-    if tried.is_empty() || !spec.purpose.is_migration() {
+    if tried.is_empty() || !tries_merges {
         return Ok(items);
     }
     if renames_schemas(spec) {

@@ -88,6 +88,9 @@ fn classify_property(
         }
         "policy added to an extension" => unsupported(Consequence::Protection),
         "object added to an extension" => unsupported(Consequence::Behavior),
+        "unreadable subscription" => {
+            Item::omitted_definition("subscription", name, Reason::MissingPrivilege)
+        }
         "tablespace" => unsupported(Consequence::Performance),
         _ if kind.starts_with("comment on ") => unsupported(Consequence::Metadata),
         _ => return CatalogEntry::unknown(kind, name),

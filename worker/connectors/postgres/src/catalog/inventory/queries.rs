@@ -60,7 +60,8 @@ const DATABASE_QUERIES: [&str; 7] = [
      xmin::text FROM pg_depend WHERE classid = x.tableoid AND objid = x.oid)) AND d.classid = ANY \
      ('{pg_policy, pg_trigger, pg_rewrite, pg_class, pg_constraint, pg_attrdef}'::regclass[])",
     "SELECT 'large object', 'contents' FROM pg_largeobject_metadata LIMIT 1",
-    "SELECT 'subscription', quote_ident(subname) FROM db, pg_subscription WHERE subdbid = db.oid",
+    "SELECT CASE WHEN current_setting('is_superuser')::bool THEN 'subscription' ELSE \
+     'unreadable subscription' END, quote_ident(subname) FROM db, pg_subscription WHERE subdbid = db.oid",
     // A cutover may set the skipped parameter.
     "SELECT 'database setting', split_part(setting, '=', 1) || coalesce(' of role ' || \
      nullif(setrole, 0)::regrole, '') FROM db, pg_db_role_setting, unnest(setconfig) setting WHERE \

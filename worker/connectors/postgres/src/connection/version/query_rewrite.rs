@@ -35,11 +35,6 @@ const BEFORE_14: &[Rule] = &[
     ("attcompression", "''::\"char\""),
     ("inhdetachpending", "false"),
     ("rngmultitypid", "NULL::oid"),
-    // Only superusers can read the OID of a subscription.
-    (
-        "pg_subscription x",
-        "(SELECT 4294967295::oid AS oid, subname, subdbid FROM pg_subscription) x",
-    ),
 ];
 
 const BEFORE_13: &[Rule] = &[
