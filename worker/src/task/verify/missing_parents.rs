@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
+use common::cdc::foreign_key_cascade::cascading_clause;
 use common::cdc::{Checkpoint, FollowMode};
 use common::plan::foreign_keys::ParentSet;
 use common::plan::preflight_result::{Check, CheckScope};
@@ -130,14 +131,12 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
     }
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
     keys.retain(|it| it.needs_scan(plan, spec, &checkpoint));
-    let outdated = plan.final_sync_tables();
     for key in keys {
         let scanning = Box::pin(key.describe_orphans(&*target, plan, spec));
         match ctx.meter.timed(WaitOn::Target, scanning).await {
             Ok(None) => {}
             Ok(Some(text)) => {
-                let is_outdated = is_cutover && key.tables().any(|no| outdated.contains(&no));
-                if !is_outdated && Box::pin(key.must_hold(ctx)).await? {
+                if !key.may_lag(plan, &checkpoint) && Box::pin(key.must_hold(ctx)).await? {
                     found.errors.push(text);
                 } else {
                     found.warnings.push(text);
@@ -251,6 +250,16 @@ impl TargetKey<'_> {
             key.parent(),
             example.unwrap_or_default()
         )))
+    }
+
+    /// Returns whether the two tables may be at different positions, or lack a cascade that the
+    /// comparison of their rows will correct.
+    fn may_lag(&self, plan: &Plan, checkpoint: &Checkpoint) -> bool {
+        let synced = plan.final_sync_tables();
+        let is_inexact = plan.source.engine.dialect().logs_net_changes()
+            || (plan.strategy.untraced_children.is_some() && cascading_clause(self.key).is_some());
+        self.tables()
+            .any(|no| synced.contains(&no) || (is_inexact && checkpoint.touched.contains(&no)))
     }
 
     /// Returns whether a violation of the key is an error.
