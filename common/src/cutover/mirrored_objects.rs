@@ -48,6 +48,12 @@ pub fn object_changes(
             (Some(before), ObjectUpdate::InPlace) => {
                 plan.target.engine.dialect().change(before, object)
             }
+            // These would lose their tables or passwords. The cutover reports the difference.
+            (Some(before), ObjectUpdate::Recreate)
+                if before.kind == "publication" || before.has_secret() =>
+            {
+                None
+            }
             (Some(_), ObjectUpdate::Recreate) => {
                 is_replaceable(object).then(|| [&object.undo[..], &object.statements].concat())
             }
@@ -120,8 +126,10 @@ pub fn accept_unchanged(
     };
     for object in existing {
         let key = (object.kind.as_str(), object.name.as_str());
-        let may_be_mirrored =
-            has_reloaded && object.kind != "event" && !reads_converted(&text(object));
+        let may_be_mirrored = has_reloaded
+            && object.kind != "event"
+            && !object.is_administrative()
+            && !reads_converted(&text(object));
         if is_unchanged.get(&key) == Some(&true)
             && (!may_be_mirrored || dialect.is_respelled(&body(object), &body(wanted[&key])))
         {

@@ -73,9 +73,17 @@ pub async fn create_missing_tables(
     define(ctx, work).await.map(drop)
 }
 
-async fn define(ctx: &TaskContext, work: DdlRequest) -> Result<TaskResult> {
+async fn define(ctx: &TaskContext, mut work: DdlRequest) -> Result<TaskResult> {
     let (plan, target) = (ctx.plan()?, ctx.target()?);
     let target = target.writable()?;
+    if work.spec.reload.is_some() || matches!(work.kind, TaskKind::Batch(_)) {
+        // These objects were inspected again, and include those that the target has already refused.
+        let optional = plan.objects.iter().filter(|it| it.optional);
+        let optional = BTreeSet::from_iter(optional.map(SchemaObject::title));
+        for object in &mut work.objects {
+            object.optional |= object.is_restricted() || optional.contains(&object.title());
+        }
+    }
     let mut limits = AccessLimits::default();
     if target.enforces_access_limits() && plan.source.engine == plan.target.engine {
         limits = ctx
