@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::state::Phase;
-use common::status::JobStatus;
+use common::status::{JobStatus, JobStatusExtension};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::{GlobalArgs, OutputFormat, WaitArgs};
@@ -14,8 +14,6 @@ use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
-
-const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -46,21 +44,13 @@ pub async fn wait_for_phase(
     mut signals: Signals,
 ) -> Result<u8> {
     let waiting = poll_until_phase(job, phase, timeout, client);
-    let status = tokio::select! {
+    let (status, states) = tokio::select! {
         status = waiting => status?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
     let unverified = phase == Phase::Completed
         && status.verify.is_none()
         && status.exit_code == Code::NotVerified.exit();
-    // The coordinator of `sterna clone` exits with its job, and prints the omissions itself.
-    let mut states = common::status::JobStatusExtension::default();
-    if status.phase == Phase::Completed
-        && let Ok(Ok((_, all))) =
-            tokio::time::timeout(INVENTORY_TIMEOUT, Box::pin(client.extended_status(job))).await
-    {
-        states.inventory = all.inventory;
-    }
     match global.output {
         OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
         OutputFormat::Table if unverified => {
@@ -79,14 +69,14 @@ async fn poll_until_phase(
     phase: Phase,
     timeout: Duration,
     client: &ClusterClient,
-) -> Result<JobStatus> {
+) -> Result<(JobStatus, JobStatusExtension)> {
     let deadline = Instant::now() + timeout;
     let mut last: Option<JobStatus> = None;
     loop {
-        match client.job_status(job).await {
-            Ok(status) => {
+        match client.extended_status(job).await {
+            Ok((status, states)) => {
                 if let Some(end) = wait_result(&status, phase) {
-                    return end.map(|()| status);
+                    return end.map(|()| (status, states));
                 }
                 last = Some(status);
             }

@@ -50,6 +50,9 @@ impl PlanReport {
         catalog.servers.get_or_insert_default();
         let mut left = catalog.notes.clone();
         left.retain(|note| !target_notes.contains(note));
+        let mut inspected = Inventory::default();
+        inspected.take_from(&mut catalog.objects.clone());
+        inspected.render_notes(&mut left);
         let names: Vec<String> = { catalog.tables.iter() }
             .map(|table| table.schema.full_name())
             .collect();
@@ -62,9 +65,6 @@ impl PlanReport {
         };
         let ported = planned.iter().flat_map(|plan| &plan.ported);
         left.extend(ported.filter_map(|object| object.note()));
-        if let Some(plan) = &planned {
-            plan.strategy.inventory.render_notes(&mut left);
-        }
         let inventory = planned.as_ref().map(Plan::inventory).unwrap_or_default();
         problems.extend(inventory.require_acceptance(spec).err());
         let tables = planned.iter().flat_map(|plan| &plan.tables);
