@@ -33,11 +33,21 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
         checks.extend(current);
     }
     let mut omitted = Vec::new();
-    if ctx.job.spec.reverse.is_none() {
-        match Box::pin(inventory::inspect_again(ctx)).await {
-            Ok((_, found)) => omitted = found,
-            Err(error) => checks.push(check_not_run("new-omissions", CheckScope::Source, error)),
-        }
+    let listed = if ctx.job.spec.reverse.is_some() {
+        Box::pin(inventory::check_active_side(ctx))
+            .await
+            .map(|check| checks.extend(check))
+    } else {
+        Box::pin(inventory::inspect_again(ctx))
+            .await
+            .map(|(_, found)| omitted = found)
+    };
+    if let Err(error) = listed {
+        checks.push(check_not_run(
+            inventory::LATE_CHECK,
+            CheckScope::Both,
+            error,
+        ));
     }
     Ok(ctx
         .plan()?

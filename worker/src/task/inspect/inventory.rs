@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use common::cdc::FollowMode;
 use common::plan::naming::is_shadow_table;
+use common::plan::preflight_result::Check;
 use common::schema::TableSchema;
 use common::schema::inventory::reconcile::{Reconciliation, reconcile};
-use common::schema::inventory::{Consequence, Inventory, Item, Reason};
+use common::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
 use common::spec::job::JobSpec;
 use connector_base::{Connector, Inspection, Result};
 
@@ -15,6 +16,8 @@ use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::large_objects;
 use crate::task::schema::extension_data;
 
+pub const LATE_CHECK: &str = "new-omissions";
+
 /// How often inspection must overlook a table again before the table counts as omitted. An
 /// application may create and drop the same table all the time.
 const TABLE_CONFIRMATIONS: u32 = 8;
@@ -22,6 +25,42 @@ const TABLE_CONFIRMATIONS: u32 = 8;
 /// Accounts for everything in the source's catalogs. `seen` and `left_out` are the result of
 /// [`Connector::inspect_source`].
 pub async fn take(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    seen: &Inspection,
+    left_out: Vec<Item>,
+) -> Result<Inventory> {
+    if has_parent_job(spec) {
+        let mut inventory = Inventory::default();
+        inventory.extend(left_out);
+        return Ok(inventory);
+    }
+    account(source, spec, seen, left_out).await
+}
+
+/// Warns about what the source of a reverse replication holds and no job can migrate. The parent's
+/// inventory describes the other database, or this one before the first cutover.
+pub async fn check_active_side(ctx: &TaskContext) -> Result<Option<Check>> {
+    let (source, spec) = (ctx.source()?, &ctx.job.spec);
+    let (seen, left_out) = source.inspect_source(spec).await?;
+    let mut inventory = Box::pin(account(&*source, spec, &seen, left_out)).await?;
+    inventory.inherit_exclusions();
+    inventory.items.retain(|item| {
+        matches!(
+            item.disposition,
+            Disposition::Omitted {
+                reason: Reason::Unsupported | Reason::UnknownKind,
+                ..
+            }
+        )
+    });
+    Ok(inventory.check(spec).map(|mut check| {
+        check.name = LATE_CHECK.to_owned();
+        check.means("the new side lacks what these items have gained since the last switch")
+    }))
+}
+
+async fn account(
     source: &dyn Connector,
     spec: &JobSpec,
     seen: &Inspection,
@@ -49,11 +88,7 @@ async fn enumerate(
     seen: &Inspection,
     left_out: Vec<Item>,
 ) -> Result<Reconciliation> {
-    let entries = if has_parent_job(spec) {
-        Vec::new()
-    } else {
-        source.enumerate(spec).await?
-    };
+    let entries = source.enumerate(spec).await?;
     let inspected = (&seen.tables[..], &seen.objects[..], left_out);
     Ok(reconcile(entries, inspected, spec, seen.facts.engine))
 }
