@@ -1,5 +1,6 @@
 //! Foreign keys to tables outside a job, keys that loading bypasses, and keys that wait for a cutover.
 
+use test_support::accounts::use_superuser;
 use test_support::oracle::row_diff;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{Sterna, TestDir, clone, short_wait};
@@ -42,6 +43,7 @@ async fn until_true(database: &Database, query: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
     let env = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    use_superuser(env.dir.path(), "a key references another database");
     let accounts = env.database(Kind::Mariadb, "accounts").await;
     let source = env.database(Kind::Mariadb, "src").await;
     let target = env.database(Kind::Mariadb, "tgt").await;
@@ -183,7 +185,7 @@ async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
         .ok()
         .await;
     assert!(
-        planned.stdout.contains("lacks the privilege to reference"),
+        planned.stdout.contains("foreign key buyer on orders"),
         "{planned}"
     );
     let grant = format!("GRANT SELECT, REFERENCES ON person TO {role}");

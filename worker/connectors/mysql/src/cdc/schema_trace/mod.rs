@@ -189,7 +189,7 @@ impl TraceRequest<'_> {
             }
             let history = self.history.get(&no).unwrap_or(&no_history);
             let after = since.max(self.request.after.order);
-            let mut replay = TableReplay::new(&scan.source, plan, history, after);
+            let mut replay = TableReplay::new(&scan.source, self.spec, plan, history, after);
             for statement in &scan.statements {
                 if statement.position > after.max(history.traced_to)
                     && !statement.is_passed(&self.after)

@@ -11,6 +11,7 @@ use common::plan::TablePlan;
 use common::schema::difference::{Backfill, TableChange, TableDifference, origins_by_name};
 use common::schema::history::{ColumnId, Layout, TableHistory, TableTrace};
 use common::schema::{Engine, TableRef, TableSchema};
+use common::spec::job::JobSpec;
 use serde::{Deserialize, Serialize};
 
 use super::column_replay::{ColumnReplay, next_id};
@@ -40,6 +41,7 @@ struct NativeHistory {
 
 pub struct TableReplay<'a> {
     source: &'a SourceSettings,
+    spec: &'a JobSpec,
     pub planned: &'a TableSchema,
     /// The table's name, or `None` once it has been dropped or moved to another database.
     pub name: Option<&'a str>,
@@ -61,6 +63,7 @@ pub struct TableReplay<'a> {
 impl<'a> TableReplay<'a> {
     pub fn new(
         source: &'a SourceSettings,
+        spec: &'a JobSpec,
         plan: &'a TablePlan,
         history: &TableHistory,
         after: LogOrder,
@@ -69,6 +72,7 @@ impl<'a> TableReplay<'a> {
         let is_lost = is_lost_by_failover(history, after, source.generation);
         TableReplay {
             source,
+            spec,
             planned: &plan.source,
             name: Some(&plan.source.name),
             statements: Vec::new(),
@@ -236,10 +240,14 @@ impl<'a> TableReplay<'a> {
     }
 
     fn match_by_identity(&self, trace: &mut TableTrace, current: &TableSchema) {
+        // The plan may omit keys to tables outside the job, whose children are synced anyway.
         let cascades = |table: &TableSchema| {
             table
                 .foreign_keys
                 .iter()
+                .filter(|key| {
+                    key.references_schema.is_none() && self.spec.chooses(&key.references_table)
+                })
                 .filter_map(cascading_clause)
                 .count()
         };
