@@ -98,10 +98,6 @@ async fn rows_pass_through_another_engine_into_an_existing_hypertable() {
 #[tokio::test(flavor = "multi_thread")]
 async fn hypertables_are_synced_at_each_switch() {
     let Some(server) = start_server() else { return };
-    server.sql(
-        "shop",
-        "CREATE TABLE late (n int PRIMARY KEY); INSERT INTO late VALUES (1)",
-    );
     let (source, target) = (server.url("shop"), server.url("copy"));
     let fixture = CutoverFixture::start_with(
         TestDir::new(),
@@ -113,11 +109,12 @@ async fn hypertables_are_synced_at_each_switch() {
     .await;
     server.sql(
         "shop",
-        "SELECT create_hypertable('late', 'n', chunk_time_interval => 10, migrate_data => true)",
+        "BEGIN; CREATE TABLE late (n int PRIMARY KEY); INSERT INTO late VALUES (1);
+         SELECT create_hypertable('late', 'n', chunk_time_interval => 10, migrate_data => true); COMMIT",
     );
     fixture
-        .until("the reload", |status| {
-            status["table_changes"]["reloaded"] == 1
+        .until("the new table", |status| {
+            status["table_changes"]["added"] == 1
         })
         .await;
     for (verb, active) in [("cutover", "shop"), ("reverse", "copy")] {

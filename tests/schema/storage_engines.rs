@@ -52,6 +52,17 @@ async fn only_a_table_that_innodb_cannot_hold_keeps_its_engine_by_default() {
         query_strings(&target, ENGINES).await,
         ["grouped InnoDB", "log InnoDB", "wide MyISAM"]
     );
+
+    target.exec(&["UPDATE wide SET c3 = 'damaged'"]).await;
+    let plan = lab.dir.file("repair.json");
+    let sterna = |args: &[&str]| Sterna::new(lab.dir.path(), args);
+    let verify = ["verify", &source.url, &target.url, "--plan", &plan];
+    assert_eq!(sterna(&verify).run().await.code, 10);
+    sterna(&["repair", "--plan", &plan]).ok().await;
+    assert_eq!(
+        query_strings(&target, "SELECT c3 FROM wide").await,
+        ["x".repeat(255)]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -273,9 +273,8 @@ fn assign_partitions(
     let budget = budget.saturating_sub(job.in_flight());
     let budget = budget.min(connections.source).min(connections.target);
     let budget = budget.min(connections.budget[0]).min(connections.budget[1]);
-    let mut budget = budget
-        .min(connections.streams)
-        .min(connections.snapshot_reads());
+    let budget = budget.min(connections.streams);
+    let mut budget = budget.min(connections.snapshot_reads());
     let mut waiting = job.index.waiting.len() as u32;
     let pace = view.paces.get(&id).copied();
     let pace = pace.into_iter().chain(connections.admission.pace).min();

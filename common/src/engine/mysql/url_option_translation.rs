@@ -36,17 +36,17 @@ pub fn jdbc_query(scheme: &str, query: &str) -> String {
     pairs.join("&")
 }
 
+const OWN_OPTIONS: [&str; 5] = [
+    "socket",
+    "ssl-mode",
+    "ssl-ca",
+    "local-infile",
+    "storage-engine",
+];
+
 pub fn translate_option(option: &RawUrlOption<'_>) -> OptionTranslation {
     let value = option.value;
-    if [
-        "socket",
-        "ssl-mode",
-        "ssl-ca",
-        "local-infile",
-        "storage-engine",
-    ]
-    .contains(&option.typed)
-    {
+    if OWN_OPTIONS.contains(&option.typed) {
         return OptionTranslation::Ours;
     }
     let lower = value.to_ascii_lowercase();

@@ -101,8 +101,7 @@ pub(super) fn map_planned_tables(
     name_validation::validate_names(&tables, &context, default.as_deref(), &mut mapping);
     let existing = &TableIndex::new(&existing.tables);
     plan_storage_engines(&mut tables, existing, (source, target), spec, &mut mapping);
-    let (mut verdicts, mut taken) = (Vec::new(), BTreeSet::new());
-    let mut converted_defaults = BTreeSet::new();
+    let (mut verdicts, mut taken, mut converted) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses = spec.accept.iter().any(LossAcceptance::is_implied);
     for (from, to) in sources.iter().zip(&mut tables) {
@@ -122,7 +121,7 @@ pub(super) fn map_planned_tables(
         let columns = pair.verdicts(&mut matcher, &mut mapping);
         if !onto {
             let names = conversions::convert_defaults(from, to, &columns).into_iter();
-            converted_defaults.extend(names.map(|name| format!("{}.{name}", from.full_name())));
+            converted.extend(names.map(|name| format!("{}.{name}", from.full_name())));
         }
         // An implied loss may affect no value, so it cannot conflict with an existing column.
         if !(onto && has_implied_losses) {
@@ -130,7 +129,7 @@ pub(super) fn map_planned_tables(
         }
         verdicts.push(columns);
     }
-    withdraw_omitted_defaults(&converted_defaults, &mut mapping);
+    withdraw_omitted_defaults(&converted, &mut mapping);
     if context.from == context.to && !spec.schema_map.is_empty() {
         let renames = naming::schema_renames(spec);
         { tables.iter_mut() }

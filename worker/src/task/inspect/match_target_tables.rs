@@ -56,18 +56,18 @@ pub fn newly_partitioned_tables(
     spec: &JobSpec,
     tables: &[TableSchema],
     mut existing: Vec<TableSchema>,
-    (from, to): (Engine, Engine),
+    engine: Engine,
 ) -> Option<Vec<TableSchema>> {
-    if spec.makes_tables() && spec.target_mode == TargetMode::Recreate {
+    if spec.makes_tables() {
         return None;
     }
     let loaded: BTreeMap<TableRef, &TableSchema> = tables
         .iter()
         .filter(|table| table.member.is_none())
-        .map(|table| (naming::target_table_ref(spec, table, from, to), table))
+        .map(|table| (naming::target_table_ref(spec, table, engine, engine), table))
         .collect();
     existing.retain(|table| {
-        let is_root = table.member == Some(PartitionRole::Root) && !spec.makes_tables();
+        let is_root = table.member == Some(PartitionRole::Root);
         let source = loaded.get(&table.place());
         source.is_some_and(|source| is_root || (table.is_hypertable() && !source.is_hypertable()))
     });

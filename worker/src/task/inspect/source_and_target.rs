@@ -180,7 +180,7 @@ pub async fn inspect_both(
     let target_tables = at_target.tables.iter().map(TableSchema::place).collect();
     let existing = match (spec.purpose.is_migration(), is_read_only(spec)) {
         (true, _) if from == to && !other_flavour && !is_reverse_with_rules(spec) => {
-            newly_partitioned_tables(spec, &tables, at_target.tables, (from, to))
+            newly_partitioned_tables(spec, &tables, at_target.tables, to)
                 .map(|tables| (tables, Vec::new()))
         }
         (true, _) => {
@@ -291,8 +291,7 @@ async fn existing_target_tables(
     let modes = [TargetMode::Append, TargetMode::Truncate];
     let filled = modes.contains(&spec.target_mode) || spec.has_rows();
     if !filled {
-        let found = newly_partitioned_tables(spec, tables, seen, (from, to));
-        return Ok(found.map(|tables| (tables, Vec::new())));
+        return Ok(None);
     }
     let names: BTreeSet<String> = { tables.iter() }
         .map(|table| naming::target_table_ref(spec, table, from, to))

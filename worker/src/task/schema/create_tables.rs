@@ -34,7 +34,8 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     };
     // Without a copy, only table syncs write to these tables, so they need no transactions.
     let is_validated = |table: &&TablePlan| {
-        let is_kept = ctx.job.spec.has_rows() && table.target.keeps_storage_engine();
+        let copies = ctx.job.spec.purpose.is_migration() && !ctx.job.spec.has_rows();
+        let is_kept = !copies && table.target.keeps_storage_engine();
         (ctx.job.spec.reverse.is_none() && !is_kept)
             || plan.log_gap(table) != Some(LogGap::NonTransactional)
     };
