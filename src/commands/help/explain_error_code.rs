@@ -110,6 +110,9 @@ fn find_topic(text: &str) -> Result<ExplainTopic> {
     if let Some(loss) = Loss::ALL.iter().find(|loss| loss.code() == lower) {
         return Ok(ExplainTopic::Loss(*loss));
     }
+    if ["omitted-rows", "omitted-protection"].contains(&lower.as_str()) {
+        return Ok(ExplainTopic::Error(Code::LossNotAccepted));
+    }
     let errors: Vec<&str> = Code::ALL.iter().map(|code| code.as_str()).collect();
     let losses: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
     let near = closest_match(&upper, &errors).or_else(|| closest_match(&lower, &losses));

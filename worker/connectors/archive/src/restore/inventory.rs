@@ -3,12 +3,42 @@
 use std::collections::BTreeSet;
 
 use common::schema::SchemaObject;
-use common::schema::inventory::{Consequence, Disposition, Item, Notes, Reason};
+use common::schema::access_control::{AccessKind, PUBLIC};
+use common::schema::inventory::{Disposition, Item, Notes, Reason};
 use common::spec::job::JobSpec;
 
 use super::open_backup::OpenBackup;
 
+const GRANTS_NOTE: &str =
+    "owners and privileges are not restored, so applications may lose access: add --grants";
+
 impl OpenBackup {
+    /// Lists the privileges and settings that the job `spec` does not restore.
+    fn list_access_rules(&self, spec: &JobSpec, notes: &mut Notes) {
+        const KIND: &str = "owners and privileges";
+        let (rules, engine) = (self.schema.accounts.as_deref(), self.schema.engine);
+        let (reason, note) = match rules {
+            _ if engine.facts().is_file => return,
+            None => (Reason::NotInBackup, ""),
+            Some(rules) if rules.is_empty() || spec.grants => return,
+            Some(_) if spec.target.engine() != Some(engine) => (Reason::NoEquivalent, ""),
+            Some(_) => (Reason::NotRequested, GRANTS_NOTE),
+        };
+        notes.list(Item::omitted_definition(KIND, "", reason).with_note(note));
+        for rule in rules.into_iter().flatten() {
+            if rule.kind == AccessKind::Setting
+                && let Some((_, assignment)) = rule.grant.split_once(" SET ")
+                && let Some((name, _)) = assignment.split_once(" TO ")
+            {
+                let name = match (name.trim_matches('"'), rule.account.as_str()) {
+                    (name, PUBLIC) => name.to_owned(),
+                    (name, role) => format!("{name} of role {role}"),
+                };
+                notes.list(Item::omitted_definition("database setting", &name, reason));
+            }
+        }
+    }
+
     /// Lists the backup's items for the job `spec`, which has selected `objects`.
     pub(crate) fn list_items(&self, spec: &JobSpec, objects: &[SchemaObject], notes: &mut Notes) {
         let schema = &self.schema;
@@ -22,18 +52,8 @@ impl OpenBackup {
             }
             item
         }));
-        let has_accounts = schema.accounts.iter().any(|rules| !rules.is_empty());
-        let is_restore = spec.purpose.is_migration() && spec.target.engine() == Some(schema.engine);
-        if has_accounts && is_restore && !spec.grants {
-            let note = "owners and privileges are not restored, so applications may lose access: \
-                        add --grants";
-            let item = Item::omitted(
-                "owners and privileges",
-                "",
-                Reason::NotRequested,
-                Consequence::Behavior,
-            );
-            notes.list(item.with_note(note));
+        if spec.purpose.is_migration() {
+            self.list_access_rules(spec, notes);
         }
         let mut list = |kind: &str, name: &str, is_selected: bool| {
             notes.list(if is_selected {

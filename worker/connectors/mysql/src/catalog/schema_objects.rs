@@ -298,18 +298,11 @@ async fn collect_views(
         });
         let Some(at) = lost else { break };
         let (name, _) = views.remove(at);
-        found.notes.list(
-            Item::omitted(
-                "view",
-                &name,
-                Reason::MissingDependency,
-                Consequence::Behavior,
-            )
-            .with_note(format!(
-                "view {name} is not migrated: it depends on a table or view that the job excludes \
+        let item = Item::omitted_definition("view", &name, Reason::MissingDependency);
+        found.notes.list(item.with_note(format!(
+            "view {name} is not migrated: it depends on a table or view that the job excludes \
              or transforms"
-            )),
-        );
+        )));
         missing.insert(name);
     }
     for (name, statements) in views {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::plan::naming;
 use common::schema::inventory::{Consequence, Item, Notes, Reason};
 use common::schema::{
@@ -105,10 +105,8 @@ async fn inspect_source(
         true => naming::check_schema_renames(spec, Engine::Postgres).map_err(Error::refused)?,
         false if spec.large_objects => {
             let what = "large objects can be copied only to a PostgreSQL target";
-            let mut error = Error::permanent(Code::Usage, what);
             let fix = "remove --large-objects (large_objects in the job file)";
-            error.failure.fixes.push(fix.to_owned());
-            return Err(error);
+            return Err(Error::refused(Failure::new(Code::Usage, what).fix(fix)));
         }
         false => {}
     }

@@ -113,59 +113,39 @@ pub async fn read_virtual_objects(
         let Some((module, options)) = parse_module(&create) else {
             continue;
         };
-        let mut omit = |reason, consequence, note: String| {
-            notes.list(
-                Item::omitted(VIRTUAL_TABLE_KIND, &name, reason, consequence).with_note(note),
-            );
+        let mut omit = |reason, consequence, why: &str| {
+            let item = Item::omitted(VIRTUAL_TABLE_KIND, &name, reason, consequence);
+            notes.list(item.with_note(format!("virtual table {name} is not migrated: {why}")));
         };
         if !known.contains(&module) {
-            omit(
-                Reason::Unsupported,
-                Consequence::Behavior,
-                format!(
-                    "virtual table {name} is not migrated: Sterna's SQLite build lacks the module \
-                 {module}; its shadow tables are copied as ordinary tables"
-                ),
+            let why = format!(
+                "Sterna's SQLite build lacks the module {module}; its shadow tables are copied as \
+                 ordinary tables"
             );
+            omit(Reason::Unsupported, Consequence::Behavior, &why);
             continue;
         }
         let (mut statements, mut needs) = (vec![create.clone()], Vec::new());
         match classify_content(&module, options) {
             VirtualContent::Rows => continue,
             VirtualContent::Computed => {}
-            VirtualContent::IndexOf(table)
-                if chosen
-                    .iter()
-                    .any(|candidate| candidate.eq_ignore_ascii_case(&table)) =>
-            {
+            VirtualContent::IndexOf(table) => {
                 let indexed = chosen
                     .iter()
                     .filter(|candidate| candidate.eq_ignore_ascii_case(&table));
                 needs.extend(indexed.map(|candidate| (*candidate).to_owned()));
+                if needs.is_empty() {
+                    let why = format!("it indexes table {table}, which is not copied");
+                    omit(Reason::MissingDependency, Consequence::Behavior, &why);
+                    continue;
+                }
                 let name = quote(&name);
                 statements.push(format!("INSERT INTO {name} ({name}) VALUES ('rebuild')"));
             }
-            VirtualContent::IndexOf(table) => {
-                omit(
-                    Reason::MissingDependency,
-                    Consequence::Behavior,
-                    format!(
-                        "virtual table {name} is not migrated: it indexes table {table}, which is \
-                     not copied"
-                    ),
-                );
-                continue;
-            }
             VirtualContent::Hidden => {
-                omit(
-                    Reason::Unsupported,
-                    Consequence::Rows,
-                    format!(
-                        "virtual table {name} is not migrated: it is a contentless index or uses \
-                     languageid, so its data cannot be read; recreate it on the target, or \
-                     triggers that write to it will fail"
-                    ),
-                );
+                let why = "it is a contentless index or uses languageid, so its data cannot be \
+                           read; recreate it on the target, or triggers that write to it will fail";
+                omit(Reason::Unsupported, Consequence::Rows, why);
                 continue;
             }
         }
