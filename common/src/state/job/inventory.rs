@@ -13,8 +13,8 @@ use crate::verify::schema_drift_and_failures::drift_note;
 const STATUS_KIND: &str = "inventory";
 
 impl Plan {
-    /// Adds the omissions that a schema check, `Objects` or `ForeignKeys` task has found to its
-    /// result. They replace those of the task's last run.
+    /// Adds the omissions that a schema check or a `Create`, `Objects` or `ForeignKeys` task has
+    /// found to its result. They replace those of the task's last run.
     pub fn attach_items(&self, result: TaskResult, mut items: Vec<Item>) -> TaskResult {
         if items.is_empty() || !self.strategy.lists_omissions {
             return result;
@@ -81,6 +81,7 @@ impl Job {
             {
                 "schema check".to_owned()
             }
+            TaskKind::Create => "creation".to_owned(),
             TaskKind::Objects => "objects".to_owned(),
             TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),
             _ => return result,

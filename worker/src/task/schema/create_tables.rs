@@ -7,6 +7,7 @@ use common::base::remedy::{Action, Remedy};
 use common::plan::TablePlan;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::CellForm;
+use common::schema::inventory::{Item, Reason};
 use common::schema::log_gap::LogGap;
 use connector_base::{Error, Result};
 
@@ -56,18 +57,19 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     Box::pin(extension_data::sync_early(ctx, &created)).await?;
     Box::pin(target_only::keep(ctx, &TaskKind::Create, &plan.tables)).await?;
     Box::pin(saved_access::record_initial(ctx)).await?;
+    let mut omitted = Vec::new();
     if plan.target.archive.is_some() {
-        Box::pin(back_up_accounts(ctx)).await?;
+        omitted = Box::pin(back_up_accounts(ctx)).await?;
         if let Some(locale) = ctx.source()?.locale(&ctx.job.spec).await? {
             ctx.target()?.writable()?.record_locale(&locale).await?;
         }
     }
-    Ok(result)
+    Ok(plan.attach_items(result, omitted))
 }
 
 /// Stores the source's accounts, owners and privileges in the backup. Only `--grants` makes it an error
-/// that the source's account may not read them.
-async fn back_up_accounts(ctx: &TaskContext) -> Result<()> {
+/// that the source's account may not read them; otherwise this returns the omission.
+async fn back_up_accounts(ctx: &TaskContext) -> Result<Vec<Item>> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let (source, target) = (ctx.source()?, ctx.target()?);
     let access = AccessMigration {
@@ -80,7 +82,11 @@ async fn back_up_accounts(ctx: &TaskContext) -> Result<()> {
     let mut rules = match ctx.meter.timed(WaitOn::Source, access.read_rules()).await {
         Err(error) if error.class == ErrorClass::Permanent && !spec.grants => {
             tracing::info!(lease = %ctx.lease, %error, "the backup omits owners and privileges");
-            return Ok(());
+            let item =
+                Item::omitted_definition("owners and privileges", "", Reason::MissingPrivilege);
+            let note = "the source's account may not read owners and privileges";
+            let has_accounts = !plan.source.engine.facts().is_file;
+            return Ok(Vec::from_iter(has_accounts.then(|| item.with_note(note))));
         }
         rules => rules?,
     };
@@ -95,7 +101,8 @@ async fn back_up_accounts(ctx: &TaskContext) -> Result<()> {
             .as_ref()
             .and_then(|name| names.get(name).cloned());
     }
-    access.apply(rules, ctx.lease_check()).await
+    access.apply(rules, ctx.lease_check()).await?;
+    Ok(Vec::new())
 }
 
 /// Before tables are dropped or truncated, checks that the backup to restore is intact, that no
