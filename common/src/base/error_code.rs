@@ -223,7 +223,7 @@ codes! {
     RepairFailed = "ST6006", 10, "rows still differ after the repair",
         "repaired rows remain on the target; the source is unchanged",
         "check whether other sessions, triggers or column types alter these rows on the target, then verify and repair again";
-    RowCountMismatch = "ST6007", 1, "the number of rows read differs from the server's COUNT(*)",
+    RowCountMismatch = "ST6007", 1, "the number of rows or NULLs read differs from the server's count",
         "the table is not verified and its copy may be incomplete; the source is unchanged",
         "check for a corrupt index and for a proxy or setting that limits results, and fix the cause; a verification can be repeated; for a copy, confirm that the target tables can be dropped" then Recreate;
     CheckFailed = "ST1009", 8, "a preflight check failed",

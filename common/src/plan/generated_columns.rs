@@ -87,12 +87,7 @@ impl GeneratedColumns {
                 match computed {
                     Ok(computed) => {
                         table.compute_on_target(position, source, computed);
-                        if !source.stored {
-                            plan.notes.push(format!(
-                                "{name}.{column}: computed by the target; only `sterna verify` \
-                                 compares its values"
-                            ));
-                        }
+                        plan.notes.extend(virtual_note(&name, column, source));
                     }
                     Err(why) => {
                         let verdicts = table
@@ -122,6 +117,11 @@ impl GeneratedColumns {
         }
         Ok(())
     }
+}
+
+fn virtual_note(table: &str, column: &str, source: &GeneratedExpression) -> Option<String> {
+    let note = "computed by the target; only `sterna verify` compares its values";
+    (!source.stored).then(|| format!("{table}.{column}: {note}"))
 }
 
 const IS_ORDINARY: &str = "the target table already has it as an ordinary column";

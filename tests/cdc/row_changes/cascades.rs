@@ -298,7 +298,9 @@ async fn cascades_after_the_final_position_leave_children_unverified() {
     let report = ended.json();
     let tables = report["tables"].as_array().expect("tables").iter();
     let open = tables.filter(|table| table["written_since"] == true && table["verified"] == false);
-    assert_eq!(open.count(), 5, "{report:#}");
+    // The binlog has the old row of the parent.
+    let open = Vec::from_iter(open.filter_map(|table| table["name"].as_str()));
+    assert_eq!(open, ["post", "tag", "visit", "vote"], "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

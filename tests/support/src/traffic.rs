@@ -108,7 +108,7 @@ async fn forward(
             let mut length = from_server.read_u32().await?;
             let mut body = vec![0; length as usize - 4];
             from_server.read_exact(&mut body).await?;
-            if kind == b'd' && lost == "NULLED" {
+            if kind == b'd' && lost == "NULLED" && String::from_utf8_lossy(&body).contains(lost) {
                 body = String::from_utf8_lossy(&body)
                     .replace(lost, "\\N")
                     .into_bytes();

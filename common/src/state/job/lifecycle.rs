@@ -338,8 +338,7 @@ impl State {
                     _ => self.enter_phase(id, Phase::Indexing),
                 },
                 Phase::Indexing if job.batched(Job::add_foreign_keys) || job.add_statistics() => {}
-                // Triggers are created only at the end, because they would fire on replicated
-                // changes.
+                // Triggers are created last, because they would fire on replicated changes.
                 Phase::Indexing if job.needs_following_phase() => {
                     self.enter_phase(id, Phase::Following)
                 }
