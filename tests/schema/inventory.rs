@@ -1,6 +1,7 @@
 //! The inventory lists what inspection overlooks, and nothing in an ordinary database.
 
 use serde_json::Value;
+use test_support::accounts::use_superuser;
 use test_support::processes::sterna_command::{Sterna, TestDir};
 use test_support::test_env::{Kind, TestEnv};
 
@@ -35,6 +36,10 @@ async fn check_omissions(kind: Kind, script: &str, expected: &[&str]) {
     let (source, target) = (
         env.database(kind, "src").await,
         env.database(kind, "tgt").await,
+    );
+    use_superuser(
+        env.dir.path(),
+        "the grants to another account are an omission",
     );
     source.script(SHOP).await;
     let plan = || {
@@ -125,7 +130,13 @@ async fn a_cutover_lists_what_was_created_during_cdc() {
     pair.source.exec(&["DROP SCHEMA sterna CASCADE"]).await;
     fixture.until_ready("cutover").await;
     let listed = omitted(&fixture.run(&["status", "-o", "json"]).await.json());
-    assert_eq!(listed, ["table _customer_new changed_later behavior"]);
+    assert_eq!(
+        listed,
+        [
+            "owners and privileges  not_requested behavior",
+            "table _customer_new changed_later behavior"
+        ]
+    );
     let dir = fixture.complete_with(&[]).await;
     pair.tear_down().await;
     drop(dir);

@@ -265,7 +265,11 @@ async fn collect_views(
             Err(error) if error.class != ErrorClass::Permanent => return Err(error),
             Err(error) => {
                 let why = format!("view {name} is not migrated: {}", error.failure.what);
-                let item = Item::omitted("view", &name, Reason::Invalid, Consequence::Behavior);
+                let reason = match error.failure.code {
+                    Code::Privileges => Reason::MissingPrivilege,
+                    _ => Reason::Invalid,
+                };
+                let item = Item::omitted("view", &name, reason, Consequence::Behavior);
                 found.notes.list(item.with_note(why));
                 continue;
             }
