@@ -145,7 +145,7 @@ async fn inspect_source(
         }
     }
     objects::add_role_notes(session, spec, &mut notes).await?;
-    notes.list_all(super::large_objects::find_unreadable(session, spec, &objects).await?);
+    super::large_objects::add_notes(session, spec, &objects, &mut notes).await?;
     let writers_max = capacity::connections_max(session).await?;
     let inspection = Inspection {
         facts: endpoint_facts(session, writers_max),

@@ -5,9 +5,9 @@ use std::ops::RangeInclusive;
 use common::base::error_code::Code;
 use common::base::limits;
 use common::schema::SchemaObject;
-use common::schema::inventory::Item;
+use common::schema::inventory::Notes;
 use common::schema::restricted_objects::has_large_objects;
-use common::spec::job::JobSpec;
+use common::spec::job::{FollowMode, JobSpec};
 use connector_base::api::large_objects::{LISTED_MAX, LargeObject, unreadable_item};
 use connector_base::{Error, Result};
 
@@ -55,18 +55,24 @@ pub async fn list_objects(
     })
 }
 
-/// Returns the omission of the large objects that the job selects but the account may not read.
-pub async fn find_unreadable(
+/// Reports if the job cannot read all large objects, or reads them later than the rows.
+pub async fn add_notes(
     session: &mut PgSession,
     spec: &JobSpec,
     objects: &[SchemaObject],
-) -> Result<Option<Item>> {
+    notes: &mut Notes,
+) -> Result<()> {
     if !has_large_objects(objects) || !spec.selects_large_objects() {
-        return Ok(None);
+        return Ok(());
+    }
+    if matches!(spec.follow, FollowMode::PointInTime | FollowMode::Live) {
+        let note = "the WAL stream omits large objects: they are copied as they are when the job ends or cuts over";
+        notes.push(note.to_owned());
     }
     let sql = format!(
         "SELECT 1::text FROM (SELECT DISTINCT lomowner, lomacl FROM pg_largeobject_metadata OFFSET 0) m \
          WHERE NOT {IS_READABLE} LIMIT 1"
     );
-    Ok(session.scalar(&sql).await?.map(|_| unreadable_item()))
+    notes.list_all(session.scalar(&sql).await?.map(|_| unreadable_item()));
+    Ok(())
 }
