@@ -56,6 +56,15 @@ async fn a_clone_has_the_same_dump_and_keeps_other_large_objects() {
     .await;
     assert_eq!(server.sql("tgt", "SELECT lo_unlink(5)"), "1");
     assert_eq!(dump_differences(&server), [""; 0]);
+    server.sql("src", "ALTER FOREIGN TABLE other.remote ADD b int");
+    for mode in ["recreate", "truncate"] {
+        let refresh = sterna(&dir, &["clone", &source, &target, "--target-mode", mode]);
+        refresh
+            .args(&["--grants", "--no-governor", "--yes"])
+            .ok()
+            .await;
+        assert_eq!(dump_differences(&server), [""; 0], "{mode}");
+    }
     server.sql("tgt", "SELECT lo_put(20600, 0, 'x')");
     let compared = sterna(&dir, &["verify", &source, &target]).run().await;
     assert!(

@@ -158,8 +158,8 @@ impl JobSpec {
         let has_own_series = object.kind == "sequence"
             && self.has_filters()
             && (self.shares_tables() || self.has_rows());
-        // An event trigger could fire while the table that it writes to is missing.
-        let is_replaced = object.kind == "event trigger"
+        // Unlike a server or a publication, these must match the recreated tables.
+        let is_replaced = ["event trigger", "foreign table"].contains(&object.kind.as_str())
             && self.target_mode == TargetMode::Recreate
             && !object.optional;
         has_own_series

@@ -385,11 +385,20 @@ pub async fn check(
         return None;
     }
     let (name, scope) = ("large-objects", CheckScope::Target);
-    Some(match first_differences(source, target, false).await {
+    Some(match first_differences(target, source, false).await {
         Err(error) => check_not_run(name, scope, error),
-        Ok(numbers) if numbers.is_empty() => {
-            Check::passed(name, scope, "no conflicting large objects")
-        }
+        Ok(numbers) if numbers.is_empty() => match first_differences(target, source, true).await {
+            Ok(own) if !own.is_empty() => {
+                let found = format!(
+                    "the target has large objects that the source lacks, such as {}",
+                    own[0]
+                );
+                Check::warning(name, scope, Code::TargetNotEmpty, found)
+                    .means("the job keeps them, because it cannot know who uses them")
+                    .fix("-- run vacuumlo after the job to remove those that no row refers to")
+            }
+            _ => Check::passed(name, scope, "no conflicting large objects"),
+        },
         Ok(numbers) => {
             let failure = conflict(&numbers).failure;
             let check = Check::failed(name, scope, failure.code, failure.what)
@@ -402,27 +411,36 @@ pub async fn check(
     })
 }
 
-/// Returns the first objects that have other contents on the target, or with `counts_missing`, none.
+/// Returns the first objects of `one` side that have other contents on the `other`, or with
+/// `counts_missing`, none.
 async fn first_differences(
-    source: &dyn Connector,
-    target: &dyn Connector,
+    one: &dyn Connector,
+    other: &dyn Connector,
     counts_missing: bool,
 ) -> Result<Vec<u32>> {
     let mut next = Some(0);
     while let Some(first) = next {
-        let copies = target.large_objects(first..=u32::MAX).await?;
-        if copies.is_empty() && !counts_missing {
+        let listed = one.large_objects(first..=u32::MAX).await?;
+        if listed.is_empty() {
             break;
         }
         let page = Page::new(
-            source.large_objects(first..=u32::MAX).await?,
-            copies,
+            listed,
+            other.large_objects(first..=u32::MAX).await?,
             u32::MAX,
         );
-        let mut differing = page.outdated();
-        differing.retain(|number| counts_missing || page.target.contains_key(number));
+        let differing = if counts_missing {
+            Vec::from_iter(page.outdated())
+        } else {
+            let swapped = Page {
+                source: page.target,
+                target: page.source,
+                end: page.end,
+            };
+            swapped.existing(&swapped.outdated())
+        };
         if !differing.is_empty() {
-            return Ok(Vec::from_iter(differing));
+            return Ok(differing);
         }
         next = page.end.checked_add(1);
     }

@@ -61,7 +61,7 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
     register_in_fence(&mut session, host, work).await?;
     session.run(DDL_SETTINGS).await?;
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
-    let is_initial = !work.spec.has_rows()
+    let is_initial = work.spec.makes_tables()
         && work.spec.reload.is_none()
         && work.objects.iter().all(|it| it.kind != "event trigger");
     // TimescaleDB passes DDL on to chunks in event triggers.

@@ -26,6 +26,13 @@ pub async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> R
     let all = format!("ARRAY[{}]::oid[]", all.collect::<Vec<_>>().join(", "));
     let others = find_referencing_tables(&mut ddl.session, &all).await?;
     let statements = truncate_statements(&mut ddl.session, tables, &others).await?;
+    let is_replica = ddl.session.server.has_event_triggers
+        && ddl
+            .session
+            .scalar("SHOW session_replication_role")
+            .await?
+            .as_deref()
+            == Some("replica");
     // Disable TRUNCATE triggers. If the role lacks that privilege, preflight has confirmed that
     // there are none.
     let triggers_off = ddl
@@ -33,7 +40,7 @@ pub async fn truncate_tables(ddl: &mut DdlSession, tables: &[TruncateItem]) -> R
         .run("SET session_replication_role = replica")
         .await;
     ddl.execute_each(&statements).await?;
-    if triggers_off.is_ok() {
+    if triggers_off.is_ok() && !is_replica {
         let restore = "SET session_replication_role = origin";
         ddl.session.run(restore).await?;
     }

@@ -51,7 +51,7 @@ pub async fn find_obstacles(
             Some(_) if object.is_administrative() && !spec.leaves_alone(object) => {
                 steps.push(step(
                     object.title(),
-                    format!("{}; {script}", object.undo.join("; ")),
+                    format!("{} CASCADE; {script}", object.undo.join("; ")),
                 ));
             }
             Some(found)
