@@ -133,3 +133,31 @@ async fn hypertables_are_synced_at_each_switch() {
     }
     fixture.complete().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_names_the_privilege_that_a_new_owner_needs() {
+    let Some(server) = start_server() else { return };
+    let (dir, source, target) = (TestDir::new(), server.url("shop"), server.url("copy"));
+    server.sql(
+        "shop",
+        "CREATE ROLE app ROLE postgres; ALTER TABLE reading OWNER TO app",
+    );
+    server.sql("copy", "CREATE EXTENSION timescaledb");
+    let grant = "GRANT CREATE ON SCHEMA _timescaledb_internal TO app";
+    let refused = Sterna::new(dir.path(), &["check", &source, &target, "--grants"])
+        .run()
+        .await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains(grant),
+        "{refused}"
+    );
+    server.sql("copy", grant);
+    run(&dir, &["clone", &source, &target, "--grants"]).await;
+    assert_eq!(
+        server.sql(
+            "copy",
+            "SELECT tableowner FROM pg_tables WHERE tablename = 'reading'"
+        ),
+        "app"
+    );
+}

@@ -1,6 +1,7 @@
 //! Databases with third-party PostgreSQL extensions, and scheduled jobs.
 
 mod dumps;
+mod new_settings;
 mod scheduled_jobs;
 
 use serde_json::Value;

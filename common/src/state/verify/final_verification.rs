@@ -223,8 +223,9 @@ impl Job {
     pub(crate) fn record_schema_changes(&mut self, mut changed: Vec<SchemaDifference>) {
         let dropped = self.tables_dropped_on_source();
         changed.retain(|change| change.kind != "table" || !dropped.contains(&change.object));
-        if let Some(plan) = self.plan.as_ref().filter(|_| self.is_cutting_over()) {
-            let later = plan.source_names(plan.tables_with_cutover_keys());
+        let precedes_switch = self.is_cutting_over() || self.spec.mirrors_schema();
+        if let Some(plan) = self.plan.as_ref().filter(|_| precedes_switch) {
+            let later = plan.source_names(plan.tables_with_postponed_keys());
             changed.retain(|it| {
                 it.kind != "foreign_key" || it.found.is_some() || !later.contains(&it.object)
             });

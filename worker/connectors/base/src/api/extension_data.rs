@@ -61,7 +61,7 @@ pub enum Contents {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MergeMode {
-    /// Insert, update and delete. Fails if a row that the job does not own is in the way.
+    /// Insert, update and delete. Fails if a row that the job does not own has a staged key.
     #[default]
     Mirror,
     /// Like `Mirror`, but delete nothing.

@@ -8,12 +8,14 @@
 use common::schema::access_control::AccessRule;
 use connector_base::Result;
 
-use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
+use super::table_queries::{USER_SCHEMAS, is_hypertable, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
 use crate::connection::session::PgSession;
 
 /// Stands for the database, whose name differs between source and target.
 pub const THIS_DATABASE: &str = "DATABASE sterna:database";
+/// Ends the statement that changes the owner of a hypertable.
+pub const WITH_CHUNKS: &str = " /* with its chunks */";
 /// Settings whose values are lists. The catalog stores their elements already quoted where
 /// necessary.
 const LIST_SETTINGS: &str = "('search_path', 'temp_tablespaces', 'local_preload_libraries', \
@@ -265,12 +267,15 @@ fn memberships_query() -> String {
 }
 
 fn owners_query() -> String {
-    "SELECT 'owner', g.role, o.name, o.tab, CASE o.rank WHEN 5 THEN '' ELSE format('ALTER %s OWNER TO %s', \
-     regexp_replace(o.name, '^FOREIGN SERVER', 'SERVER'), g.role) END, '', \
+    format!(
+        "SELECT 'owner', g.role, o.name, o.tab, CASE o.rank WHEN 5 THEN '' ELSE format('ALTER %s OWNER TO %s%s', \
+     regexp_replace(o.name, '^FOREIGN SERVER', 'SERVER'), g.role, CASE WHEN {} THEN \
+     '{WITH_CHUNKS}' END) END, '', \
      g.built_in OR r.rolsuper OR o.rank IN (0, 5, 6) OR o.name = 'SCHEMA public', \
      o.rank IN (0, 5, 6) OR o.name = 'SCHEMA public', o.rank FROM o \
-     JOIN g ON g.oid = o.owner JOIN pg_roles r ON r.oid = g.oid"
-        .to_owned()
+     JOIN g ON g.oid = o.owner JOIN pg_roles r ON r.oid = g.oid",
+        is_hypertable("o.relid")
+    )
 }
 
 /// Returns the privileges of each grantee, and those that an owner has revoked from itself. MAINTAIN

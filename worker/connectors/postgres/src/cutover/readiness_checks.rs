@@ -15,6 +15,7 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::{CutoverRole, Error, Probed, Result, WriteBlockRequest};
 
 use super::{BlockedTable, IS_WRITE_LOCK, read_only_mode, tables_to_block};
+use crate::catalog::table_queries::is_chunk;
 use crate::connection::lock_holders::{DESCRIBE_PREPARED, DESCRIBE_SESSION};
 use crate::connection::pg_stat_visibility;
 use crate::connection::quote::{ident, quote_literal};
@@ -348,8 +349,10 @@ impl PgCutoverChecker<'_> {
         let sql = format!(
             "SELECT format('%I (%s to %s)', conname, conrelid::regclass, confrelid::regclass) FROM \
              pg_catalog.pg_constraint WHERE contype = 'f' AND (conrelid = ANY ({0})) <> \
-             (confrelid = ANY ({0})) ORDER BY 1",
-            self.oids
+             (confrelid = ANY ({0})) AND NOT {1} AND NOT {2} ORDER BY 1",
+            self.oids,
+            is_chunk("conrelid"),
+            is_chunk("confrelid")
         );
         Ok(self.query_pairs(&sql).await?.0)
     }

@@ -15,7 +15,7 @@ use connector_base::{Error, Result, Role};
 
 use super::create_objects::{self, object_key};
 use super::{DDL_SETTINGS, DdlSession, query_first_column, sql_builder};
-use crate::catalog::roles_and_grants::{RoleScope, THIS_DATABASE, read_rules};
+use crate::catalog::roles_and_grants::{RoleScope, THIS_DATABASE, WITH_CHUNKS, read_rules};
 use crate::catalog::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -85,6 +85,7 @@ impl AccessSync {
         pending.retain(|rule| rule.kind <= AccessKind::Membership);
         self.run(&pending).await?;
         self.join_owners().await?;
+        self.check_chunk_owners().await?;
         self.transfer_ownership().await?;
         // A change of owner rewrites the object's privileges, so they are compared only now.
         let mut pending = self.pending().await?;
@@ -174,6 +175,37 @@ impl AccessSync {
                     rule.grant.clear();
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// The new owner of a hypertable needs CREATE on the schema of its chunks, which only a superuser can
+    /// grant. Neither the hypertable nor the extension may exist yet.
+    async fn check_chunk_owners(&mut self) -> Result<()> {
+        let mut rules = Vec::from_iter(self.wanted.iter().filter(|rule| {
+            rule.grant.ends_with(WITH_CHUNKS) && !rule.optional && rule.account != self.own_role
+        }));
+        if rules.is_empty() {
+            return Ok(());
+        }
+        let ddl = &mut self.ddl;
+        let existing = read_rules(&mut ddl.session, &ddl.schema, RoleScope::Target).await?;
+        rules.retain(|rule| existing.iter().all(|it| it.grant != rule.grant));
+        let owners = Vec::from_iter(rules.iter().map(|rule| rule.account.clone()));
+        let sql = format!(
+            "SELECT DISTINCT r FROM unnest({}) r WHERE current_setting('is_superuser') = 'off' AND \
+             has_schema_privilege(to_regrole(r), to_regnamespace('_timescaledb_internal'), 'CREATE') IS NOT TRUE",
+            sql_builder::text_array(&owners)
+        );
+        for owner in query_first_column(&mut ddl.session, &sql).await? {
+            self.gaps.push(AccessGap {
+                what: format!("role {owner} cannot become the owner of a hypertable's chunks"),
+                fix: Some(format!(
+                    "GRANT CREATE ON SCHEMA _timescaledb_internal TO {owner}; -- as a superuser, after \
+                     creating the role and the extension"
+                )),
+                is_fatal: true,
+            });
         }
         Ok(())
     }

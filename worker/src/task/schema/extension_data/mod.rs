@@ -281,7 +281,7 @@ async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<
 fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> TableMerge {
     let is_log = table.contents == Contents::Log;
     let mut merge = TableMerge::default();
-    // The source's log goes on for the jobs that were not paused there.
+    // The source still records runs of the jobs that were not paused there.
     merge.mode = if pass == Pass::MissingSettings || (is_log && to.is_source()) {
         MergeMode::InsertMissing
     } else if spec.shares_tables() || pass.newest(&table).is_some() {

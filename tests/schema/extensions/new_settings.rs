@@ -1,0 +1,28 @@
+//! A replicated row may need a row that was added to an extension's table during CDC.
+
+use test_support::processes::sterna_command::short_wait;
+use test_support::wait::until;
+
+use super::{DATABASE, start_servers};
+use crate::cutover::fixture::CutoverFixture;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_fetches_the_reference_system_that_an_index_needs() {
+    let schema = "CREATE EXTENSION postgis; CREATE TABLE site (id int PRIMARY KEY, place geometry);
+        CREATE INDEX ON site USING gist (st_transform(place, 4326))";
+    let Some((source, target, dir)) = start_servers(schema) else {
+        return;
+    };
+    let fixture =
+        CutoverFixture::start(dir, &source.url(DATABASE), &target.url(DATABASE), "", &[]).await;
+    source.sql(
+        DATABASE,
+        "INSERT INTO spatial_ref_sys (srid, proj4text) VALUES (910001, '+proj=tmerc +ellps=GRS80');
+        INSERT INTO site VALUES (1, 'SRID=910001;POINT(0 0)')",
+    );
+    until("the row to arrive", short_wait(), || async {
+        (target.sql(DATABASE, "SELECT count(*) FROM site") == "1").then_some(())
+    })
+    .await;
+    fixture.complete_with(&[]).await;
+}
