@@ -53,6 +53,9 @@ async fn a_backup_chain_keeps_a_key_to_another_database_and_its_cascades() {
     source
         .script(&orders(&format!("{}.person", accounts.name)))
         .await;
+    let plan = Sterna::new(env.dir.path(), &["plan", &source.url, &target.url]);
+    let planned = plan.ok().await;
+    assert!(planned.stdout.contains("snapshot"), "{planned}");
     let archive = format!("file://{}", env.dir.file("archive"));
     let backup = |option| {
         Sterna::new(

@@ -432,12 +432,16 @@ impl InspectedPair {
         // A chain defers such tables, provided that a restore can tell from the server's version.
         let is_deferrable =
             spec.chain.is_some() && facts.engine.dialect().omits_cascades(&facts.version);
-        let needs_log = spec.target.is_archive() && !is_deferrable;
+        let needs_log = if spec.target.is_archive() {
+            !is_deferrable
+        } else {
+            spec.follow == FollowMode::Auto && !spec.allow_changing_source && !spec.shares_tables()
+        };
         let child = self.keys.cascaded.iter().flatten().next();
         if let Some(child) = child.filter(|_| omits_cascades && needs_log) {
-            // An archive cannot be synced, so the backup needs snapshot mode.
+            // Without a write stop in which to sync the table, the job needs snapshot mode.
             let what =
-                format!("the change log omits cascades to {child} from a table outside the backup");
+                format!("the change log omits cascades to {child} from a table outside the job");
             let fix = format!("use --snapshot, or exclude {child}");
             log = Some(CdcAvailability::Unusable(
                 Failure::new(Code::LogUnusable, what).fix(fix),
