@@ -47,7 +47,7 @@ async fn only_a_table_that_innodb_cannot_hold_keeps_its_engine_by_default() {
     let (lab, source) = create_source().await;
     let target = lab.database(Kind::Mariadb, "converted").await;
     let report = lab.copy(&source, &target, &["-o", "json"]).await;
-    assert!(report.stdout.contains("\"storage engine\""), "{report}");
+    assert!(report.stdout.contains("\"storage engine of\""), "{report}");
     assert_eq!(
         query_strings(&target, ENGINES).await,
         ["grouped InnoDB", "log InnoDB", "wide MyISAM"]

@@ -51,7 +51,7 @@ pub fn render_html(report: &VerifyReport<'_>) -> String {
         body.push_str(&paragraph("warn", what));
     }
     for group in report.inventory.describe_omissions() {
-        body.push_str(&paragraph("warn", &format!("Omitted: {group}")));
+        body.push_str(&paragraph("warn", &format!("Not compared:  {group}")));
     }
     body.push_str(&next_steps_section(report));
     body.push_str(&tables_section(report));

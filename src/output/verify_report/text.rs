@@ -53,7 +53,7 @@ pub fn render_text(report: &VerifyReport<'_>) -> String {
     let views = crate::output::migration_report::objects_summary(report.status);
     lines.extend(views.map(|summary| format!("views     {summary}")));
     for group in report.inventory.describe_omissions() {
-        lines.push(format!("omitted   {group}"));
+        lines.push(format!("skipped   {group}"));
     }
     for note in note_merging::merge_similar(report.status.notes.iter().map(String::as_str)) {
         lines.push(format!("note      {note}"));

@@ -527,7 +527,8 @@ fn warning_summary(checks: &[Check]) -> Option<String> {
         .filter(|check| check.grade == CheckOutcome::Warning && check.name != LEFT_BEHIND_CHECK)
         .filter(|check| check.code != Some(Code::NotVisible));
     let mut names: Vec<&str> = warnings.map(|check| check.name.as_str()).collect();
-    names.dedup();
+    let mut seen = std::collections::BTreeSet::new();
+    names.retain(|name| seen.insert(*name));
     match names.as_slice() {
         [] => None,
         names => Some(format!(

@@ -40,7 +40,7 @@ pub fn plan_storage_engine(
         if is_available {
             note.push_str("; ?storage-engine=keep in the target URL keeps the engine");
         }
-        return mapping.omit(Omission::new("storage engine", &name, &options, note));
+        return mapping.omit(Omission::new("storage engine of", &name, &options, note));
     }
     if !is_wanted {
         mapping.notes.push(format!(

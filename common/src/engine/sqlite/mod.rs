@@ -21,7 +21,7 @@ use super::{
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
 use crate::schema::log_gap::LogGap;
-use crate::schema::{CanonicalType, Column, Index, TableSchema};
+use crate::schema::{CanonicalType, Column, Index, Omission, TableSchema};
 
 /// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
 /// comments, so it cannot collide with a user's comment.
@@ -286,6 +286,16 @@ impl Dialect for SqliteDialect {
     /// A table without a primary key cannot be WITHOUT ROWID.
     fn without_key(&self, options: &mut String) {
         options.clear();
+    }
+
+    fn left_out(&self, table: &TableSchema, mapping: &mut MappingDiagnostics) {
+        if let Some(ddl) = &table.native_ddl
+            && ddl.starts_with("CREATE VIRTUAL TABLE ")
+        {
+            let name = &table.name;
+            let note = format!("virtual table {name}: its rows are copied to an ordinary table");
+            mapping.omit(Omission::new("module of virtual table", name, ddl, note));
+        }
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
