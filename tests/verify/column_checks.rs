@@ -59,6 +59,19 @@ async fn stored_generated_values_are_compared() {
             );
             assert_fails(&job.args(options).run().await, "ST6001");
         }
+        let args = [
+            "clone",
+            &source.url,
+            &target.url,
+            "--accept",
+            "generated-values:t.g",
+        ];
+        let resumed = command(&lab.dir, &format!("clone-{name}"), &args)
+            .args(options)
+            .run()
+            .await;
+        resumed.expect_ok();
+        assert_eq!(resumed.json()["tables"][0]["uncompared_columns"][0], "g");
     }
 }
 

@@ -306,7 +306,7 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream.exchange_ends();
     // Accepted losses and casts apply only to the forward direction; the source keeps its own
     // types.
-    stream.accept.clear();
+    stream.accept.retain(|it| it.generated_columns().is_some());
     stream.casts.clear();
     stream.source_encoding = None;
     let names = tables

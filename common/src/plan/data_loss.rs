@@ -191,6 +191,9 @@ pub(crate) const OMISSION_CODES: [(&str, Consequence); 2] = [
 /// value, with `CODE:NAME` in place of the column.
 const OMISSION_LOSS: Loss = Loss::RowIdentity;
 
+/// The code that exempts a generated column from verification. It is stored like an omission.
+const GENERATED_VALUES: &str = "generated-values";
+
 fn split_omission(text: &str) -> Option<(Consequence, &str)> {
     let (code, name) = text.split_once(':').unwrap_or((text, ""));
     let (_, consequence) = OMISSION_CODES.into_iter().find(|it| it.0 == code)?;
@@ -199,9 +202,10 @@ fn split_omission(text: &str) -> Option<(Consequence, &str)> {
 
 impl fmt::Display for LossAcceptance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.omission() {
-            Some(_) => f.write_str(&self.column),
-            None => write!(f, "{}:{}", self.loss, self.column),
+        if self.is_conversion() {
+            write!(f, "{}:{}", self.loss, self.column)
+        } else {
+            f.write_str(&self.column)
         }
     }
 }
@@ -210,6 +214,17 @@ impl LossAcceptance {
     /// Returns the consequence and the name pattern, if an omission is accepted.
     pub fn omission(&self) -> Option<(Consequence, &str)> {
         split_omission(&self.column).filter(|_| self.loss == OMISSION_LOSS)
+    }
+
+    /// Returns the pattern of the columns whose generated values may differ, if that is accepted.
+    pub fn generated_columns(&self) -> Option<&str> {
+        let (code, pattern) = self.column.split_once(':')?;
+        (self.loss == OMISSION_LOSS && code == GENERATED_VALUES).then_some(pattern)
+    }
+
+    /// Returns whether [`LossAcceptance::loss`] itself is accepted.
+    pub(crate) fn is_conversion(&self) -> bool {
+        self.omission().is_none() && self.generated_columns().is_none()
     }
 
     /// Accepts a loss in every column on Sterna's behalf, as a comparison does. Unlike a user's
@@ -236,7 +251,7 @@ impl FromStr for LossAcceptance {
     /// Parses `CODE:table.column`, or `CODE:name` for an omission.
     fn from_str(text: &str) -> Result<LossAcceptance, String> {
         let (code, column) = text.split_once(':').unwrap_or((text, ""));
-        if split_omission(text).is_some() {
+        if split_omission(text).is_some() || code == GENERATED_VALUES {
             if column.is_empty() {
                 return Err(format!("a name is required: use {code}:NAME or {code}:*"));
             }

@@ -526,7 +526,7 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
         gone: is_dropped(no),
         goes: to_drop.contains(&no),
         digest: totals.digest.to_string(),
-        uncompared_columns: verification_method_and_notes::uncompared_columns(table),
+        uncompared_columns: verification_method_and_notes::uncompared_columns(job, table),
     });
     status.collect()
 }

@@ -59,13 +59,13 @@ pub(super) fn verified_rows(job: &Job, table: TableNo) -> Option<u64> {
 }
 
 /// Returns the columns for which verification checks at most whether values are NULL.
-pub(super) fn uncompared_columns(table: &TablePlan) -> Vec<String> {
+pub(super) fn uncompared_columns(job: &Job, table: &TablePlan) -> Vec<String> {
     let stored = table.held().into_iter();
     let skipped = stored.filter(|(_, stored)| matches!(stored, StoredAs::Otherwise));
     let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
     let recomputed = table.rows().columns.iter();
     let recomputed =
-        recomputed.filter(|it| is_stored_generated(it) && table.changes_generation_inputs());
+        recomputed.filter(|it| is_stored_generated(it) && table.may_recompute(it, &job.spec));
     columns
         .chain(recomputed)
         .map(|column| column.name.clone())

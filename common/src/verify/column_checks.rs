@@ -3,10 +3,12 @@
 
 use xxhash_rust::xxh3::xxh3_128;
 
+use crate::base::glob_pattern::Pattern;
 use crate::plan::TablePlan;
 use crate::plan::data_loss::ColumnVerdict;
 use crate::row::digest::Digest;
 use crate::schema::{Column, TableSchema};
+use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
 
 /// With `COUNT(*)`, this reaches SQLite's limit of result columns.
@@ -75,7 +77,7 @@ impl TablePlan {
     }
 
     /// Returns whether a generation expression may read a column whose values the job changes.
-    pub(crate) fn changes_generation_inputs(&self) -> bool {
+    fn changes_generation_inputs(&self) -> bool {
         let generated = self
             .rows()
             .columns
@@ -95,20 +97,26 @@ impl TablePlan {
             })
     }
 
+    /// Returns whether the target may compute other values for a generated column of the rows.
+    pub(crate) fn may_recompute(&self, column: &Column, spec: &JobSpec) -> bool {
+        let name = format!(
+            "{}.{}",
+            self.source.full_name(),
+            self.source_name(&column.name)
+        );
+        let mut accepted = spec.accept.iter().filter_map(|it| it.generated_columns());
+        accepted.any(|pattern| Pattern::stored(pattern).is_match(&name))
+            || self.changes_generation_inputs()
+    }
+
     /// Returns a plan for reading only, whose rows end with the stored generated columns. Returns
     /// `None` if there is none to compare.
-    pub fn with_generated_values(&self) -> Option<TablePlan> {
-        let mut stored = self
-            .rows()
-            .columns
-            .iter()
-            .filter(|it| is_stored_generated(it))
-            .peekable();
-        if stored.peek().is_none() || self.changes_generation_inputs() {
-            return None;
-        }
+    pub fn with_generated_values(&self, spec: &JobSpec) -> Option<TablePlan> {
         let mut plan = None;
-        for column in stored {
+        for column in &self.rows().columns {
+            if !is_stored_generated(column) || self.may_recompute(column, spec) {
+                continue;
+            }
             let mut targets = self.target.columns.iter();
             let target = self
                 .target

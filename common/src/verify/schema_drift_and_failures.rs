@@ -410,7 +410,8 @@ pub fn row_differences_failure(table: &str, compared: &CompareResult, spec: &Job
     failure.remedy(Remedy::on_target(repair).then(Action::Resume))
 }
 
-fn describe_key(row: &RowDifference) -> String {
+/// Returns a row's key columns and their values, for a message.
+pub fn describe_key(row: &RowDifference) -> String {
     let cells = row.key.iter().map(|(column, value)| match value {
         Some(value) => format!("{column} = {value}"),
         None => format!("{column} is NULL"),

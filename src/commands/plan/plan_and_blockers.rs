@@ -148,7 +148,10 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
             })
         })
     };
-    let idle = spec.accept.iter().filter(|accepted| !is_needed(accepted));
+    let idle = spec
+        .accept
+        .iter()
+        .filter(|it| it.generated_columns().is_none() && !is_needed(it));
     idle.map(|accepted| {
         let noun = accepted.omission().map_or("column", |_| "item");
         format!("{accepted} is accepted, but no {noun} in the plan needs it")

@@ -27,7 +27,7 @@ impl<'a> AcceptanceMatcher<'a> {
                 .rsplit_once('.')
                 .is_some_and(|(table, _)| spec.exclude.iter().any(|it| it == table)),
         };
-        let conversions = spec.accept.iter().filter(|it| it.omission().is_none());
+        let conversions = spec.accept.iter().filter(|it| it.is_conversion());
         AcceptanceMatcher(conversions.map(entry).collect())
     }
 

@@ -66,7 +66,11 @@ impl Job {
     /// the copy does not cover generated columns.
     pub(super) fn add_generated_comparison(&mut self, table: TableNo) {
         let has_generated = |plan: &Arc<Plan>| {
-            plan.strategy.checks_columns && plan.table(table).with_generated_values().is_some()
+            plan.strategy.checks_columns
+                && plan
+                    .table(table)
+                    .with_generated_values(&self.spec)
+                    .is_some()
         };
         if self.phase == Phase::Verifying
             && self.totals[table.0 as usize].verified

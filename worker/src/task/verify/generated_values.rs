@@ -4,8 +4,11 @@
 //! generated values of such a pair must be equal.
 
 use common::base::error_code::{Code, ErrorClass, Failure};
+use common::base::glob_pattern::escape;
+use common::base::shell_quoting::shell_word;
 use common::protocol::task::CompareResult;
 use common::verify::row_diff::RowMismatch;
+use common::verify::schema_drift_and_failures::describe_key;
 use common::verify::{DifferenceKind, RowDifference};
 use connector_base::{Error, Result};
 
@@ -53,17 +56,26 @@ pub fn explains(copied: &RangeReader<'_>, row: &RowDifference) -> bool {
 }
 
 pub fn difference_error(copied: &RangeReader<'_>, listed: &[RowDifference]) -> Error {
-    let columns = listed.iter().take(1).flat_map(|row| &row.columns);
-    let what = format!(
-        "table {}: the target computes other generated values than the source stores ({})",
-        copied.table.source.full_name(),
-        Vec::from_iter(columns.map(|it| it.column.as_str())).join(", ")
-    );
+    let (table, key) = (copied.table.source.full_name(), copied.table.change_key());
+    let mut what = format!("table {table}: the target computes other generated values");
+    let mut flags = String::new();
+    if let Some(mut row) = listed.first().cloned() {
+        row.key
+            .retain(|(name, _)| key.is_empty() || key.contains(name));
+        what.push_str(&format!("; for example, where {}", describe_key(&row)));
+        for found in &row.columns {
+            let name = copied.table.source_name(&found.column);
+            let [old, new] =
+                [&found.source, &found.target].map(|it| it.as_deref().unwrap_or("NULL"));
+            what.push_str(&format!(", {name} is {new} instead of {old}"));
+            let code = format!("generated-values:{}", escape(&format!("{table}.{name}")));
+            flags.push_str(&format!(" --accept {}", shell_word(&code)));
+        }
+    }
+    let cause = "otherwise, look for a time zone, locale or function that differs from the one \
+                 with which the source computed its values";
     let failure = Failure::new(Code::Differences, what)
-        .fix("create the target database with the source's locale, and copy again")
-        .fix(
-            "if the source's values reflect another time zone or an older function, recompute them",
-        )
-        .fix("to accept the target's values, copy with --verify none; `sterna verify` lists them");
+        .fix(format!("to keep the target's values, resume with{flags}"))
+        .fix(cause);
     Error::refused(failure)
 }

@@ -99,7 +99,7 @@ impl<'a> RangeReader<'a> {
     /// Returns a reader that also compares the stored generated columns, if the table has any. It
     /// pairs rows by the same key hashes or, with `by_values`, by all their copied values.
     pub fn with_generated_values(&self, by_values: bool) -> Option<Box<RangeReader<'a>>> {
-        let table = self.table.with_generated_values()?;
+        let table = self.table.with_generated_values(&self.ctx.job.spec)?;
         let mut range = Box::new(RangeReader {
             table,
             ..self.clone()

@@ -67,7 +67,11 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     let mut nulls = SourceNulls::new();
     let row_counts = if is_replayed {
         // Only a comparison covers generated columns.
-        unmoved.retain(|no| plan.table(*no).with_generated_values().is_none());
+        unmoved.retain(|no| {
+            plan.table(*no)
+                .with_generated_values(&ctx.job.spec)
+                .is_none()
+        });
         count_rows(ctx, &unmoved, &unreplicated, &mut nulls).await?
     } else {
         Vec::new()
