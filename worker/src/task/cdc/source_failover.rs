@@ -121,7 +121,10 @@ fn later(position: Position, other: Option<Position>) -> Position {
 /// Adds to the reason why CDC cannot continue how the job came to another server.
 fn with_cause(mut error: Error, cause: &str) -> Error {
     if matches!(error.failure.code, Code::SourceOther | Code::LogLost) {
-        error.failure.what = format!("{cause}; CDC cannot continue there: {}", error.failure.what);
+        if error.failure.what != cause {
+            error.failure.what =
+                format!("{cause}; CDC cannot continue there: {}", error.failure.what);
+        }
         if error.class == ErrorClass::Permanent && error.failure.fixes.is_empty() {
             error.failure = error.failure.remedy(Action::Resync);
         }
