@@ -16,7 +16,6 @@ mod connections;
 mod copy;
 mod cutover;
 mod faults;
-mod managed;
 mod manual;
 mod operations;
 mod preflight;

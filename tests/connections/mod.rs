@@ -7,6 +7,7 @@ mod client_certificates;
 mod client_compat;
 mod following_job;
 mod host_lists;
+mod managed;
 mod mysql;
 mod postgres;
 mod test_accounts;
