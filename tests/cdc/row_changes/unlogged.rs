@@ -166,8 +166,7 @@ async fn final_verification_reads_the_change_log_once() {
         .stderr
         .matches("final verification is scanning the source's change log");
     assert_eq!(reads.count(), 1, "{ended}");
-    let changed = ended.stdout.matches("no, source changed").count();
-    assert!(changed + 1 >= TABLES, "{ended}");
+    assert!(ended.stdout.contains("target    verified"), "{ended}");
 }
 
 /// A write logged as a statement after the last applied change makes verification inconclusive:
