@@ -65,6 +65,12 @@ async fn a_clone_has_the_same_dump_and_keeps_other_large_objects() {
             .await;
         assert_eq!(dump_differences(&server), [""; 0], "{mode}");
     }
+    let recopy = sterna(&dir, &["clone", &source, &target, "-t", "item", "--yes"]);
+    recopy
+        .args(&["--target-mode", "recreate", "--no-governor"])
+        .ok()
+        .await;
+    assert_eq!(dump_differences(&server), [""; 0]);
     server.sql("tgt", "SELECT lo_put(20600, 0, 'x')");
     let compared = sterna(&dir, &["verify", &source, &target]).run().await;
     assert!(

@@ -173,6 +173,8 @@ impl JobSpec {
         let is_within = match object.kind.as_str() {
             LARGE_OBJECT => self.selects_large_objects(),
             "foreign table" if self.excludes(&object.name) => false,
+            // A recreated table rejoins the publications that the target has.
+            "publication table" if self.target_mode == TargetMode::Recreate => true,
             "subscription" if self.reverse.is_some() => false,
             _ => !object.is_database_wide() || (self.include.is_empty() && !self.shares_tables()),
         };

@@ -366,7 +366,10 @@ pub async fn review(
     if matches!(spec.purpose, JobPurpose::Verify(_) | JobPurpose::Repair(_)) {
         let differing = first_differences(source, target, true).await?;
         if !differing.is_empty() {
-            entry.statements = vec![format!("the source's contents of {}", describe(&differing))];
+            entry.statements = vec![format!(
+                "the source's contents of {} (copy again with --target-mode truncate --large-objects)",
+                describe(&differing)
+            )];
         }
     }
     Ok(None)

@@ -81,7 +81,8 @@ fn omit_refused(
     let has_foreign_tables = objects.iter().any(|it| it.kind == "foreign table");
     for object in objects.iter_mut() {
         if !spec.selects_object(object) {
-            missing.extend(object.is_administrative().then(|| object.clone()));
+            let may_exist = object.kind == "publication" && !spec.include.is_empty();
+            missing.extend((object.is_administrative() && !may_exist).then(|| object.clone()));
             continue;
         }
         let obstacle = obstacles.get(&on_target(spec, object).title());

@@ -113,7 +113,7 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
 pub async fn fires_triggers(host: &PgEndpoint) -> Result<bool> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     match session
-        .run("SELECT pg_catalog.set_config('session_replication_role', 'replica', true)")
+        .run("SET session_replication_role = replica; RESET session_replication_role")
         .await
     {
         Ok(_) => Ok(false),

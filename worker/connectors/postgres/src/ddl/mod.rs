@@ -63,6 +63,7 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
     let is_initial = work.spec.makes_tables()
         && work.spec.reload.is_none()
+        && work.spec.include.is_empty()
         && work.objects.iter().all(|it| it.kind != "event trigger");
     // TimescaleDB passes DDL on to chunks in event triggers.
     let has_hypertables = work.tables.iter().any(|it| it.target.is_hypertable());
