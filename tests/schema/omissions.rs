@@ -52,6 +52,35 @@ async fn lost_row_security_is_refused_until_accepted_and_then_qualifies_each_ver
     let verified = sterna("verify").args(&["--html", &page]).ok().await.json();
     assert_eq!(reason(&verified, "t", "protection"), "no_equivalent");
     assert!(read_lossy(page.as_ref()).contains("row level security of t"));
+
+    source
+        .script(&format!(
+            "ALTER DATABASE {} SET search_path = public",
+            source.name
+        ))
+        .await;
+    let archive = format!("file://{}", env.dir.file("archive"));
+    Sterna::new(env.dir.path(), &["backup", "create", &source.url, &archive])
+        .ok()
+        .await;
+    let file = format!("sqlite:{}", env.dir.file("restored.db"));
+    let restore = || Sterna::new(env.dir.path(), &["restore", &archive, &file, "-o", "json"]);
+    assert_eq!(restore().run().await.code, 8);
+    let restored = restore().args(&ACCEPT).ok().await.json();
+    assert_eq!(
+        reason(&restored, "search_path", "behavior"),
+        "no_equivalent"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_virtual_table_that_becomes_an_ordinary_one_is_listed() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    source.script("CREATE VIRTUAL TABLE f USING fts5(a)").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    let cloned = env.copy(&source, &target, &["-o", "json"]).await.json();
+    assert_eq!(reason(&cloned, "f", "behavior"), "no_equivalent");
 }
 
 #[tokio::test(flavor = "multi_thread")]
