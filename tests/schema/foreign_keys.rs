@@ -177,6 +177,9 @@ async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
     source
         .script(&format!("{PEOPLE}; {}", orders("person")))
         .await;
+    source
+        .script("COMMENT ON CONSTRAINT part ON line IS 'kept'")
+        .await;
     let role = &target.name;
     let setup =
         format!("CREATE ROLE {role} LOGIN REPLICATION; ALTER DATABASE {role} OWNER TO {role}");
@@ -212,6 +215,8 @@ async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
         .await;
     job.switch("cutover").await;
     assert_enforced(&target).await;
+    let comment = "SELECT count(*) = 1 FROM pg_description WHERE description = 'kept'";
+    assert_eq!(target.query_bool(comment).await, Ok(true));
     until_true(&target, VALID_KEYS).await;
     target.script("DELETE FROM orders WHERE id = 3").await;
     job.run(&["reverse", "--no-reverse", "--yes", "--wait"])

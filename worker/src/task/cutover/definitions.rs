@@ -19,6 +19,7 @@ use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
 use crate::task::inspect::inventory;
+use crate::task::schema::create_foreign_keys::CONSTRAINT_COMMENT;
 use crate::task::verify::{missing_parents, schema_check};
 
 /// Runs the checks that need the replication job's plan, and lists the source's current omissions.
@@ -113,7 +114,11 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     if creates_objects {
         let is_unchanged =
             step.dropped.is_empty() && checks.iter().all(schema_changes::is_unchanged);
-        let objects = plan.objects.iter();
+        // The foreign key of a comment may not exist yet.
+        let objects = plan
+            .objects
+            .iter()
+            .filter(|it| it.kind != CONSTRAINT_COMMENT);
         // A mirroring job's plan is as old as the last cutover, and its objects exist already.
         let objects = objects
             .filter(|object| object.stage == ObjectStage::AfterData && !spec.mirrors_schema());

@@ -24,7 +24,7 @@ use super::{definitions, prechecks, probe, recovery};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::schema::create_foreign_keys::alter_cutover_keys;
+use crate::task::schema::create_foreign_keys::{alter_cutover_keys, comment_on_postponed_keys};
 use crate::task::schema::{create_objects, extension_data};
 use crate::task::verify::schema_check;
 
@@ -269,6 +269,9 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     )?;
     preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;
     add_keys(ctx, step, true).await?;
+    if step.is_first {
+        Box::pin(comment_on_postponed_keys(ctx)).await?;
+    }
     fault_injection::point(Fault::CutoverSettleMidway).await?;
     match new.connector.followable()?.log_end().await {
         // Only reverse replication needs the new side to have a change log.

@@ -7,7 +7,7 @@ use common::base::id::TableNo;
 use common::engine::mapping::indexes_and_keys;
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::{ForeignKey, TableSchema};
+use common::schema::{ForeignKey, SchemaObject, TableSchema};
 use connector_base::Result;
 use connector_base::api::foreign_keys::KeyOperation;
 
@@ -16,6 +16,8 @@ use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
 use crate::task::verify::schema_check;
+
+pub const CONSTRAINT_COMMENT: &str = "comment on constraint";
 
 /// Runs a foreign key task or a batch of them, and returns the result for each table.
 pub async fn run(ctx: &TaskContext, kind: &TaskKind) -> Result<Vec<TaskResult>> {
@@ -63,6 +65,36 @@ pub async fn alter_cutover_keys(
     let target = ctx.target()?;
     let altering = target.writable()?.alter_foreign_keys(work, operation);
     ctx.meter.timed(WaitOn::Target, altering).await
+}
+
+/// Comments on the postponed keys, which a cutover creates after the other objects.
+pub async fn comment_on_postponed_keys(ctx: &TaskContext) -> Result<()> {
+    let plan = ctx.plan()?;
+    let tables = plan.tables_with_postponed_keys();
+    let keys = tables
+        .iter()
+        .flat_map(|no| &plan.table(*no).target.foreign_keys);
+    // Quotes are ignored, because repeating another comment does no harm.
+    let prefixes = Vec::from_iter(keys.map(|key| format!("{} on ", key.name.replace('"', ""))));
+    let mut comments = Vec::new();
+    for object in plan
+        .objects
+        .iter()
+        .filter(|it| it.kind == CONSTRAINT_COMMENT)
+    {
+        let name = object.name.replace('"', "");
+        if prefixes.iter().any(|it| name.starts_with(it.as_str())) {
+            comments.push(SchemaObject {
+                optional: true,
+                ..object.clone()
+            });
+        }
+    }
+    if !comments.is_empty() {
+        ctx.run_ddl_with(TaskKind::Objects, Vec::new(), comments)
+            .await?;
+    }
+    Ok(())
 }
 
 /// Drops the keys that would act on replicated changes, which a reload, a failed completion or a

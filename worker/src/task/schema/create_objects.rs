@@ -13,6 +13,7 @@ use common::schema::SchemaObject;
 use connector_base::Result;
 use connector_base::api::extension_data::OBJECT_KIND;
 
+use super::create_foreign_keys::CONSTRAINT_COMMENT;
 use super::{extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
@@ -77,6 +78,10 @@ async fn create_planned_objects(ctx: &TaskContext) -> Result<TaskResult> {
     match plan.follow {
         FollowMode::Off => refresh_sequence_values(ctx, &mut objects).await?,
         _ => refresh(ctx, &mut objects).await?,
+    }
+    for object in &mut objects {
+        // A foreign key may be omitted or postponed.
+        object.optional |= object.kind == CONSTRAINT_COMMENT;
     }
     objects.extend(Box::pin(restricted_ddl::disabled_row_security(ctx)).await?);
     let tables = plan.tables.iter().map(TablePlan::definitions).collect();
