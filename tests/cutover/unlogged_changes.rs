@@ -132,6 +132,8 @@ async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
             "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS \
          'BEGIN INSERT INTO public.audit (tag) VALUES (tg_tag); END'",
             "SELECT lo_from_bytea(1, 'gone'), lo_from_bytea(2, 'old')",
+            "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w",
+            "CREATE FOREIGN TABLE far (a int) SERVER s; CREATE VIEW near AS TABLE far",
             "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()",
         ])
         .await;
@@ -141,7 +143,7 @@ async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
     fixture.switch("cutover").await;
     target
         .exec(&[
-            "CREATE VIEW recent AS SELECT 1",
+            "ALTER FOREIGN TABLE far ADD b numeric(4, 2), ADD c int",
             "SELECT lo_unlink(1), lo_put(2, 0, 'new')",
         ])
         .await;
@@ -150,7 +152,11 @@ async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
     let contents = "SELECT tag FROM audit UNION ALL SELECT encode(lo_get(oid), 'escape') FROM \
                     pg_largeobject_metadata";
     for side in [source, target] {
-        assert_eq!(query_strings(side, contents).await, ["CREATE VIEW", "new"]);
+        assert_eq!(
+            query_strings(side, contents).await,
+            ["ALTER FOREIGN TABLE", "new"]
+        );
+        side.exec(&["SELECT (NULL::far).c"]).await;
     }
     pair.tear_down().await;
     drop(dir);

@@ -1,6 +1,7 @@
 //! Generates the statements that alter PostgreSQL routines, views and sequences in place.
 
 use crate::schema::SchemaObject;
+use crate::sql::lexer::Syntax;
 
 /// Returns the statements that alter an object from `before` to `now`, or `None` if it
 /// cannot be altered in place.
@@ -29,8 +30,21 @@ pub fn alter_object_statements(before: &SchemaObject, now: &SchemaObject) -> Opt
             let restart = if is_wider { "" } else { " RESTART" };
             Some(vec![format!("ALTER SEQUENCE {rest}{cycle}{restart}")])
         }
+        "foreign table" => added_columns(before, now),
         _ => None,
     }
+}
+
+/// Returns the statements that append columns to a foreign table, which views prevent from being
+/// recreated.
+fn added_columns(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+    let (old, _) = before.statements.first()?.rsplit_once(") SERVER ")?;
+    let (new, _) = now.statements.first()?.rsplit_once(") SERVER ")?;
+    let added = new.strip_prefix(old)?.strip_prefix(", ")?;
+    let columns = Syntax::STANDARD.split_top_level(added, &[',']).into_iter();
+    Some(Vec::from_iter(columns.map(|column| {
+        format!("ALTER FOREIGN TABLE {} ADD {}", now.name, &added[column])
+    })))
 }
 
 /// Returns whether a routine is IMMUTABLE. The server prints that keyword at the start of a line.
