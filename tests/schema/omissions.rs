@@ -38,6 +38,7 @@ async fn lost_row_security_is_refused_until_accepted_and_then_qualifies_each_ver
     for command in ["check", "plan", "clone"] {
         let refused = sterna(command).run().await;
         assert_eq!(refused.code, 8, "{refused}");
+        assert!(!refused.stdout.contains("--write-job"), "{refused}");
         assert!(refused.stdout.contains(ACCEPT[1]), "{refused}");
     }
     // This also shows that the refused job has created no table.

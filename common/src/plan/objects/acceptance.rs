@@ -7,7 +7,7 @@ use crate::base::glob_pattern::{Pattern, escape};
 use crate::base::shell_quoting::shell_word;
 use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
 use crate::plan::preflight_result::{Check, CheckScope};
-use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
+use crate::schema::inventory::{Consequence, Disposition, Inventory, Item, REVIEW_ADVICE, Reason};
 use crate::spec::job::JobSpec;
 
 /// Above this number of items, a refusal suggests a wildcard.
@@ -69,7 +69,9 @@ impl Inventory {
         refused.render_notes(&mut lines);
         let flags = Vec::from_iter(flags).join(" ");
         let fix = format!("to continue without these items, add {flags} (`accept` in a job file)");
-        Err(Failure::new(Code::LossNotAccepted, lines.join("; ")).fix(fix))
+        Err(Failure::new(Code::LossNotAccepted, lines.join("; "))
+            .fix(fix)
+            .fix(REVIEW_ADVICE))
     }
 
     /// Returns the check `omissions`, unless nothing is omitted.
@@ -83,7 +85,7 @@ impl Inventory {
                 .fix("-- run `sterna plan` for the reasons, and create what is needed"),
             Err(failure) => Check::failed(name, end, failure.code, found)
                 .means(failure.what.clone())
-                .fix(failure.fixes.concat()),
+                .fix(failure.fixes[0].clone()),
         })
     }
 }

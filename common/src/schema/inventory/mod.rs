@@ -17,6 +17,8 @@ use super::SchemaObject;
 
 /// The kind of an item that stands for the objects that an account cannot list.
 pub const HIDDEN_KIND: &str = "hidden objects";
+/// The last remedy of a refused omission. It replaces the advice to assess the values.
+pub(crate) const REVIEW_ADVICE: &str = "`sterna plan` lists all omissions with their reasons";
 
 /// One thing that the source holds, and what a job does with it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

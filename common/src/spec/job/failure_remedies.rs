@@ -6,6 +6,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern;
 use crate::base::remedy::{Action, Remedy, RunMode, StepKind};
 use crate::base::shell_quoting::shell_quoted;
+use crate::schema::inventory::REVIEW_ADVICE;
 
 const NEW_BACKUP: &str = "running the same command again begins a new backup; in a cluster, cancel the job and apply it again";
 const ASSESS: &str = "to find and resolve all values that do not fit at once, run \
@@ -106,7 +107,9 @@ impl JobSpec {
         }
         let mut remedies = self.remedies_or_default(&failure);
         let assess = Remedy::step(ASSESS);
-        if self.assessment_explains(&failure) && !remedies.contains(&assess) {
+        let is_advised =
+            remedies.contains(&assess) || remedies.contains(&Remedy::step(REVIEW_ADVICE));
+        if self.assessment_explains(&failure) && !is_advised {
             remedies.push(assess);
             failure.set_remedies(remedies.clone(), RunMode::Cluster);
         }
