@@ -51,6 +51,12 @@ async fn a_reader_that_loses_a_row_fails_clone_backup_verify_and_repair() {
         assert_fails(&command(&dir, args[0], args).run().await, "ST6007");
     }
 
+    // The lost row is the only difference between these databases.
+    server.create("fewer");
+    server.sql("fewer", &format!("{ITEMS} DELETE FROM item WHERE id = 700"));
+    let hidden = command(&dir, "hidden", &["verify", &server.url("fewer"), &lossy]);
+    assert_fails(&hidden.run().await, "ST6007");
+
     copy.exec(&["INSERT INTO item VALUES (700, 'wrong')"]).await;
     let path = dir.file("plan.json");
     let verify = command(

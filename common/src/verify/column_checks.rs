@@ -104,9 +104,7 @@ impl TablePlan {
             self.source.full_name(),
             self.source_name(&column.name)
         );
-        let mut accepted = spec.accept.iter().filter_map(|it| it.generated_columns());
-        accepted.any(|pattern| Pattern::stored(pattern).is_match(&name))
-            || self.changes_generation_inputs()
+        accepts_generated_values(spec, &name) || self.changes_generation_inputs()
     }
 
     /// Returns a plan for reading only, whose rows end with the stored generated columns. Returns
@@ -137,6 +135,12 @@ impl TablePlan {
         }
         plan
     }
+}
+
+/// Returns whether the job exempts a generated column, given as `table.column` of the source.
+pub(super) fn accepts_generated_values(spec: &JobSpec, name: &str) -> bool {
+    let mut accepted = spec.accept.iter().filter_map(|it| it.generated_columns());
+    accepted.any(|pattern| Pattern::stored(pattern).is_match(name))
 }
 
 fn mentions(expression: &str, name: &str) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::column_checks::accepts_generated_values;
 use crate::plan::naming;
 use crate::schema::{CanonicalType, Catalog, Column, ExistingObjects};
 use crate::spec::job::{JobPurpose, JobSpec};
@@ -28,6 +29,7 @@ pub(super) fn match_target_columns(
         let Some(found) = targets.get_mut(&(name.schema, name.name.to_lowercase())) else {
             continue;
         };
+        let table_name = table.full_name();
         for column in table
             .columns
             .iter_mut()
@@ -45,7 +47,10 @@ pub(super) fn match_target_columns(
                     && to.dialect().is_called_text(own);
                 // Earlier versions copied ISO 8601 timestamps as text.
                 column.stored_as.take_if(|_| is_text);
-                compare_generated_values(column, own, spec);
+                let full_name = format!("{table_name}.{}", column.name);
+                if own.generated.is_none() || !accepts_generated_values(spec, &full_name) {
+                    compare_generated_values(column, own, spec);
+                }
             }
         }
     }

@@ -23,7 +23,7 @@ use super::hash_spool::HashSpool;
 use super::mismatch_list::MismatchList;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
-use super::{recheck, table_split, value_scan};
+use super::{range_coverage, recheck, table_split, value_scan};
 use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(
@@ -57,7 +57,10 @@ pub async fn run(
 /// Compares the range. Returns the result for the report, and all rechecked differences in the
 /// order of their key hashes.
 pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResult, MismatchList)> {
-    let first = FirstPass::run(range).await?;
+    let mut first_read = Box::new(range.clone());
+    first_read.counts_target &= !(range.is_partial_key_range()
+        && range_coverage::replaces_target_counts(range.ctx, &range.table));
+    let first = FirstPass::run(&first_read).await?;
     let mut samples = RowSamples::new(&first.mismatches.first(DIFFERENCES_PER_RANGE).await?);
     let rechecking =
         recheck::recheck_rows(range, first.mismatches, first.source_rows, &mut samples);

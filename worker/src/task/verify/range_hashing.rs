@@ -59,6 +59,9 @@ pub(crate) struct RangeReader<'a> {
     rows_per_second: Option<u64>,
     /// Whether the source is read in a snapshot with a known log position.
     pub pinned: bool,
+    /// Whether the target counts its rows too. In a migration, rows that its reader loses are reported
+    /// as missing.
+    pub counts_target: bool,
     /// The snapshot in which the source is read instead of its current rows.
     pub snapshot: Option<Arc<dyn Snapshot>>,
     /// If not empty, the source's rows are these columns' ranges in the job's snapshot.
@@ -88,6 +91,7 @@ impl<'a> RangeReader<'a> {
             key,
             rows_per_second,
             pinned: false,
+            counts_target: !ctx.job.spec.purpose.is_migration(),
             snapshot: None,
             snapshot_parts: Vec::new(),
             source_digests: None,
@@ -117,6 +121,14 @@ impl<'a> RangeReader<'a> {
         let verdicts = &self.table.columns;
         let unlike = (0..verdicts.len()).filter(|at| verdicts[*at].unlike);
         folder.holding(&self.table.held()).ignoring(unlike)
+    }
+
+    /// Returns whether other tasks are sure to compare further key ranges of the table.
+    pub fn is_partial_key_range(&self) -> bool {
+        let ranges = &self.ranges;
+        let lacks_an_end =
+            ranges.iter().all(|it| it.from.is_some()) || ranges.iter().all(|it| it.until.is_some());
+        !ranges.is_empty() && lacks_an_end && !self.is_hash_slice()
     }
 
     pub fn is_hash_slice(&self) -> bool {
@@ -171,8 +183,7 @@ impl<'a> RangeReader<'a> {
         let mut request = self.request(end);
         request.portion = read_ahead::batch_size(self.ctx);
         request.room = reservation.clone();
-        // In a migration, rows that the target's reader loses are reported as missing.
-        request.counted = end == MonitoredSide::Source || !self.ctx.job.spec.purpose.is_migration();
+        request.counted = end == MonitoredSide::Source || self.counts_target;
         if end == MonitoredSide::Target {
             for schema in [&mut request.table, &mut request.canonical] {
                 schema.columns.extend_from_slice(&self.target_only_columns);
