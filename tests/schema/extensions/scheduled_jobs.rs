@@ -158,3 +158,18 @@ async fn completion_starts_only_the_events_that_run_on_the_source() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn excluded_tables_keep_their_jobs_on_the_source() {
+    let Some((source, target, dir)) = start_servers(SCHEMA) else {
+        return;
+    };
+    let (from, to, before) = (source.url(DATABASE), target.url(DATABASE), running(&source));
+    let fixture = CutoverFixture::start_with(dir, (&from, &to), "", &[], &["-x", "visit"]).await;
+    let checked = fixture.run(&["cutover", "--dry-run"]).await;
+    assert!(checked.to_string().contains("scheduled-jobs"), "{checked}");
+    fixture.switch("cutover").await;
+    assert_eq!(running(&source), before);
+    assert_eq!(running(&target), "kept: SELECT 1, gone: SELECT 1");
+    fixture.complete().await;
+}

@@ -52,7 +52,8 @@ impl JobSpec {
 
     /// Returns the full names of the source tables that the job selects. A pattern that matches a
     /// partitioned table also selects its table partitions. An include pattern also selects
-    /// inheritance children, because queries on their parent return their rows.
+    /// inheritance children, because queries on their parent return their rows, unless a rule hides
+    /// data of an ancestor.
     pub fn choose<'a>(
         &self,
         engine: Engine,
@@ -86,6 +87,7 @@ impl JobSpec {
             .flat_map(|at| hierarchy.line(at).skip(1))
             .filter(is_new)
             .collect();
+        let hiding = self.tables_with_hidden_data();
         let is_taken = |at: &usize| {
             let lineage: Vec<&str> = hierarchy.line(*at).map(|at| names[at].as_str()).collect();
             let mut own = lineage[..if is_listed(&lineage) {
@@ -95,10 +97,12 @@ impl JobSpec {
             }]
                 .to_vec();
             let ancestors = hierarchy.ancestors(*at).into_iter();
-            let inherited = Vec::from_iter(ancestors.map(|at| names[at].as_str()));
-            if with_children || (self.reload.is_none() && self.reverse.is_none()) {
+            let mut inherited = Vec::from_iter(ancestors.map(|at| names[at].as_str()));
+            let follows = inherited.iter().all(|name| !hiding.contains(name));
+            if with_children || (follows && self.reload.is_none() && self.reverse.is_none()) {
                 own.extend_from_slice(&inherited);
             }
+            inherited.retain(|_| follows);
             if hierarchy
                 .line(*at)
                 .any(|above| new_parents.contains(&above))
@@ -109,6 +113,17 @@ impl JobSpec {
         };
         let taken = (0..names.len()).filter(is_taken);
         taken.map(|at| names[at].clone()).collect()
+    }
+
+    /// Returns the tables whose rules filter rows or hide values. Inheritance children do not inherit
+    /// such a rule.
+    pub fn tables_with_hidden_data(&self) -> BTreeSet<&str> {
+        let rules = self.rules.iter().filter(|rule| {
+            let mut columns = rule.columns.iter();
+            rule.filter.is_some()
+                || columns.any(|it| it.drop || it.mask.is_some() || !it.null_if.is_empty())
+        });
+        rules.map(|rule| rule.table.as_str()).collect()
     }
 
     /// Returns the names in `tables` that the job selects, ignoring hierarchies, and the include

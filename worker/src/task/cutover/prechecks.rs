@@ -482,7 +482,15 @@ pub async fn unreplicated_children(
         .unlisted_children(&old.work)
         .await?;
     children.retain(|child| {
-        !((child.is_partition && via_root) || spec.excludes(&child.table.to_string()))
+        let name = child.table.to_string();
+        match (child.is_partition, old.side) {
+            (true, _) if via_root => false,
+            // Such a child may not be selected with its parent. If it is, `definitions` reports it.
+            (false, Side::Source) if !spec.tables_with_hidden_data().is_empty() => {
+                spec.chooses(&name)
+            }
+            _ => !spec.excludes(&name),
+        }
     });
     if children.is_empty() {
         return Ok(None);

@@ -234,9 +234,21 @@ pub async fn prepare_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()
     Ok(())
 }
 
-/// Tries [`finish_cutover`], and returns a check only if that fails.
+/// Tries [`finish_cutover`], and returns a check only if that fails or leaves jobs running.
 pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Option<Check> {
-    let failure = hand_over(ctx, step, Pass::Trial).await.err()?.failure;
+    let failure = match hand_over(ctx, step, Pass::Trial).await {
+        Ok(running) => {
+            let found = format!(
+                "only part of the database moves, so the old side keeps its jobs: {}",
+                running.join(", ")
+            );
+            let check = Check::warning("scheduled-jobs", CheckScope::Both, Code::CheckFound, found)
+                .means("these jobs would run on both sides")
+                .fix("-- switch off each job on the side that does not need it");
+            return (!running.is_empty()).then_some(check);
+        }
+        Err(error) => error.failure,
+    };
     let check = Check::failed(
         "extension-data",
         CheckScope::Both,
@@ -249,21 +261,38 @@ pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Option<Chec
 
 /// Merges the last changes, and pauses the jobs of the old side if the whole database moves.
 pub async fn finish_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
-    hand_over(ctx, step, Pass::Downtime).await
+    hand_over(ctx, step, Pass::Downtime).await.map(drop)
 }
 
-async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<()> {
+/// Returns whether an exclude pattern may match a table, which then stays in use on the source.
+fn excludes_tables(spec: &JobSpec) -> bool {
+    const KINDS: [&str; 6] = [
+        "extension ",
+        "function ",
+        "large object ",
+        "materialized view ",
+        "trigger ",
+        "view ",
+    ];
+    spec.exclude
+        .iter()
+        .any(|pattern| !KINDS.iter().any(|kind| pattern.starts_with(kind)))
+}
+
+/// Returns the names of the tables whose jobs keep running on the old side.
+async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<Vec<String>> {
     if !merges_at_cutover(ctx, step)? {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let (_, jobs) = Box::pin(merge(ctx, step.to, pass, &[])).await?;
     let spec = &ctx.job.spec;
     let is_partial = !spec.include.is_empty()
+        || (excludes_tables(spec) && !step.to.is_source())
         || spec.has_filters()
         || spec.shares_tables()
         || renames_schemas(spec);
     if jobs.is_empty() || is_partial {
-        return Ok(());
+        return Ok(jobs);
     }
     ctx.lease_check().still_ours().await?;
     let old = if step.to.is_source() {
@@ -275,7 +304,7 @@ async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<
         .extension_data()?
         .pause_jobs(&jobs, pass == Pass::Trial)
         .await;
-    paused.map_err(with_remedy)
+    paused.map(|()| Vec::new()).map_err(with_remedy)
 }
 
 fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> TableMerge {

@@ -167,7 +167,10 @@ impl StagedTable {
             self.each_column(ident),
             self.each_column(paused)
         );
-        let insert = change_if(&missing, &insert);
+        let insert = change_if(
+            &missing,
+            &(insert + &schedulers::resume_trial(&self.config)),
+        );
         if self.merge.mode == MergeMode::InsertMissing {
             return insert;
         }

@@ -187,6 +187,16 @@ pub(super) async fn pause(session: &mut PgSession, names: &[String]) -> Result<(
     Ok(())
 }
 
+/// Returns a statement that changes nothing, but fails if the account could not resume the table's jobs.
+pub(super) fn resume_trial(table: &ConfigTable) -> String {
+    Switch::find(table).map_or_else(String::new, |Switch { column, marked, .. }| {
+        format!(
+            "UPDATE {} SET {column} = {column}, {marked} = {marked} WHERE false;",
+            table.relation
+        )
+    })
+}
+
 /// Resumes the jobs that Sterna has paused.
 pub async fn resume(session: &mut PgSession) -> Result<()> {
     let any = "SELECT 1::text FROM pg_extension WHERE extname IN ('pg_cron', 'pg_partman') LIMIT 1";
