@@ -285,42 +285,40 @@ fn verification_summary(
     states: &JobStatusExtension,
     verify: VerifyMode,
 ) -> String {
-    let summary = match describe_uncompared(status).filter(|_| status.verified) {
-        Some(left_out) => format!("partly verified: the compared columns are equal; {left_out}"),
-        None => full_verification_summary(status, verify).to_owned(),
-    };
-    match summary.split_once(": ").filter(|_| status.verified) {
-        Some((verdict, basis)) => {
-            format!("{verdict}{}: {basis}", states.inventory.verdict_suffix())
-        }
-        None => summary,
+    if !status.verified {
+        return describe_unverified(status, verify).to_owned();
     }
-}
-
-fn full_verification_summary(status: &JobStatus, verify: VerifyMode) -> &'static str {
+    let suffix = states.inventory.verdict_suffix();
+    if let Some(left_out) = describe_uncompared(status) {
+        return format!("partly verified{suffix}: the compared columns are equal; {left_out}");
+    }
     let is_as_copied = status
         .tables
         .iter()
         .any(|table| table.proof == VerificationBasis::AsCopied);
-    match (status.verified, verify) {
-        (true, _) if is_as_copied && status.source_proof == CopyConsistency::Snapshot => {
-            "verified as copied, but possibly inconsistent: every row matches the row that was copied, \
-             which may not be that of the snapshot (see the notes)"
-        }
-        (true, _) if is_as_copied => {
-            "verified as copied: every row was read back and matches the row that was copied \
-             from the source"
-        }
-        (true, _) if status.source_proof == CopyConsistency::Snapshot => {
-            "verified: every row was read back and matches the source snapshot"
-        }
-        (true, _) => "verified: every row was read back and matches the source",
-        (false, _) if status.tables.iter().any(|table| table.written_since) => {
+    let (manner, basis) = match (is_as_copied, status.source_proof) {
+        (true, CopyConsistency::Snapshot) => (
+            " as copied, but possibly inconsistent",
+            "matches the row that was copied, which may not be that of the snapshot (see the notes)",
+        ),
+        (true, _) => (
+            " as copied",
+            "was read back and matches the row that was copied from the source",
+        ),
+        (false, CopyConsistency::Snapshot) => ("", "was read back and matches the source snapshot"),
+        (false, _) => ("", "was read back and matches the source"),
+    };
+    format!("verified{manner}{suffix}: every row {basis}")
+}
+
+fn describe_unverified(status: &JobStatus, verify: VerifyMode) -> &'static str {
+    match verify {
+        _ if status.tables.iter().any(|table| table.written_since) => {
             "NOT verified for tables that changed on the source after the copy (see the \
              notes): run `sterna verify` to compare the current data"
         }
-        (false, VerifyMode::None) => "NOT verified: verification was disabled",
-        (false, VerifyMode::Full) => "NOT verified",
+        VerifyMode::None => "NOT verified: verification was disabled",
+        VerifyMode::Full => "NOT verified",
     }
 }
 

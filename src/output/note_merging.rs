@@ -1,5 +1,5 @@
 //! Merges notes that make the same statement about several objects into one line that lists them
-//! all. JSON output keeps the notes separate.
+//! all. JSON output keeps the notes separate. This only shortens the text; nothing is decided from it.
 
 use std::collections::BTreeMap;
 

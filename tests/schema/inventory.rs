@@ -63,12 +63,15 @@ async fn check_omissions(kind: Kind, script: &str, expected: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_catalogs_and_kinds_of_a_future_version_are_omitted() {
     let script = "CREATE SCHEMA sterna; CREATE TABLE sterna.birds (id int PRIMARY KEY);
+        CREATE EXTENSION tablefunc; CREATE TABLE queue AS SELECT 1 AS id;
+        COMMIT; ALTER EXTENSION tablefunc ADD TABLE queue;
         CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1';
         UPDATE pg_proc SET prokind = 'z' WHERE proname = 'f';
         UPDATE pg_class SET relname = 'pg_novel' WHERE relname = 'pg_ts_config_map'";
     let expected = [
         "catalog pg_novel unknown_kind unknown",
         "pg_proc entry of kind z f() unknown_kind unknown",
+        "table added to an extension queue unsupported rows",
         "table sterna.birds unsupported rows",
     ];
     check_omissions(Kind::Postgres, script, &expected).await;
@@ -134,7 +137,7 @@ async fn a_cutover_lists_what_was_created_during_cdc() {
         listed,
         [
             "owners and privileges  not_requested behavior",
-            "table _customer_new changed_later behavior"
+            "table _customer_new changed_later unknown"
         ]
     );
     let dir = fixture.complete_with(&[]).await;

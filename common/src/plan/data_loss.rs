@@ -168,6 +168,7 @@ impl FromStr for Loss {
         found.copied().ok_or_else(|| {
             let mut known: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
             known.extend(OMISSION_CODES.map(|it| it.0));
+            known.push(GENERATED_VALUES);
             let hint = match closest_match(text, &known) {
                 Some(near) => format!("did you mean {near}? "),
                 None => String::new(),

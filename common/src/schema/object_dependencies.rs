@@ -34,7 +34,10 @@ pub fn resolve_table_dependencies<'a>(
 /// Returns the item for an object that an inspection leaves out together with an unselected table.
 pub fn unselected_table_item(kind: &str, name: &str) -> Item {
     let note = format!("{kind} {name} is not migrated: it depends on a table that is not copied");
-    Item::excluded(kind, name).with_note(note)
+    Item {
+        lacks_table: true,
+        ..Item::excluded(kind, name).with_note(note)
+    }
 }
 
 /// Returns the objects that belong to the `chosen` tables, given by full name. An object that also

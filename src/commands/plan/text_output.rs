@@ -53,12 +53,9 @@ pub fn render_text(outcome: &PlanReport, spec: &JobSpec, all_columns: bool) -> S
         page.list([titles.join(", ").as_str()].into_iter());
     }
     let omitted = outcome.inventory.describe_omissions();
-    if !omitted.is_empty() {
-        page.heading("OMISSIONS");
-        page.list(omitted.iter().map(String::as_str));
-    }
-    if !outcome.not_migrated.is_empty() {
+    if !omitted.is_empty() || !outcome.not_migrated.is_empty() {
         page.heading("NOT MIGRATED");
+        page.list(omitted.iter().map(String::as_str));
         let all = note_merging::merge_similar(outcome.not_migrated.iter().map(String::as_str));
         page.list(all.iter().map(String::as_str));
     }

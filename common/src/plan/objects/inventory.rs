@@ -69,7 +69,7 @@ impl Plan {
                 && !spec.excludes(&title)
                 && match item.kind.as_str() {
                     "table" => tables.contains(&item.name),
-                    _ => is_part(item) || (!item.note.is_empty() && !repeated.contains(&title)),
+                    _ => is_part(item) || (item.lacks_table && !repeated.contains(&title)),
                 }
         };
         let own = &mut self.strategy.inventory;

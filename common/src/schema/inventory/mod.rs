@@ -36,6 +36,9 @@ pub struct Item {
     /// The sentence that reports the item. Several items may share one. Empty if none is needed.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub note: String,
+    /// Whether the item is excluded only because it uses a table that the job does not select.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_table: bool,
 }
 
 /// What a job does with an item.
@@ -152,6 +155,7 @@ impl Item {
             parent: None,
             disposition: Disposition::Migrated,
             note: String::new(),
+            lacks_table: false,
         }
     }
 

@@ -3,8 +3,8 @@
 
 use crate::engine::type_name_parser::contains_word;
 use crate::plan::naming::ParentTableIndex;
-use crate::schema::inventory::{Item, Notes, Reason};
-use crate::schema::{Engine, ForeignKey, TableSchema};
+use crate::schema::inventory::{Consequence, Item, Notes, Reason};
+use crate::schema::{Engine, ForeignKey, Index, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, Mask, TableRule};
 use crate::sql::condition;
@@ -31,7 +31,7 @@ pub fn adjust_indexes(
     let all: Vec<String> = table.columns.iter().map(|c| c.name.clone()).collect();
     table.indexes.retain_mut(|index| {
         if let Some(column) = index.columns.iter().find(|column| dropped(&column.name)) {
-            notes.list(omitted("index", &index.name, &full_name).with_note(format!(
+            notes.list(omitted_index(index, &full_name).with_note(format!(
                 "{full_name}: index {} is omitted because its column {} is dropped",
                 index.name, column.name
             )));
@@ -47,7 +47,7 @@ pub fn adjust_indexes(
                 _ => Some(native.clone()),
             };
             if followed.is_none() && !engine.dialect().is_plain_index(index) {
-                notes.list(omitted("index", &index.name, &full_name).with_note(format!(
+                notes.list(omitted_index(index, &full_name).with_note(format!(
                     "{full_name}: index {} is omitted: its definition ({native}) references a \
                      table or column that the rule changes",
                     index.name
@@ -121,6 +121,16 @@ pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Note
 fn omitted(kind: &str, name: &str, table: &str) -> Item {
     let name = format!("{name} on {table}");
     Item::omitted_definition(kind, name.trim_start(), Reason::MissingDependency).with_parent(table)
+}
+
+fn omitted_index(index: &Index, table: &str) -> Item {
+    let consequence = if index.unique {
+        Consequence::Integrity
+    } else {
+        Consequence::Performance
+    };
+    let name = format!("{} on {table}", index.name);
+    Item::omitted("index", &name, Reason::MissingDependency, consequence).with_parent(table)
 }
 
 fn changes_name_or_type(change: &ColumnRule) -> bool {

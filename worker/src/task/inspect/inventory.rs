@@ -126,7 +126,7 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
         let is_skipped =
             !planned.contains(&name) && is_shadow_table(&name, |it| planned.contains(it));
         if is_skipped && spec.chooses(&name) {
-            let item = Item::omitted("table", &name, Reason::ChangedLater, Consequence::Behavior);
+            let item = Item::omitted("table", &name, Reason::ChangedLater, Consequence::Unknown);
             omitted.push(item.with_note(format!(
                 "table {name} is not migrated: it is named like the work table of an online schema \
                  change tool"

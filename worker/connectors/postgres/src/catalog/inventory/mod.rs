@@ -1,5 +1,5 @@
 //! Enumerates a source's contents from the system catalogs, independently of inspection and without
-//! privileges or locks.
+//! privileges.
 //!
 //! An object that `pg_depend` assigns to an extension or to another object is not listed separately.
 //! A catalog or kind that [`catalogs`] does not classify is listed as unknown.
@@ -87,6 +87,7 @@ fn classify_property(
             unsupported(Consequence::Behavior)
         }
         "policy added to an extension" => unsupported(Consequence::Protection),
+        "table added to an extension" => unsupported(Consequence::Rows),
         "object added to an extension" => unsupported(Consequence::Behavior),
         "unreadable subscription" => {
             Item::omitted_definition("subscription", name, Reason::MissingPrivilege)

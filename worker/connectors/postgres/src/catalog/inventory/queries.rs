@@ -47,7 +47,7 @@ pub const NAMED_LABELS: &str = "SELECT 'security label', format('%I on %s %s', p
     pg_seclabels WHERE objoid >= 16384 AND objtype NOT IN ('database', 'role', 'tablespace')";
 
 /// The kind and name of the entries that belong to the database `db`.
-const DATABASE_QUERIES: [&str; 7] = [
+const DATABASE_QUERIES: [&str; 8] = [
     // Only the creating transaction tells a user's policy, trigger or index on an extension's table
     // from the extension's own. pg_upgrade creates the extension without members, and loses that.
     "SELECT DISTINCT CASE d.classid WHEN 'pg_policy'::regclass THEN 'policy' ELSE 'object' END || ' \
@@ -59,6 +59,15 @@ const DATABASE_QUERIES: [&str; 7] = [
      (e.scripts || x.xmin::text) OFFSET 0) d WHERE e.scripts && (x.xmin::text || ARRAY(SELECT \
      xmin::text FROM pg_depend WHERE classid = x.tableoid AND objid = x.oid)) AND d.classid = ANY \
      ('{pg_policy, pg_trigger, pg_rewrite, pg_class, pg_constraint, pg_attrdef}'::regclass[])",
+    // Likewise for a table that joined an extension later, which CREATE EXTENSION does not restore.
+    "SELECT 'table added to an extension', d.objid::regclass FROM pg_extension x, LATERAL (SELECT \
+     array_agg(xmin::text) || x.xmin::text AS scripts FROM pg_depend WHERE classid = x.tableoid \
+     AND objid = x.oid) e, LATERAL (SELECT classid, objid, xmin::text = ANY (e.scripts) AS \
+     is_own, bool_or(xmin::text = ANY (e.scripts)) OVER () AS is_known FROM pg_depend WHERE \
+     refclassid = x.tableoid AND refobjid = x.oid AND deptype = 'e') d WHERE CASE WHEN d.is_known \
+     AND NOT d.is_own AND d.classid = 'pg_class'::regclass AND d.objid <> ALL \
+     (coalesce(x.extconfig, '{}')) THEN (SELECT pg_relation_size(oid) > 0 FROM pg_class WHERE oid \
+     = d.objid AND relkind = 'r') END",
     "SELECT 'large object', 'contents' FROM pg_largeobject_metadata LIMIT 1",
     "SELECT CASE WHEN current_setting('is_superuser')::bool THEN 'subscription' ELSE \
      'unreadable subscription' END, quote_ident(subname) FROM db, pg_subscription WHERE subdbid = db.oid",
