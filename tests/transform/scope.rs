@@ -500,3 +500,14 @@ async fn a_cutover_names_missing_parents_outside_the_job() {
         cluster.sterna(&["cancel", "-j", name]).run().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filtered_table_does_not_select_its_unfiltered_children() {
+    let (lab, source, target) = tenants(Kind::Postgres).await;
+    source.exec(&["CREATE TABLE child () INHERITS (t)"]).await;
+    target.exec(&["DROP TABLE IF EXISTS t"]).await;
+    let options = [FILTER, ["-t", "t"]].concat();
+    lab.copy(&source, &target, &options).await;
+    let is_absent = "SELECT to_regclass('child') IS NULL";
+    assert_eq!(target.query_bool(is_absent).await, Ok(true));
+}

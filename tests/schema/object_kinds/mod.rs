@@ -71,6 +71,11 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
         if source.kind == Kind::Postgres {
             args.extend(["--accept", "omitted-rows:contents"]);
         }
+        match (source.kind, kind) {
+            (Kind::Postgres, Kind::Postgres) => target.script(postgres::EXTENSION_TABLE).await,
+            (Kind::Postgres, _) => args.extend(["--accept", "omitted-rows:k_setting of plpgsql"]),
+            _ => {}
+        }
         let planned = Sterna::new(env.dir.path(), &args).run().await;
         let plan = planned.json();
         assert_eq!(planned.code, 0, "to {title}: {:#}", plan["problems"]);

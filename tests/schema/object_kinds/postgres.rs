@@ -14,6 +14,10 @@ const SAME_ENGINE: [ObjectHandling; 4] = [CREATED, REPORTED, REPORTED, REPORTED]
 const ALL_TARGETS: [ObjectHandling; 4] = [CREATED; 4];
 const NO_TARGET: [ObjectHandling; 4] = [REPORTED; 4];
 
+pub const EXTENSION_TABLE: &str = "CREATE TABLE k_setting (a int); INSERT INTO k_setting VALUES (1); \
+    ALTER EXTENSION plpgsql ADD TABLE k_setting; UPDATE pg_extension SET extconfig = \
+    ARRAY['k_setting'::regclass::oid], extcondition = ARRAY['WHERE a > 0'] WHERE extname = 'plpgsql'";
+
 pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_class r, pg_attribute, pg_constraint p, pg_constraint n",
@@ -258,8 +262,8 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     (
         "pg_extension",
         "rows of an extension's configuration tables",
-        "",
-        "",
+        EXTENSION_TABLE,
+        "k_setting of plpgsql",
         SAME_ENGINE,
     ),
     (
@@ -447,4 +451,21 @@ async fn the_inventory_classifies_every_kind_of_postgres_18() {
     let (dir, source, target) = (TestDir::new(), server.url("src"), server.url("postgres"));
     let plan = Sterna::new(dir.path(), &["plan", &source, &target, "-o", "json"]);
     assert_all_kinds_classified(&plan.ok().await.json());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_extension_table_without_a_key_gets_the_rows_of_its_condition() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    for (side, rows) in [(&source, "(-1), (2), (2)"), (&target, "(9)")] {
+        side.script(&format!(
+            "{EXTENSION_TABLE}; INSERT INTO k_setting VALUES {rows}"
+        ))
+        .await;
+    }
+    source.exec(&["CREATE TABLE t (id int PRIMARY KEY)"]).await;
+    env.copy(&source, &target, &[]).await;
+    let is_merged = "SELECT array_agg(a ORDER BY a) = '{1,2,2,9}' FROM k_setting";
+    assert_eq!(target.query_bool(is_merged).await, Ok(true));
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::endpoint_role_and_diagnostics::Role;
 use super::error::Result;
 
-/// The kind of the objects, without statements, that stand for extension tables in a plan.
+/// The kind of the objects that stand for extension tables in a plan.
 pub const OBJECT_KIND: &str = "value of extension data";
 /// The owner tag that matches every row.
 pub const ALL_ROWS: &str = "*";

@@ -33,8 +33,8 @@ pub struct ConfigTable {
 /// Returns the schema object query for the tables.
 pub fn objects_query() -> String {
     format!(
-        "SELECT '{OBJECT_KIND}'::text AS kind, {NAME} AS name, '{{}}'::text[] AS statements, \
-         '{{}}'::text[] AS undo {FROM} ORDER BY 2"
+        "SELECT '{OBJECT_KIND}'::text AS kind, {NAME} AS name, ARRAY[format('/* rows of %s */', \
+         translate({NAME}, '*', '_'))] AS statements, '{{}}'::text[] AS undo {FROM} ORDER BY 2"
     )
 }
 
