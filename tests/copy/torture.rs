@@ -38,8 +38,6 @@ pub fn allowed_dump_differences(kind: Kind) -> &'static [AllowedDifference] {
 /// Returns the options that accept what no job migrates of the torture database for `kind`.
 pub fn accepted_omissions(kind: Kind) -> &'static [&'static str] {
     match kind {
-        // Only PostgreSQL can store the large object.
-        Kind::Postgres => &["--accept", "omitted-rows:contents"],
         Kind::Mariadb => &["--accept", "omitted-rows:sysver"],
         _ => &[],
     }

@@ -131,13 +131,16 @@ async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
             "CREATE TABLE audit (id serial PRIMARY KEY, tag text)",
             "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS \
          'BEGIN INSERT INTO public.audit (tag) VALUES (tg_tag); END'",
-            "SELECT lo_from_bytea(1, 'gone'), lo_from_bytea(2, 'old')",
+            "SELECT lo_from_bytea(1, 'gone'), lo_from_bytea(2, 'old'), lo_from_bytea(3, 'old')",
+            "CREATE TABLE docs (body oid)",
             "CREATE FOREIGN DATA WRAPPER w; CREATE SERVER s FOREIGN DATA WRAPPER w",
             "CREATE FOREIGN TABLE far (a int) SERVER s; CREATE VIEW near AS TABLE far",
             "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()",
         ])
         .await;
-    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let fixture =
+        CutoverFixture::start_with(dir, (&*source.url, &*target.url), "", &[], &["-x", "docs"])
+            .await;
     let triggers = "SELECT count(*)::text FROM pg_event_trigger";
     assert_eq!(query_strings(target, triggers).await, ["0"]);
     fixture.switch("cutover").await;
@@ -147,10 +150,16 @@ async fn an_audit_event_trigger_records_only_the_ddl_of_users() {
             "SELECT lo_unlink(1), lo_put(2, 0, 'new')",
         ])
         .await;
+    // The excluded table's application still uses the source.
+    source.exec(&["SELECT lo_put(3, 0, 'own')"]).await;
     fixture.switch("reverse").await;
     let dir = fixture.complete().await;
+    assert_eq!(
+        query_strings(source, "SELECT encode(lo_get(3), 'escape')").await,
+        ["own"]
+    );
     let contents = "SELECT tag FROM audit UNION ALL SELECT encode(lo_get(oid), 'escape') FROM \
-                    pg_largeobject_metadata";
+                    pg_largeobject_metadata WHERE oid < 3";
     for side in [source, target] {
         assert_eq!(
             query_strings(side, contents).await,

@@ -141,6 +141,7 @@ impl EdgeCaseSource {
         let mut args = Vec::from_iter(globs.flat_map(|glob| ["-x", glob.as_str()]));
         if self.source.kind == Postgres {
             args.extend(["--accept", "omitted-protection:rls"]);
+            args.extend(["--accept", "omitted-rows:contents"]);
         }
         args.extend(torture::accepted_omissions(self.source.kind));
         args

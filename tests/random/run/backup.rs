@@ -142,8 +142,8 @@ impl Run<'_> {
             writer.check(&site.database, expected.transactions).await?;
             let restored = Dump::take(&site.database, self.story.from, &dir.join("dump")).await;
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
-            // The restore has no `--grants`, and omits publications and keys to absent databases.
-            comparison.ignore_definitions(&["GRANT ", "dba_feed", "dba_crm"]);
+            // The restore has no `--grants`, and omits keys to absent databases.
+            comparison.ignore_definitions(&["GRANT ", "dba_crm"]);
             comparison.ignore_sterna_objects();
             // A sequence's value is not in the log, so it need only be past its column's values.
             if self.story.has_event(Event::Backup) {

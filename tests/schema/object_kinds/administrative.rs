@@ -65,7 +65,25 @@ async fn a_clone_has_the_same_dump_and_keeps_other_large_objects() {
             .await;
         assert_eq!(dump_differences(&server), [""; 0], "{mode}");
     }
-    let recopy = sterna(&dir, &["clone", &source, &target, "-t", "item", "--yes"]);
+    let partial = sterna(&dir, &["check", &source, &target, "-t", "item"])
+        .run()
+        .await;
+    assert!(
+        partial.stdout.contains("omitted-rows:contents"),
+        "{partial}"
+    );
+    let recopy = sterna(
+        &dir,
+        &[
+            "clone",
+            &source,
+            &target,
+            "-t",
+            "item",
+            "--yes",
+            "--large-objects",
+        ],
+    );
     recopy
         .args(&["--target-mode", "recreate", "--no-governor"])
         .ok()
@@ -105,6 +123,7 @@ async fn what_the_account_may_not_create_is_listed() {
     .ok()
     .await;
     assert_eq!(omitted(&copied.json()), predicted);
+    sterna(&dir, &["verify", &source, &target]).ok().await;
     assert_eq!(
         server.sql("tgt", "SELECT count(*) FROM pg_publication_rel"),
         "2"

@@ -68,7 +68,7 @@ async fn assert_plans_handle_objects(env: &TestEnv, source: &Database, objects: 
         }
         let target = env.database(kind, "tgt").await;
         let mut args = vec!["plan", &source.url, &target.url, "-o", "json"];
-        if source.kind == Kind::Postgres {
+        if source.kind == Kind::Postgres && kind != Kind::Postgres {
             args.extend(["--accept", "omitted-rows:contents"]);
         }
         match (source.kind, kind) {

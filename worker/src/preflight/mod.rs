@@ -180,6 +180,7 @@ pub(crate) async fn check_catalog(
     definitions
         .into_iter()
         .chain(oids)
+        .chain(large_objects::check_cdc(spec, catalog))
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)

@@ -268,7 +268,7 @@ impl Connector for Postgres {
         &self,
         job: &JobUid,
         numbers: &[u32],
-    ) -> Result<std::collections::BTreeSet<u32>> {
+    ) -> Result<std::collections::BTreeMap<u32, String>> {
         large_objects::copied_by(&self.host, job, numbers).await
     }
 

@@ -9,13 +9,14 @@ use std::ops::RangeInclusive;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
+use common::cutover::{ReverseReplication, Side};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::SchemaObject;
 use common::schema::access_control::AccessKind;
 use common::schema::inventory::{Consequence, Inventory, Item, Reason};
 use common::schema::restricted_objects::{ALL_LARGE_OBJECTS, LARGE_OBJECT, has_large_objects};
-use common::spec::job::{JobPurpose, JobSpec};
+use common::schema::{Catalog, SchemaObject, TableSchema};
+use common::spec::job::{BackupChainRole, JobPurpose, JobSpec};
 use common::throttle::MonitoredSide;
 use connector_base::api::large_objects::{
     LISTED_MAX, LargeObject, LargeObjectCursor, LargeObjectWriter, unreadable_item,
@@ -133,7 +134,15 @@ fn describe(numbers: &[u32]) -> String {
 
 /// Returns whether the user has declared the target's large objects to be outdated copies.
 fn may_overwrite(spec: &JobSpec) -> bool {
-    spec.has_rows() || (spec.large_objects && spec.is_destructive())
+    (spec.has_rows() && !shares_inactive_side(spec))
+        || (spec.large_objects && spec.is_destructive())
+}
+
+/// Returns whether the job replicates to a side whose other tables, and so its large objects, may
+/// still be in use.
+fn shares_inactive_side(spec: &JobSpec) -> bool {
+    spec.reverse.is_some()
+        && (!spec.include.is_empty() || !spec.exclude.is_empty() || spec.has_filters())
 }
 
 /// The objects of both sides, up to the OID for which both lists are complete.
@@ -185,6 +194,12 @@ impl Page {
     }
 }
 
+fn has_digest(objects: &BTreeMap<u32, LargeObject>, number: u32, digest: &str) -> bool {
+    objects
+        .get(&number)
+        .is_some_and(|it| it.digest.as_deref() == Some(digest))
+}
+
 struct LargeObjectSync<'a> {
     ctx: &'a TaskContext,
     source: &'a dyn Connector,
@@ -228,6 +243,20 @@ impl LargeObjectSync<'_> {
     async fn sync_page(&mut self, first: u32) -> Result<(u32, bool)> {
         let mut page = self.list(first..=u32::MAX).await?;
         let mut outdated = page.outdated();
+        let ctx = self.ctx;
+        if shares_inactive_side(&ctx.job.spec) && !outdated.is_empty() {
+            // Keep the inactive side's changes to objects that the active side has not changed.
+            let numbers = Vec::from_iter(outdated.iter().copied());
+            let own = self
+                .target
+                .copied_large_objects(&ctx.job.uid, &numbers)
+                .await?;
+            for (number, digest) in self.first_copies(&numbers).await? {
+                if !own.contains_key(&number) && has_digest(&page.source, number, &digest) {
+                    outdated.remove(&number);
+                }
+            }
+        }
         let has_changed = !outdated.is_empty();
         for _ in 0..ATTEMPTS_MAX {
             if outdated.is_empty() {
@@ -249,7 +278,7 @@ impl LargeObjectSync<'_> {
         let (ctx, snapshot) = (self.ctx, self.ctx.snapshot()?);
         if !may_overwrite(&ctx.job.spec) {
             let mut foreign = page.existing(outdated);
-            let own = self.copies_among(&foreign).await?;
+            let own = self.copies_among(page, &foreign).await?;
             foreign.retain(|number| !own.contains(number));
             if !foreign.is_empty() {
                 return Err(conflict(&foreign));
@@ -289,18 +318,40 @@ impl LargeObjectSync<'_> {
     }
 
     /// Returns those of the target's objects that the job has copied. For reverse replication, these
-    /// include the originals of the copies on the other side.
-    async fn copies_among(&mut self, numbers: &[u32]) -> Result<BTreeSet<u32>> {
-        let job = &self.ctx.job;
-        if numbers.is_empty() || job.spec.target.is_archive() {
+    /// include those of the original job, unless applications have changed them there.
+    async fn copies_among(&mut self, page: &Page, numbers: &[u32]) -> Result<BTreeSet<u32>> {
+        let ctx = self.ctx;
+        if numbers.is_empty() || ctx.job.spec.target.is_archive() {
             return Ok(numbers.iter().copied().collect());
         }
-        let mut own = self.target.copied_large_objects(&job.uid, numbers).await?;
-        if let Some(first) = job.spec.reverse.as_ref().and_then(|it| it.owner.as_ref()) {
-            own.extend(self.source.copied_large_objects(first, numbers).await?);
-            own.extend(self.target.copied_large_objects(first, numbers).await?);
-        }
-        Ok(own)
+        let mut own = self.first_copies(numbers).await?;
+        own.retain(|number, digest| {
+            may_overwrite(&ctx.job.spec) || has_digest(&page.target, *number, digest)
+        });
+        own.extend(
+            self.target
+                .copied_large_objects(&ctx.job.uid, numbers)
+                .await?,
+        );
+        Ok(own.into_keys().collect())
+    }
+
+    /// For reverse replication, returns the digests that both sides had at the first cutover.
+    async fn first_copies(&mut self, numbers: &[u32]) -> Result<BTreeMap<u32, String>> {
+        let Some(ReverseReplication {
+            owner: Some(job),
+            feeds,
+            ..
+        }) = &self.ctx.job.spec.reverse
+        else {
+            return Ok(BTreeMap::new());
+        };
+        let side = if *feeds == Side::Source {
+            self.source
+        } else {
+            self.target
+        };
+        side.copied_large_objects(job, numbers).await
     }
 
     /// Removes the copies of deleted objects, and updates comments, owners and privileges.
@@ -316,7 +367,7 @@ impl LargeObjectSync<'_> {
                 differing.push(*number);
             }
         }
-        let own = self.copies_among(&differing).await?;
+        let own = self.copies_among(page, &differing).await?;
         let (mut deleted, mut changed) = (Vec::new(), Vec::new());
         for number in differing {
             match page.source.get(&number) {
@@ -373,6 +424,74 @@ pub async fn review(
         }
     }
     Ok(None)
+}
+
+/// Returns the omission if a job selects `tables` that may refer to the source's large objects, but
+/// not the objects.
+pub fn find_referenced(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    objects: &[SchemaObject],
+) -> Option<Item> {
+    let entry = objects.iter().find(|it| it.kind == LARGE_OBJECT)?;
+    let is_internal = matches!(spec.chain, Some(BackupChainRole::CopiesFor(_)));
+    if spec.include.is_empty()
+        || spec.large_objects
+        || is_internal
+        || spec.excluding(entry).is_some()
+    {
+        return None;
+    }
+    let table = tables.iter().find(|table| {
+        let mut types = table
+            .columns
+            .iter()
+            .filter_map(|it| it.native_type.rsplit('.').next());
+        types.any(|name| ["oid", "lo"].contains(&name.trim_end_matches("[]")))
+    })?;
+    let note = format!(
+        "large objects are not migrated, but table {} may refer to them: add --large-objects or {EXCLUSION}",
+        table.full_name()
+    );
+    Some(
+        Item::omitted(
+            LARGE_OBJECT,
+            ALL_LARGE_OBJECTS,
+            Reason::NotRequested,
+            Consequence::Rows,
+        )
+        .with_note(note),
+    )
+}
+
+/// Warns that a job with CDC reads large objects later than the rows.
+pub fn check_cdc(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    let effect = match spec.follow {
+        FollowMode::Live => {
+            "a cutover reads all of them on both sides, which adds to the estimated downtime, \
+             and triggers cannot block writes to them"
+        }
+        FollowMode::PointInTime => {
+            "they are copied as of the job's end, and cannot be restored to a time \
+             between two backups"
+        }
+        _ => return None,
+    };
+    let copies = spec.purpose.is_migration()
+        && spec.selects_large_objects()
+        && catalog.source.engine == catalog.target.engine
+        && has_large_objects(&catalog.objects);
+    let found = "logical decoding omits the source's large objects";
+    copies.then(|| {
+        Check::warning(
+            "large-object-changes",
+            CheckScope::Source,
+            Code::CheckFound,
+            found,
+        )
+        .means(effect)
+        .fix("-- stop the applications that write large objects before the job ends")
+    })
 }
 
 /// Checks that a job would overwrite none of the target's large objects.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use common::engine::type_name_parser::contains_word;
 use common::schema::inventory::{Consequence, Item, Reason};
-use common::schema::{ExistingObjects, ObjectStage, SchemaObject};
+use common::schema::{ExistingObjects, ObjectStage, SchemaObject, TableSchema};
 use common::spec::job::{JobPurpose, JobSpec};
 use common::transform::table_schema::rename_object_schemas;
 use connector_base::api::object_editor::ObjectObstacle;
@@ -21,7 +21,7 @@ use crate::task::copy::large_objects;
 pub async fn review(
     (source, target): (&dyn Connector, &dyn Connector),
     spec: &JobSpec,
-    objects: &mut Vec<SchemaObject>,
+    (tables, objects): (&[TableSchema], &mut Vec<SchemaObject>),
     existing: Option<&ExistingObjects>,
 ) -> Result<Vec<Item>> {
     if spec.reload.is_some() || spec.reverse.is_some() {
@@ -31,9 +31,11 @@ pub async fn review(
     if matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some()) {
         // The job that is verified updates these objects only when it ends, and lists its omissions.
         exempt_from_comparison(spec, objects, existing);
+        objects.retain(|object| !object.is_database_wide());
         return Ok(Vec::new());
     }
-    let mut items = Vec::from_iter(large_objects::review(source, target, spec, objects).await?);
+    let mut items = Vec::from_iter(large_objects::find_referenced(spec, tables, objects));
+    items.extend(large_objects::review(source, target, spec, objects).await?);
     if spec.source.engine() != spec.target.engine()
         || !objects.iter().any(SchemaObject::is_restricted)
     {
@@ -62,11 +64,7 @@ fn on_target(spec: &JobSpec, object: &SchemaObject) -> SchemaObject {
 }
 
 fn omitted(object: &SchemaObject, reason: Reason, why: &str) -> Item {
-    let consequence = match object.kind.as_str() {
-        "security label" => Consequence::Protection,
-        kind => Consequence::of_kind(kind),
-    };
-    Item::omitted(&object.kind, &object.name, reason, consequence)
+    Item::omitted_definition(&object.kind, &object.name, reason)
         .with_note(format!("{} is not migrated: {why}", object.title()))
 }
 
@@ -170,21 +168,35 @@ async fn omitted_secrets(
     })))
 }
 
-/// Removes the administrative objects that the target lacks or defines differently, and lists them.
-/// A copy reports these as omissions too, instead of failing.
+/// Lists what a copy also reports as omitted, and keeps it from failing a comparison: the restricted
+/// objects that the target lacks, those that use them, and the target's own connection settings.
 fn exempt_from_comparison(
     spec: &JobSpec,
     objects: &mut Vec<SchemaObject>,
     existing: &[SchemaObject],
 ) -> Vec<Item> {
+    if spec.source.engine() != spec.target.engine()
+        || !objects.iter().any(SchemaObject::is_restricted)
+    {
+        return Vec::new();
+    }
     let existing = BTreeMap::from_iter(existing.iter().map(|it| (it.title(), &it.statements)));
-    let differing = objects.extract_if(.., |object| {
-        if !object.is_administrative() || !spec.selects_object(object) {
-            return false;
-        }
+    let mut obstacles = BTreeMap::new();
+    for object in objects.iter() {
         let expected = on_target(spec, object);
-        existing.get(&expected.title()) != Some(&&expected.statements)
-    });
-    let why = "the target lacks it or has another definition";
-    Vec::from_iter(differing.map(|object| omitted(&object, Reason::NoEquivalent, why)))
+        let connects =
+            ["foreign server", "subscription", "user mapping"].contains(&object.kind.as_str());
+        let obstacle = match existing.get(&expected.title()) {
+            None if object.is_restricted() => {
+                ObjectObstacle::Rejected("the target lacks it".to_owned())
+            }
+            None => ObjectObstacle::Unknown,
+            Some(found) if connects && **found != expected.statements => ObjectObstacle::Exists,
+            Some(_) => continue,
+        };
+        obstacles.insert(expected.title(), obstacle);
+    }
+    let items = omit_refused(spec, objects, &obstacles);
+    objects.retain(|it| obstacles.get(&it.title()) != Some(&ObjectObstacle::Exists));
+    items
 }

@@ -193,7 +193,7 @@ pub async fn inspect_both(
         }
     };
     let existing = existing.map(|(tables, objects)| Box::new(ExistingObjects { tables, objects }));
-    let (ends, objects) = ((source, target), &mut at_source.objects);
+    let (ends, objects) = ((source, target), (&tables[..], &mut at_source.objects));
     let reviewing = restricted_objects::review(ends, spec, objects, existing.as_deref());
     inventory.withdraw(Box::pin(reviewing).await?);
     at_target.notes.retain(|_| spec.purpose.is_migration());

@@ -220,7 +220,7 @@ impl LargeObjectArchiver {
         })
     }
 
-    /// Writes the buffer as the next file.
+    /// Writes the buffer as the next file, and reads it back.
     async fn flush(&mut self, prefix: &str, extension: &str) -> Result<()> {
         let path = format!(
             "{prefix}{}-{}.{extension}",
@@ -229,6 +229,7 @@ impl LargeObjectArchiver {
         );
         let data = Bytes::from(std::mem::take(&mut self.buffer));
         let stored = self.records.0.write(&path, data).await?;
+        self.records.0.read_raw(&stored).await?;
         self.files.push(DataObject {
             stored,
             rows: 0,

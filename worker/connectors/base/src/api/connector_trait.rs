@@ -219,12 +219,13 @@ pub trait Connector: Send + Sync {
         Ok(Vec::new())
     }
 
-    /// Returns those of the OIDs under which a job has created large objects in this database.
+    /// Returns those of the OIDs under which a job has written large objects in this database, each
+    /// with the digest that it copied.
     async fn copied_large_objects(
         &self,
         _: &common::base::id::JobUid,
         _: &[u32],
-    ) -> Result<std::collections::BTreeSet<u32>> {
+    ) -> Result<std::collections::BTreeMap<u32, String>> {
         Ok(Default::default())
     }
 

@@ -1,7 +1,7 @@
 //! Copies large objects: reads them in chunks and writes the chunks that differ on the target. OIDs
 //! are preserved, because table columns reference them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use async_trait::async_trait;
@@ -20,7 +20,8 @@ use crate::connection::quote::quote_literal;
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::ddl::{self, DdlSession};
 
-/// A job records each object that it creates in the checkpoint table, at this lane plus the OID.
+/// A job records the digest of each object that it writes in the checkpoint table, at this lane
+/// plus the OID.
 const FIRST_LANE: u64 = 1 << 32;
 /// Size of the first chunk of a large object. Most objects are small, so one query reads the first
 /// chunks of many.
@@ -107,18 +108,29 @@ pub async fn write_chunks(
 }
 
 /// Implements `Connector::copied_large_objects`.
-pub async fn copied_by(host: &PgEndpoint, job: &JobUid, numbers: &[u32]) -> Result<BTreeSet<u32>> {
+pub async fn copied_by(
+    host: &PgEndpoint,
+    job: &JobUid,
+    numbers: &[u32],
+) -> Result<BTreeMap<u32, String>> {
     let mut session = host.open(Role::Target, PgPurpose::Read).await?;
     let Some(metadata) = metadata_tables::find(&mut session, host).await? else {
-        return Ok(BTreeSet::new());
+        return Ok(BTreeMap::new());
     };
     let sql = format!(
-        "SELECT n::text FROM unnest(ARRAY{numbers:?}::int8[]) n JOIN {} ON job = '{job}' AND lane = \
+        "SELECT n::text, mark FROM unnest(ARRAY{numbers:?}::int8[]) n JOIN {} ON job = '{job}' AND lane = \
          {FIRST_LANE} + n",
         metadata.checkpoints
     );
-    let found = ddl::query_first_column(&mut session, &sql).await?;
-    Ok(found.iter().filter_map(|it| it.parse().ok()).collect())
+    let rows = session.rows(&sql).await?.into_iter();
+    Ok(rows
+        .filter_map(|row| {
+            Some((
+                row.first()?.as_ref()?.parse::<u32>().ok()?,
+                row.get(1)?.clone()?,
+            ))
+        })
+        .collect())
 }
 
 pub struct PgLargeObjectWriter {
@@ -207,19 +219,19 @@ impl LargeObjectWriter for PgLargeObjectWriter {
         let (mut statements, spec) = (Vec::new(), &self.work.spec);
         for chunk in chunks {
             let number = chunk.number;
-            if chunk.offset == 0 && !self.listed.contains_key(&number) {
-                // This fails if another session has taken the OID since it was listed.
+            if let Some(object) = objects.get(&number).filter(|_| chunk.offset == 0) {
                 statements.push(format!(
-                    "SELECT pg_catalog.lo_create({number}); INSERT INTO {} VALUES ('{}', {FIRST_LANE} + \
-                     {number}, '') ON CONFLICT DO NOTHING",
-                    self.checkpoints, self.work.job
+                    "INSERT INTO {} VALUES ('{}', {FIRST_LANE} + {number}, {}) ON CONFLICT (job, lane) DO \
+                     UPDATE SET mark = excluded.mark",
+                    self.checkpoints, self.work.job, quote_literal(object.digest.as_deref().unwrap_or_default())
                 ));
-                // After a failback, the application must be able to read what it has written.
-                if let Some(object) = objects
-                    .get(&number)
-                    .filter(|_| spec.grants || spec.reverse.is_some())
-                {
-                    statements.extend(self.access_statements(object));
+                if !self.listed.contains_key(&number) {
+                    // This fails if another session has taken the OID since it was listed.
+                    statements.push(format!("SELECT pg_catalog.lo_create({number})"));
+                    // After a failback, the application must be able to read what it has written.
+                    if spec.grants || spec.reverse.is_some() {
+                        statements.extend(self.access_statements(object));
+                    }
                 }
             }
             statements.extend(chunk_statements(chunk));
