@@ -233,12 +233,7 @@ async fn final_verification_under_writes_returns_no_table_in_one_statement() {
     let finished = last.finish(short_wait()).await;
     finished.expect_ok();
     for table in finished.json()["tables"].as_array().expect("a list") {
-        // Only the keyless table logs its old rows.
-        let has_old_rows = table["name"]
-            .as_str()
-            .is_some_and(|it| it.ends_with("t_keyless"));
-        assert_eq!(table["verified"], has_old_rows, "{table:#}");
-        assert_eq!(table["written_since"], !has_old_rows, "{table:#}");
+        assert_eq!(table["verified"], true, "{table:#}");
     }
     let rows_returned = |line: &str| {
         let (_, actual) = line.split_once(" on t_")?.1.rsplit_once("rows=")?;

@@ -1,13 +1,12 @@
 //! A one-time copy of a source that keeps changing is verified as of the end of its replay.
 
-use serde_json::Value;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::short_wait;
+use test_support::processes::sterna_command::{CommandOutput, short_wait};
 use test_support::test_env::{Kind, TestEnv};
 
 /// Clones a source that changes during the index builds, runs `tampering` on the target at that
-/// time, and returns the report.
-async fn clone_during_writes(kind: Kind, tampering: &[&str]) -> Value {
+/// time, and returns the output.
+async fn clone_during_writes(kind: Kind, tampering: &[&str]) -> CommandOutput {
     let lab = TestEnv::new(&[kind]).await.expect("available");
     let source = lab.database(kind, "busy").await;
     let target = lab.database(kind, "busy_copy").await;
@@ -48,15 +47,15 @@ async fn clone_during_writes(kind: Kind, tampering: &[&str]) -> Value {
         .await;
     target.exec(tampering).await;
     hold.release();
-    let finished = job.finish(short_wait()).await;
-    finished.expect_ok();
-    finished.json()["report"].clone()
+    job.finish(short_wait()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn later_writes_do_not_prevent_verification() {
     for kind in [Kind::Postgres, Kind::Mariadb] {
-        let report = Box::pin(clone_during_writes(kind, &[])).await;
+        let finished = Box::pin(clone_during_writes(kind, &[])).await;
+        finished.expect_ok();
+        let report = &finished.json()["report"];
         assert_eq!(report["verified"], true, "{report:#}");
         assert_eq!(report["rows_verified"], 9, "{report:#}");
         assert!(report["position"].is_string(), "{report:#}");
@@ -66,11 +65,11 @@ async fn later_writes_do_not_prevent_verification() {
 #[tokio::test(flavor = "multi_thread")]
 async fn later_writes_do_not_excuse_a_wrong_row() {
     for kind in [Kind::Postgres, Kind::Mariadb] {
-        let report = Box::pin(clone_during_writes(
+        let finished = Box::pin(clone_during_writes(
             kind,
             &["UPDATE item SET f = 7 WHERE id = 1"],
         ))
         .await;
-        assert_eq!(report["verified"], false, "{report:#}");
+        super::row_count::assert_fails(&finished, "ST6001");
     }
 }

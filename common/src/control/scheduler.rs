@@ -112,6 +112,16 @@ fn assign_tasks(
         let is_pinned = task.kind.reads_snapshot() && capacity.holders.is_some();
         let worker = if is_pinned {
             capacity.take_reader(free)
+        } else if let Some((holder, true)) = job.replay_worker
+            && matches!(task.kind.first_member(), TaskKind::Compare { .. })
+        {
+            // Without work of this job to wait for, the holder may never have a free slot.
+            let may_wait = job.leased_tasks().next().is_some()
+                || matches!(commands.last(), Some(Command::AssignTask { job, .. }) if *job == id);
+            match free.take_among(false, |worker| worker == holder) {
+                None if !may_wait => free.take(false),
+                found => found,
+            }
         } else if task.kind.is_background() {
             free.order.last().map(|(_, worker)| worker.0)
         } else {

@@ -36,6 +36,9 @@ pub struct JobContextExtension {
     /// Whether the job has yet to adopt its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_adopting: bool,
+    /// Whether the job is running toward its final verification. Workers must not cache it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_verification: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncContext>,
     /// The tables that CDC and syncs skip. Workers must not cache them.

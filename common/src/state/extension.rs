@@ -81,6 +81,7 @@ impl State {
                 Vec::new()
             },
             has_switched: job.phase == Phase::CutOver,
+            awaits_verification: job.awaits_verification(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }

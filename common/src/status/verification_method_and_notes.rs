@@ -87,6 +87,10 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
                 "{name}: not verified: the table lacks any changes since its last sync"
             );
         }
+        if job.cutover.is_some() && job.unconfirmed.is_empty() {
+            let name = table.source.full_name();
+            return format!("{name}: not verified: it was not compared at the last cutover");
+        }
         format!(
             "{}: not verified: some rows changed on the source after the target's replication \
              position, and their earlier values could not be confirmed; all other rows match",
@@ -98,6 +102,11 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         notes.extend(names.iter().map(|name| {
             format!("{name}: the source's copy may lack changes since the cutover; only a failback syncs it")
         }));
+    }
+    if let Some(plan) = job.plan.as_ref().filter(|_| !job.is_followed()) {
+        let note = "generated values were NOT compared in rows that the source has changed since";
+        let names = plan.source_names(job.unconfirmed.iter().copied());
+        notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));

@@ -286,7 +286,7 @@ async fn cascades_from_an_excluded_parent_are_synced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cascades_after_the_final_position_leave_children_unverified() {
+async fn cascades_after_the_final_position_do_not_prevent_verification() {
     let forum = ForumFixture::new(Kind::Postgres).await;
     forum.follow_a_while().await;
     forum.source.exec(&["DELETE FROM visit LIMIT 1"]).await;
@@ -296,11 +296,7 @@ async fn cascades_after_the_final_position_leave_children_unverified() {
     let ended = forum.run_with_changes(job, "verify-midway", &delete).await;
     ended.expect_ok();
     let report = ended.json();
-    let tables = report["tables"].as_array().expect("tables").iter();
-    let open = tables.filter(|table| table["written_since"] == true && table["verified"] == false);
-    // The binlog has the old row of the parent.
-    let open = Vec::from_iter(open.filter_map(|table| table["name"].as_str()));
-    assert_eq!(open, ["post", "tag", "visit", "vote"], "{report:#}");
+    assert_eq!(report["verified"], true, "{report:#}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

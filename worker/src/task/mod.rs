@@ -210,7 +210,6 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
     if matches!(kind, TaskKind::Release | TaskKind::Resolve { .. }) {
         verify::replay_snapshot::release(&ctx.job.uid);
     }
-    let _snapshot = verify::replay_snapshot::find(&ctx.job.uid);
     let mut signal = ctx.signal.clone();
     let work = async {
         fault_injection::point(Fault::WorkerBeforeTask).await?;

@@ -137,6 +137,9 @@ impl State {
         task.epoch = task.epoch.next();
         task.assigned_at = now;
         let (epoch, kind) = (task.epoch, task.kind.name().to_owned());
+        if matches!(task.kind, TaskKind::Follow { .. }) && job.awaits_verification() {
+            job.replay_worker = Some((worker, false));
+        }
         job.set_task_stage(no, TaskStage::Leased { worker });
         self.log(
             Some(id),

@@ -201,6 +201,12 @@ pub struct Job {
     pub(crate) source_nulls: BTreeMap<TableNo, Digest>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) target_nulls: BTreeMap<TableNo, Digest>,
+    /// The tables whose final comparison left out rows that the source had changed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) unconfirmed: BTreeSet<TableNo>,
+    /// The worker that replayed changes last, and whether the comparisons must run there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replay_worker: Option<(WorkerId, bool)>,
     /// The key ranges with differences, by range number.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub differing: BTreeMap<u32, DifferingRange>,
@@ -379,6 +385,8 @@ impl Job {
             comparison_splits: BTreeMap::new(),
             source_nulls: BTreeMap::new(),
             target_nulls: BTreeMap::new(),
+            unconfirmed: BTreeSet::new(),
+            replay_worker: None,
             differing: BTreeMap::new(),
             changed: Vec::new(),
             noted: BTreeMap::new(),

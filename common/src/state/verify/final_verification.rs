@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::base::error_code::Failure;
 use crate::base::id::TableNo;
-use crate::cdc::{Checkpoint, Position, StartPosition};
+use crate::cdc::{Checkpoint, FollowMode, Position, StartPosition};
 use crate::plan::Plan;
 use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
-use crate::state::{CopyConsistency, Job, Phase};
+use crate::state::{CopyConsistency, Intent, Job, Phase};
 use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 
 impl Job {
@@ -30,11 +30,38 @@ impl Job {
     pub(crate) fn add_row_verification(&mut self) -> bool {
         let last = self.live_tasks().last();
         if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
-            return false;
+            return self.repeat_on_replay_worker();
         }
         let before = self.tasks.len();
         self.add_verification_tasks();
         self.tasks.len() > before
+    }
+
+    /// Returns whether a source snapshot from the end of the replay can still serve the job.
+    pub(crate) fn awaits_verification(&self) -> bool {
+        (self.complete || self.plan.iter().any(|plan| plan.follow != FollowMode::Live))
+            && self.plan.iter().any(|plan| plan.strategy.checks_columns)
+            && self.intent == Intent::Run
+            && self.ending.is_none()
+            && !self.phase.is_ended()
+            && self.phase != Phase::CutOver
+            && self.is_verifiable()
+    }
+
+    /// Compares the unconfirmed tables once more, in the only process that may have the replay's
+    /// snapshot. Returns whether there are any.
+    fn repeat_on_replay_worker(&mut self) -> bool {
+        let Some((worker, false)) = self.replay_worker.filter(|_| !self.unconfirmed.is_empty())
+        else {
+            return false;
+        };
+        self.replay_worker = Some((worker, true));
+        for table in std::mem::take(&mut self.unconfirmed) {
+            let totals = &mut self.totals[table.0 as usize];
+            (totals.written_since, totals.rows_compared) = (false, 0);
+            self.add_table_comparison(table);
+        }
+        true
     }
 
     /// Adds tasks that read back every table. After CDC, neither the log nor the copy is trusted:
@@ -42,6 +69,8 @@ impl Job {
     /// is unchanged.
     fn add_verification_tasks(&mut self) {
         self.comparison_splits.clear();
+        self.unconfirmed.clear();
+        self.replay_worker = self.replay_worker.map(|(worker, _)| (worker, false));
         for totals in &mut self.totals {
             totals.verified = false;
             totals.written_since = false;
@@ -244,6 +273,9 @@ impl Job {
         table: TableNo,
         compared: CompareResult,
     ) -> Result<(), Failure> {
+        if compared.counts.in_flight > 0 {
+            self.unconfirmed.insert(table);
+        }
         let totals = &mut self.totals[table.0 as usize];
         totals.rows_compared += compared.at_source.rows;
         let equal = compared.at_source == compared.at_target;

@@ -215,6 +215,9 @@ impl<'a> CdcTask<'a> {
             let started = Instant::now();
             let error = match self.run_stream(&mut kept).await {
                 Ok(Some(checkpoint)) => {
+                    if let Some(held) = self.snapshot.upgrade() {
+                        held.position.get_or_init(|| checkpoint.position.order);
+                    }
                     return Ok(match self.revised_objects {
                         Some(objects) => TaskResult::Revised(Box::new(checkpoint), objects),
                         None => TaskResult::Followed(Box::new(checkpoint)),

@@ -37,6 +37,7 @@ pub async fn compare(copied: &RangeReader<'_>) -> Result<CompareResult> {
     let paired = |row: RowMismatch| (row.class == DifferenceKind::Different).then_some(row);
     let first = pass.mismatches.filter_map(paired).await?.first(1).await?;
     if first.is_empty() {
+        compared.counts.in_flight = pass.mismatches.counts.extra;
         return Ok(compared);
     }
     let listed = RowSamples::new(&first).describe(&range, &first).await?;

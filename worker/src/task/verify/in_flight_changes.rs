@@ -80,12 +80,8 @@ pub enum PriorRow {
     Hash(u64),
     /// The log lacks the old row.
     Unknown,
-    /// In a table without a key, the number of copies that the row has gained, and its extremes.
-    Copies {
-        now: i32,
-        min: i32,
-        max: i32,
-    },
+    /// In a table without a key, the number of copies that the row has gained.
+    Copies(i64),
 }
 
 /// The differing rows of one table to look for in the change log.
@@ -434,7 +430,11 @@ impl ModifiedRows {
                 let hashes = hash_row(&mut self.hasher, &row);
                 visit(hashes.key);
                 if keeps {
-                    self.record_row(hashes, gain, batch.old_is_key);
+                    self.record_row(
+                        hashes,
+                        gain,
+                        batch.old_is_key || !image.unchanged.is_empty(),
+                    );
                 }
             }
         }
@@ -442,21 +442,16 @@ impl ModifiedRows {
     }
 
     /// Records an old row, whose `gain` is -1, or a new row.
-    fn record_row(&mut self, hashes: RowHashes, gain: i32, old_is_key: bool) {
+    fn record_row(&mut self, hashes: RowHashes, gain: i64, old_is_key: bool) {
         let first = match gain {
             _ if self.truncated || self.table.has_deferrable_key => PriorRow::Unknown,
-            _ if self.table.key.is_empty() => PriorRow::Copies {
-                now: 0,
-                min: 0,
-                max: 0,
-            },
+            _ if self.table.key.is_empty() => PriorRow::Copies(0),
             1 => PriorRow::Absent,
             _ if old_is_key => PriorRow::Unknown,
             _ => PriorRow::Hash(hashes.row as u64),
         };
-        if let PriorRow::Copies { now, min, max } = self.keys.entry(hashes.key).or_insert(first) {
-            *now = now.saturating_add(gain);
-            (*min, *max) = (i32::min(*min, *now), i32::max(*max, *now));
+        if let PriorRow::Copies(gained) = self.keys.entry(hashes.key).or_insert(first) {
+            *gained += gain;
         }
     }
 }

@@ -52,6 +52,8 @@ pub async fn count_in_snapshot(
     for mut request in requests {
         let mut counted = snapshot.count_with_nulls(from_ref(&request)).await;
         if counted.as_ref().is_err_and(may_be_ddl) {
+            let table = request.table.full_name();
+            tracing::warn!(%table, "cannot count NULLs in the snapshot; counting only rows");
             request.counted = false;
             counted = snapshot.count_with_nulls(from_ref(&request)).await;
         }

@@ -1,4 +1,4 @@
-//! Keeps the source's rows as of the end of a one-time copy's replay, for the old rows that the change
+//! Keeps the source's rows as of the end of a job's last replay, for the old rows that the change
 //! log lacks.
 //!
 //! The snapshot is taken just before the replay chooses its stop position. Together with the last
@@ -6,14 +6,12 @@
 //! it. It is optional: losing it leaves the tables that need it unverified.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
-use common::base::id::{JobUid, TableNo};
+use common::base::id::{JobId, JobUid, TableNo};
 use common::base::limits::SNAPSHOT_KEEPALIVE_MS;
-use common::cdc::{ChangeBatch, ChangeOp, FollowMode, Position};
-use common::spec::job::VerifyMode;
+use common::cdc::{ChangeBatch, ChangeOp, LogOrder, Position};
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::lock_yield::LockOwner;
 use connector_base::{Connector, Result};
@@ -21,12 +19,11 @@ use futures::FutureExt;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::runtime::work_unit_context::TaskContext;
+use crate::runtime::loaded_job::LoadedJob;
+use crate::runtime::work_unit_context::{TaskContext, WorkerServices};
 
 /// Memory for the changes before the stop position, of which the snapshot lacks a few milliseconds.
 const CHANGE_BYTES_MAX: usize = 4 << 20;
-/// The snapshot is closed after a minute without a task of its job, as in a pause.
-const IDLE_KEEPALIVES_MAX: u32 = (60_000 / SNAPSHOT_KEEPALIVE_MS) as u32;
 
 /// Each job's snapshot, and the task that owns it and keeps it alive.
 type Registry = BTreeMap<JobUid, (Weak<ReplaySnapshot>, JoinSet<Option<()>>)>;
@@ -35,8 +32,9 @@ static SNAPSHOTS: Mutex<Registry> = Mutex::new(BTreeMap::new());
 
 pub struct ReplaySnapshot {
     pub snapshot: Arc<dyn Snapshot>,
+    /// Where the replay ended. Another process may have moved the target further since.
+    pub position: OnceLock<LogOrder>,
     last_changes: Mutex<LastChanges>,
-    idle_keepalives: AtomicU32,
 }
 
 #[derive(Default)]
@@ -44,6 +42,7 @@ struct LastChanges {
     /// Each batch, and whether it came from the spool.
     batches: VecDeque<(ChangeBatch, bool)>,
     bytes: usize,
+    has_discarded: bool,
 }
 
 /// Returns the position at which a replay stops, after taking a snapshot if the job needs one.
@@ -54,15 +53,18 @@ pub async fn choose_stop_position(
 ) -> Result<Position> {
     let (plan, spec) = (ctx.plan()?, &ctx.job.spec);
     let dialect = plan.source.engine.dialect();
-    let is_needed = plan.follow != FollowMode::Live
-        && spec.verify == VerifyMode::Full
-        && spec.purpose.is_migration()
+    let is_needed = spec.purpose.is_migration()
         && spec.reload.is_none()
         && spec.parallel.max_source_connections != Some(1)
         && !dialect.logs_net_changes()
-        && (has_unlogged_cascades || !dialect.logs_old_rows());
-    if is_needed {
-        release(&ctx.job.uid);
+        && (has_unlogged_cascades
+            || !dialect.logs_old_rows()
+            || plan
+                .tables
+                .iter()
+                .any(|table| table.change_key().is_empty()));
+    release(&ctx.job.uid);
+    if is_needed && awaits_verification(&ctx.shared, ctx.lease.job, &ctx.job).await {
         match take(ctx, source).await {
             Ok(end) => return Ok(end),
             // The source may have no connection to spare.
@@ -82,37 +84,37 @@ async fn take(ctx: &TaskContext, source: &dyn Connector) -> Result<Position> {
     let end = source.followable()?.log_end().await?;
     let held = Arc::new(ReplaySnapshot {
         snapshot: snapshot.into(),
+        position: OnceLock::new(),
         last_changes: Mutex::default(),
-        idle_keepalives: AtomicU32::new(0),
     });
     let (handle, mut keeper) = (Arc::downgrade(&held), JoinSet::new());
-    keeper.spawn(owner.run(keep_alive(held).boxed()));
+    let (shared, id, job) = (Arc::clone(&ctx.shared), ctx.lease.job, Arc::clone(&ctx.job));
+    let keeping = async move {
+        loop {
+            sleep(Duration::from_millis(SNAPSHOT_KEEPALIVE_MS)).await;
+            if !awaits_verification(&shared, id, &job).await
+                || held.snapshot.keep_alive().await.is_err()
+            {
+                return;
+            }
+        }
+    };
+    keeper.spawn(owner.run(keeping.boxed()));
     lock(&SNAPSHOTS).insert(ctx.job.uid.clone(), (handle, keeper));
     Ok(end)
 }
 
-async fn keep_alive(held: Arc<ReplaySnapshot>) {
-    // The registry has one weak reference, and each running task another.
-    while Arc::weak_count(&held) > 1
-        || held.idle_keepalives.fetch_add(1, Ordering::Relaxed) < IDLE_KEEPALIVES_MAX
-    {
-        sleep(Duration::from_millis(SNAPSHOT_KEEPALIVE_MS)).await;
-        if held.snapshot.keep_alive().await.is_err() {
-            return;
-        }
-    }
+async fn awaits_verification(shared: &WorkerServices, id: JobId, job: &LoadedJob) -> bool {
+    let current = Box::pin(shared.contexts.fetch_current(id, job)).await;
+    current.is_ok_and(|(_, now)| now.awaits_verification)
 }
 
-/// Returns a handle of the job's snapshot, which does not expire while the handle exists.
+/// Returns a handle of the job's snapshot, which does not keep it open.
 pub fn find(job: &JobUid) -> Weak<ReplaySnapshot> {
-    let handle = lock(&SNAPSHOTS)
+    lock(&SNAPSHOTS)
         .get(job)
         .map(|(handle, _)| Weak::clone(handle))
-        .unwrap_or_default();
-    if let Some(held) = handle.upgrade() {
-        held.idle_keepalives.store(0, Ordering::Relaxed);
-    }
-    handle
+        .unwrap_or_default()
 }
 
 /// Closes the job's snapshot.
@@ -130,7 +132,10 @@ impl ReplaySnapshot {
         };
         let mut last = lock(&self.last_changes);
         if size(batch) > CHANGE_BYTES_MAX {
-            *last = LastChanges::default();
+            *last = LastChanges {
+                has_discarded: true,
+                ..LastChanges::default()
+            };
             return;
         }
         last.bytes += size(batch);
@@ -139,6 +144,7 @@ impl ReplaySnapshot {
             && let Some((oldest, _)) = last.batches.pop_front()
         {
             last.bytes -= size(&oldest);
+            last.has_discarded = true;
         }
     }
 
@@ -150,6 +156,11 @@ impl ReplaySnapshot {
             .filter(|(batch, _)| batch.table == table)
             .cloned()
             .collect()
+    }
+
+    /// Returns whether the last changes are sure to reach back to the snapshot.
+    pub fn has_all_changes(&self) -> bool {
+        !lock(&self.last_changes).has_discarded
     }
 
     /// Returns whether rows of the table were updated at the end of the replay.

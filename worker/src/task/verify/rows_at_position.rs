@@ -63,23 +63,40 @@ pub async fn remove_confirmed(
         let is_confirmed = match prior.get(&row.key) {
             Some(PriorRow::Absent) => found.0 == 0,
             Some(PriorRow::Hash(hash)) => found.0 == 1 && found.1 as u64 == *hash,
-            Some(PriorRow::Copies { min, max, .. }) => {
-                surplus[at].is_some_and(|rows| (i64::from(*min)..=i64::from(*max)).contains(&rows))
-            }
+            Some(PriorRow::Copies(gained)) => surplus[at] == Some(*gained),
             Some(PriorRow::Unknown) | None => false,
         };
         if !is_confirmed {
             open.insert(row.key, found);
         }
     }
+    let mut is_exact = false;
     if !open.is_empty()
         && let Some(held) = replay_snapshot::find(&ctx.job.uid).upgrade()
-        && let Err(error) = Box::pin(confirm_in_snapshot(range, no, &held, &mut open)).await
+        && held.position.get() == Some(&applied_state.at.position.order)
     {
-        tracing::warn!(%error, "cannot read the source's rows as of the target's position");
+        match Box::pin(confirm_in_snapshot(range, no, &held, &mut open)).await {
+            Ok(exact) => is_exact = exact,
+            Err(error) => tracing::warn!(%error, "cannot read the source's earlier rows"),
+        }
     }
     mismatches.retain(|row| !is_in_flight(row) || open.contains_key(&row.key));
+    for row in mismatches.iter_mut().filter(|row| is_in_flight(row)) {
+        row.class = classify(prior.get(&row.key), open[&row.key], is_exact);
+    }
     Ok(())
+}
+
+/// An unconfirmed row is a real difference if the log or an exact snapshot has its earlier state.
+fn classify(prior: Option<&PriorRow>, found: KeyRows, is_exact: bool) -> DifferenceKind {
+    match prior {
+        Some(PriorRow::Absent) => DifferenceKind::Extra,
+        Some(PriorRow::Unknown | PriorRow::Copies(_)) | None if !is_exact => {
+            DifferenceKind::InFlight
+        }
+        _ if found.0 == 0 => DifferenceKind::Missing,
+        _ => DifferenceKind::Different,
+    }
 }
 
 fn summarize(rows: &RowMultiset) -> KeyRows {
@@ -90,12 +107,16 @@ fn summarize(rows: &RowMultiset) -> KeyRows {
 }
 
 /// Removes the target rows from `open` that equal the snapshot's after the last replayed changes.
+/// Returns whether those are exactly the source's rows at the target's position.
 async fn confirm_in_snapshot(
     range: &RangeReader<'_>,
     no: TableNo,
     held: &ReplaySnapshot,
     open: &mut BTreeMap<u128, KeyRows>,
-) -> Result<()> {
+) -> Result<bool> {
+    // An engine that logs old rows needs the snapshot for cascades, which the changes lack too.
+    let mut is_exact =
+        held.has_all_changes() && !range.ctx.plan()?.source.engine.dialect().logs_old_rows();
     let mut table = ReplicatedTable::new(range.ctx, range.table.clone(), no)?;
     let (mut hasher, mut changes) = (range.hasher(), Vec::new());
     for (batch, is_spooled) in held.last_changes(no) {
@@ -107,8 +128,10 @@ async fn confirm_in_snapshot(
         };
         if batch.rows.columns() != layout.copied_columns().count() {
             // The table was altered at the stop position.
+            is_exact = false;
             continue;
         }
+        is_exact &= batch.unknown.is_empty();
         changes.extend(table.row_changes(&batch, &mut ChangeCounts::default())?);
     }
     let mut changed: HashMap<u128, Option<OwnedRow>> = HashMap::new();
@@ -143,7 +166,7 @@ async fn confirm_in_snapshot(
     open.retain(|key, found| {
         changed.contains_key(key) || *found != expected.get(key).copied().unwrap_or_default()
     });
-    Ok(())
+    Ok(is_exact && !table.key.is_empty() && !table.has_deferrable_key)
 }
 
 fn apply_changes(

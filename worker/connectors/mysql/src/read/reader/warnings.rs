@@ -81,7 +81,8 @@ fn judge(table: &str, shown: &[Option<String>], virtual_columns: &[Option<String
                 failure.fix("SET GLOBAL max_allowed_packet = 1073741824"),
             ));
         }
-        if level != "Note" && !HARMLESS.contains(&number.as_str()) && virtual_columns.is_empty() {
+        let is_explained = HARMLESS.contains(&number.as_str()) || !virtual_columns.is_empty();
+        if level == "Error" || (level != "Note" && !is_explained) {
             return Err(Error::permanent(Code::SourceFailed, failure.what));
         }
     }
