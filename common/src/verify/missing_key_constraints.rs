@@ -14,24 +14,6 @@ use crate::spec::job::JobSpec;
 /// The mark of the schema check within a cutover, whose own checks have validated the foreign keys.
 pub const BEFORE_CUTOVER: WriteCounters = WriteCounters(String::new());
 
-const VIOLATION_KIND: &str = "violated_key";
-
-/// Wraps a warning about a violated foreign key, so that a schema check can return it among its keys.
-pub fn violation_note(note: String) -> SchemaDifference {
-    SchemaDifference {
-        object: String::new(),
-        kind: VIOLATION_KIND.to_owned(),
-        name: String::new(),
-        expected: None,
-        found: Some(note),
-    }
-}
-
-pub(crate) fn take_violation_notes(keys: &mut Vec<SchemaDifference>) -> Vec<String> {
-    let notes = keys.extract_if(.., |it| it.kind == VIOLATION_KIND);
-    notes.filter_map(|it| it.found).collect()
-}
-
 /// Returns whether the job creates the target's keys before its final verification. A reload may
 /// leave them to its parent job.
 pub fn should_verify_keys(plan: &Plan, spec: &JobSpec) -> bool {

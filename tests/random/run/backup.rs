@@ -92,9 +92,7 @@ impl Run<'_> {
     /// Records the source's state at a whole second in which nothing is written, because the binlog
     /// has no finer timestamps.
     pub(super) async fn mark_restore_point(&mut self) -> Checked<bool> {
-        // A table that unlogged cascades reach is restored only as of its copies.
-        let is_copied = self.story.has(Setup::ExternalParent) && self.story.from == Kind::Mariadb;
-        if !self.backups.has_chain || self.active != Side::Source || is_copied {
+        if !self.backups.has_chain || self.active != Side::Source {
             return Ok(false);
         }
         let _idle = self.application.suspend().await;
@@ -144,6 +142,13 @@ impl Run<'_> {
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
             // The restore has no `--grants`, and omits keys to absent databases.
             comparison.ignore_definitions(&["GRANT ", "dba_crm"]);
+            // A table that unlogged cascades reach is restored only as of its last copy.
+            if name == "moment"
+                && self.story.has(Setup::ExternalParent)
+                && self.story.from == Kind::Mariadb
+            {
+                comparison.ignore_rows("coupon");
+            }
             comparison.ignore_sterna_objects();
             // A sequence's value is not in the log, so it need only be past its column's values.
             if self.story.has_event(Event::Backup) {

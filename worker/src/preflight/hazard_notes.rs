@@ -13,6 +13,7 @@ const HAZARDS: &[&str] = &[
     "extension-privileges",
     "filtered-values",
     "lock-waits",
+    "outside-parents",
     "owner-privileges",
     "row-security-lost",
     "scope",

@@ -361,10 +361,6 @@ impl Job {
         step: &CutoverTask,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
-        if let (CutoverOperation::Disarm { .. }, TaskResult::Noted(notes)) = (&step.act, &result) {
-            self.record_violated_keys(notes.clone());
-            return Ok(Ok(()));
-        }
         if step.drops_only_triggers() {
             // This task outlives its attempt.
             return Ok(Ok(()));

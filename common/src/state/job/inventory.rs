@@ -1,7 +1,7 @@
 //! The inventory of a job: that of its plan, and the omissions that tasks find later.
 
 use crate::base::error_code::Failure;
-use crate::cutover::CutoverOperation;
+use crate::cutover::{CutoverOperation, Side};
 use crate::plan::Plan;
 use crate::protocol::task::{TaskKind, TaskResult};
 use crate::schema::inventory::{Inventory, Item, Reason};
@@ -80,6 +80,11 @@ impl Job {
                 if step.act == CutoverOperation::CheckDefinitions && self.authority.is_source() =>
             {
                 "schema check".to_owned()
+            }
+            TaskKind::Cutover(step)
+                if matches!(step.act, CutoverOperation::Disarm { side: Side::Target }) =>
+            {
+                "key validation".to_owned()
             }
             TaskKind::Create => "creation".to_owned(),
             TaskKind::Objects => "objects".to_owned(),

@@ -210,19 +210,9 @@ impl Job {
         self.reindex();
     }
 
-    /// Replaces the notes about violated foreign keys, which can concern tables outside the job.
-    pub(crate) fn record_violated_keys(&mut self, notes: Vec<String>) {
-        const NO_TABLE: TableNo = TableNo(u32::MAX);
-        self.noted.remove(&NO_TABLE);
-        if !notes.is_empty() {
-            self.noted.insert(NO_TABLE, notes);
-        }
-    }
-
     /// Records keys that the target lacks. They fail the final verification, but only cause a
     /// warning in a cutover, since the operator may have postponed them.
     fn record_missing_keys(&mut self, mut missing: Vec<SchemaDifference>) -> Result<(), Failure> {
-        self.record_violated_keys(missing_key_constraints::take_violation_notes(&mut missing));
         // For these tables, the report already explains which foreign keys could not be created.
         let tables = self
             .plan

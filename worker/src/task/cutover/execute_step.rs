@@ -15,6 +15,7 @@ use common::plan::naming;
 use common::plan::preflight_result::Check;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
+use common::schema::inventory::{Item, Reason};
 use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
@@ -137,11 +138,12 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
         return Ok(TaskResult::Done);
     }
     match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {
-        Err(error) if error.class == ErrorClass::Permanent => Ok(TaskResult::Noted(vec![format!(
-            "foreign keys of the target remain NOT VALID: {}",
-            error.failure.what
-        )])),
-        validated => validated.map(|()| TaskResult::Noted(Vec::new())),
+        Err(error) if error.class == ErrorClass::Permanent => {
+            let note = format!("foreign keys remain NOT VALID: {}", error.failure.what);
+            let item = Item::omitted_definition("foreign key", "validation", Reason::Rejected);
+            Ok(plan.attach_items(TaskResult::Done, vec![item.with_note(note)]))
+        }
+        validated => validated.map(|()| TaskResult::Done),
     }
 }
 

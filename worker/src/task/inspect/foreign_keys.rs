@@ -5,16 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::{cascading_clause, reached_from_outside, reached_through};
 use common::engine::mapping::indexes_and_keys::unsupported_foreign_key_reason;
 use common::plan::foreign_keys::{CutoverKeys, ParentSet};
-use common::plan::{Plan, mapping, naming, unlogged_cascades};
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, mapping, naming};
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::table_index::TableIndex;
-use common::schema::{EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
+use common::schema::{Catalog, EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
 use common::spec::job::{BackupChainRole, JobPurpose, JobSpec};
 use connector_base::api::foreign_keys::ParentTable;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Inspection, Result};
 
 /// Why the keys to a parent are omitted, and the clause that says so.
@@ -26,6 +29,8 @@ pub struct InspectedKeys {
     /// The tables that a cascade from outside the job can change, or `None` if no key cascades.
     pub cascaded: Option<Vec<String>>,
     pub omitted: Vec<Item>,
+    /// Whether existing keys could act on the changes that a plain copy would replay.
+    pub prevent_replay: bool,
     pub at_cutover: Option<CutoverKeys>,
 }
 
@@ -77,18 +82,51 @@ pub async fn resolve_keys(
             .retain(|key| !obstacles.contains_key(&key.parent()));
     }
     let is_live = spec.follow == FollowMode::Live;
+    let meets_keys = !spec.makes_tables()
+        && at_target
+            .tables
+            .iter()
+            .any(|it| !it.foreign_keys.is_empty());
     let may_postpone = creates_keys(spec)
         && spec.reload.is_none()
         && spec.follow != FollowMode::Off
         && source.archive.is_none()
         && !at_target.facts.engine.facts().keys.in_definition
-        && (is_live || tables.iter().any(|it| !it.foreign_keys.is_empty()));
+        && (is_live || meets_keys || tables.iter().any(|it| !it.foreign_keys.is_empty()));
     if may_postpone && target.writable()?.fires_triggers().await? {
+        found.prevent_replay = meets_keys && spec.follow == FollowMode::Auto;
         found.at_cutover = Some(CutoverKeys::All);
     } else if may_postpone && is_live && keeps_external {
         found.at_cutover = Some(CutoverKeys::External);
     }
     Ok(found)
+}
+
+/// Warns that new keys constrain tables outside the job, which may be production's even for a test copy.
+pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    let tables = catalog.tables.iter().map(|it| &it.schema);
+    let own = ParentSet::of(tables.clone());
+    let keys = tables
+        .flat_map(|it| &it.foreign_keys)
+        .filter(|key| key.references_schema.is_some() && !own.has_parent_of(key));
+    let names = Vec::from_iter(BTreeSet::from_iter(
+        keys.map(|key| key.parent().to_string()),
+    ));
+    let applies = creates_keys(spec)
+        && spec.makes_tables()
+        && spec.reload.is_none()
+        && !spec.target.is_archive();
+    (applies && !names.is_empty()).then(|| {
+        let found = format!("the new tables will reference {}", format_name_list(&names));
+        Check::warning(
+            "outside-parents",
+            CheckScope::Target,
+            Code::CheckFound,
+            found,
+        )
+        .means("the copied rows can prevent deletes and key changes in these tables")
+        .fix("-- for a test copy, use another server or drop these foreign keys afterwards")
+    })
 }
 
 fn creates_keys(spec: &JobSpec) -> bool {

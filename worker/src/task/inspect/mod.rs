@@ -2,7 +2,7 @@
 
 mod added_tables;
 pub(super) mod backup_base;
-mod foreign_keys;
+pub(crate) mod foreign_keys;
 pub(super) mod inventory;
 mod key_sampling;
 pub(super) mod lineage;

@@ -406,6 +406,7 @@ impl InspectedPair {
     ) -> Result<SampledSource> {
         // The change log omits large objects, so only a snapshot keeps them consistent with the rows.
         let needs_snapshot = spec.snapshot.always
+            || self.keys.prevent_replay
             || (has_large_objects(&self.at_source.objects)
                 && spec.selects_large_objects()
                 && self.at_source.facts.engine == self.target.engine

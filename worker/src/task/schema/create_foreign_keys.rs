@@ -7,6 +7,7 @@ use common::base::id::TableNo;
 use common::engine::mapping::indexes_and_keys;
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::inventory::{Item, Reason};
 use common::schema::{ForeignKey, SchemaObject, TableSchema};
 use connector_base::Result;
 use connector_base::api::foreign_keys::KeyOperation;
@@ -154,15 +155,19 @@ pub(super) async fn create(
     let target = ctx.target()?;
     let query = target.writable()?.broken_keys_by_table(&tables);
     let broken = ctx.meter.timed(WaitOn::Target, query).await?;
-    let result = |(mut notes, broken): (Vec<String>, Vec<String>)| {
+    let mut results = Vec::new();
+    for ((mut notes, broken), table) in omitted.into_iter().zip(broken).zip(&tables) {
         notes.extend(broken);
-        if notes.is_empty() {
+        results.push(if notes.is_empty() {
             TaskResult::Done
         } else {
-            TaskResult::Noted(notes)
-        }
-    };
-    Ok(omitted.into_iter().zip(broken).map(result).collect())
+            let name = format!("on {}", table.source.full_name());
+            let item = Item::omitted_definition("foreign key", &name, Reason::Rejected)
+                .with_note(notes[0].clone());
+            plan.attach_items(TaskResult::Noted(notes), vec![item])
+        });
+    }
+    Ok(results)
 }
 
 fn target_schemas<'a, 'b>(

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::{Code, Failure};
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::base::remedy::{Action, Remedy};
 use common::cdc::foreign_key_cascade::cascading_clause;
@@ -16,10 +16,12 @@ use common::plan::foreign_keys::ParentSet;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, naming};
 use common::protocol::task::TaskResult;
+use common::schema::inventory::{Item, Reason};
 use common::schema::{Engine, ForeignKey, TableSchema, WriteCounters};
 use common::spec::job::{Endpoint, JobSpec};
-use common::verify::missing_key_constraints::{BEFORE_CUTOVER, violation_note};
+use common::verify::missing_key_constraints::BEFORE_CUTOVER;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::shared::read::row_count;
 use connector_base::{Connector, Error, ReadRequest, Result};
 
 use super::schema_check::{self, is_same_dialect};
@@ -33,7 +35,7 @@ const VALUE_CHARS_MAX: usize = 60;
 #[derive(Default)]
 struct Violations {
     errors: Vec<String>,
-    warnings: Vec<String>,
+    warnings: Vec<Item>,
 }
 
 /// A foreign key of the target, with the numbers of those of its tables that belong to the job.
@@ -54,7 +56,7 @@ pub async fn with_schema_check(
     if mark == Some(BEFORE_CUTOVER) {
         return Box::pin(schema_check::run(ctx, None)).await;
     }
-    let mut result = Box::pin(schema_check::run(ctx, mark)).await?;
+    let result = Box::pin(schema_check::run(ctx, mark)).await?;
     let found = Box::pin(find_violations(ctx, false)).await?;
     if !found.errors.is_empty() {
         let what = format!(
@@ -66,24 +68,13 @@ pub async fn with_schema_check(
             .remedy(Remedy::on_target("drop the foreign key on the target").then(Action::Resume));
         return Err(Error::refused(failure));
     }
-    if let Some(TaskResult::Surveyed(checked)) = innermost(&mut result) {
-        let notes = found.warnings.into_iter().map(violation_note);
-        checked.missing_keys.extend(notes);
-    }
-    Ok(result)
-}
-
-/// Attached inventory items and NULL counts precede the result.
-fn innermost(result: &mut TaskResult) -> Option<&mut TaskResult> {
-    match result {
-        TaskResult::Batch(parts) => innermost(parts.last_mut()?),
-        plain => Some(plain),
-    }
+    Ok(ctx.plan()?.attach_items(result, found.warnings))
 }
 
 /// Validates the keys of a cutover's new side, which is the replication job's target.
 pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>> {
     let Violations { errors, warnings } = find_violations(ctx, true).await?;
+    let warnings = Vec::from_iter(warnings.into_iter().map(|it| it.note));
     let check = if !errors.is_empty() {
         Check::failed(
             CHECK_NAME,
@@ -131,7 +122,7 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
     }
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
     keys.retain(|it| it.needs_scan(plan, spec, &checkpoint));
-    for key in keys {
+    for key in Box::pin(without_satisfied(&*target, plan, spec, &keys)).await {
         let scanning = Box::pin(key.describe_orphans(&*target, plan, spec));
         match ctx.meter.timed(WaitOn::Target, scanning).await {
             Ok(None) => {}
@@ -139,19 +130,46 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
                 if !key.may_lag(plan, &checkpoint) && Box::pin(key.must_hold(ctx)).await? {
                     found.errors.push(text);
                 } else {
-                    found.warnings.push(text);
+                    found.warnings.push(key.to_item(text));
                 }
             }
             // The account may be unable to read a table outside the job.
-            Err(error) => found.warnings.push(format!(
-                "cannot validate foreign key {} of {}: {}",
-                key.key.name,
-                key.table.full_name(),
-                error.failure.what
-            )),
+            Err(error) if error.class == ErrorClass::Permanent => {
+                let (name, table) = (&key.key.name, key.table.full_name());
+                let text = format!(
+                    "cannot validate foreign key {name} of {table}: {}",
+                    error.failure.what
+                );
+                found.warnings.push(key.to_item(text));
+            }
+            Err(error) => return Err(error),
         }
     }
     Ok(found)
+}
+
+/// Scans small tables together, and returns the keys that need a query of their own.
+async fn without_satisfied<'a>(
+    target: &dyn Connector,
+    plan: &Plan,
+    spec: &JobSpec,
+    keys: &'a [TargetKey<'a>],
+) -> Vec<&'a TargetKey<'a>> {
+    let requests = Vec::from_iter(keys.iter().map(|it| it.orphans(plan, spec)));
+    let mut counts = Vec::new();
+    for batch in row_count::batches(&requests, |it| &it.table) {
+        let counted = match batch {
+            [_] => None,
+            _ => target.count_with_nulls(batch).await.ok(),
+        };
+        let mut rows = counted.into_iter().flatten().map(|it| it.map(|it| it.rows));
+        counts.extend(batch.iter().map(|_| rows.next().flatten()));
+    }
+    let open = keys
+        .iter()
+        .zip(counts)
+        .filter(|(_, count)| *count != Some(0));
+    open.map(|(key, _)| key).collect()
 }
 
 /// Returns the keys from and to the job's tables.
@@ -219,12 +237,13 @@ impl TargetKey<'_> {
             && (self.is_pending || self.parent.is_none() || (is_changed && !is_identical))
     }
 
-    async fn describe_orphans(
-        &self,
-        target: &dyn Connector,
-        plan: &Plan,
-        spec: &JobSpec,
-    ) -> Result<Option<String>> {
+    fn to_item(&self, note: String) -> Item {
+        let name = format!("{} on {}", self.key.name, self.table.full_name());
+        Item::omitted_definition("foreign key", name.trim_start(), Reason::Rejected).with_note(note)
+    }
+
+    /// Returns the request for the job's rows that violate the key.
+    fn orphans(&self, plan: &Plan, spec: &JobSpec) -> ReadRequest {
         let (key, engine) = (self.key, plan.target.engine);
         let mut condition = lacks_parent_sql(key, &spec.target, engine);
         if let Some(rows) = self
@@ -238,11 +257,21 @@ impl TargetKey<'_> {
         for no in self.tables() {
             table.bytes_estimate += plan.table(no).source.bytes_estimate;
         }
-        let request = ReadRequest::all_rows(&table).matching(Some(condition.clone()));
+        ReadRequest::all_rows(&table).matching(Some(condition))
+    }
+
+    async fn describe_orphans(
+        &self,
+        target: &dyn Connector,
+        plan: &Plan,
+        spec: &JobSpec,
+    ) -> Result<Option<String>> {
+        let (key, request) = (self.key, self.orphans(plan, spec));
+        let condition = request.row_condition().unwrap_or_default().to_owned();
         let Some(count @ 1..) = target.count_rows(request).await? else {
             return Ok(None);
         };
-        let example = first_value(target, table, key, condition).await;
+        let example = first_value(target, self.table.clone(), key, condition).await;
         Ok(Some(format!(
             "rows violate foreign key {}: {count} in {} (parent {}){}",
             key.name,

@@ -99,7 +99,7 @@ pub struct ReadRequest {
 
 impl ReadRequest {
     /// Limits every range to the rows that satisfy an SQL condition, if there is one. Archives and
-    /// counts of whole tables do not support this.
+    /// `Connector::count_table` do not support this.
     pub fn matching(mut self, condition: Option<String>) -> ReadRequest {
         self.table
             .checks

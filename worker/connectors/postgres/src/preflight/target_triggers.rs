@@ -105,18 +105,13 @@ pub async fn check_replication_role(checker: &mut PostgresChecker<'_>) -> Result
 /// Returns the existing foreign keys that a migration cannot satisfy: those between two of its tables
 /// or, with CDC, all from and to them.
 async fn find_acting_keys(checker: &mut PostgresChecker<'_>) -> Result<Option<FiringTriggers>> {
-    let (spec, source) = (&checker.request.spec, checker.request.other.as_ref());
+    let spec = &checker.request.spec;
     let applies = spec.purpose.is_migration() && !spec.makes_tables() && spec.reload.is_none();
     let Some(list) = checker.table_names_array().filter(|_| applies) else {
         return Ok(None);
     };
-    let may_replay = match spec.follow {
-        FollowMode::Auto => {
-            !spec.snapshot.always
-                && source.is_some_and(|it| it.archive.is_none() && !it.engine.facts().is_file)
-        }
-        mode => mode != FollowMode::Off,
-    };
+    // A plain copy uses snapshot mode instead.
+    let may_replay = !matches!(spec.follow, FollowMode::Auto | FollowMode::Off);
     let link = if may_replay {
         "OR"
     } else {

@@ -98,7 +98,10 @@ fn count_sql(host: &MysqlHost, request: &ReadRequest) -> String {
 
 /// Returns a query whose only row has the row count of each table.
 pub fn table_counts_sql(host: &MysqlHost, requests: &[ReadRequest]) -> String {
-    let counts = Vec::from_iter(requests.iter().map(|request| count_sql(host, request)));
+    let counts = Vec::from_iter(requests.iter().map(|request| {
+        let rows = request.row_condition().map(|it| format!(" WHERE {it}"));
+        count_sql(host, request) + &rows.unwrap_or_default()
+    }));
     match &counts[..] {
         [count] => count.clone(),
         _ => format!("SELECT ({})", counts.join("), (")),

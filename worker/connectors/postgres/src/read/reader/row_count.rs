@@ -92,11 +92,10 @@ fn table_count_query(host: &PgEndpoint, request: &ReadRequest) -> String {
 
 /// Returns a query whose only row has the row count of each table.
 pub fn table_counts_sql(host: &PgEndpoint, requests: &[ReadRequest]) -> String {
-    let counts = Vec::from_iter(
-        requests
-            .iter()
-            .map(|request| table_count_query(host, request)),
-    );
+    let counts = Vec::from_iter(requests.iter().map(|request| {
+        let rows = request.row_condition().map(|it| format!(" WHERE {it}"));
+        table_count_query(host, request) + &rows.unwrap_or_default()
+    }));
     match &counts[..] {
         [count] => count.clone(),
         _ => format!("SELECT ({})", counts.join("), (")),
