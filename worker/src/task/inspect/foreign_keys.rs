@@ -11,7 +11,7 @@ use common::cdc::foreign_key_cascade::{cascading_clause, reached_from_outside, r
 use common::engine::mapping::indexes_and_keys::unsupported_foreign_key_reason;
 use common::plan::foreign_keys::{CutoverKeys, ParentSet};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, mapping, naming};
+use common::plan::{Plan, mapping, naming, unlogged_cascades};
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::table_index::TableIndex;
 use common::schema::{Catalog, EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
@@ -104,6 +104,9 @@ pub async fn resolve_keys(
 
 /// Warns that new keys constrain tables outside the job, which may be production's even for a test copy.
 pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    if spec.target.is_archive() {
+        return check_chain(spec, catalog);
+    }
     let tables = catalog.tables.iter().map(|it| &it.schema);
     let own = ParentSet::of(tables.clone());
     let keys = tables
@@ -112,10 +115,7 @@ pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check>
     let names = Vec::from_iter(BTreeSet::from_iter(
         keys.map(|key| key.parent().to_string()),
     ));
-    let applies = creates_keys(spec)
-        && spec.makes_tables()
-        && spec.reload.is_none()
-        && !spec.target.is_archive();
+    let applies = creates_keys(spec) && spec.makes_tables() && spec.reload.is_none();
     (applies && !names.is_empty()).then(|| {
         let found = format!("the new tables will reference {}", format_name_list(&names));
         Check::warning(
@@ -126,6 +126,20 @@ pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check>
         )
         .means("the copied rows can prevent deletes and key changes in these tables")
         .fix("-- for a test copy, use another server or drop these foreign keys afterwards")
+    })
+}
+
+/// Warns of the tables that a backup chain cannot restore to every point in time.
+fn check_chain(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    let tables = Vec::from_iter(catalog.tables.iter().map(|it| &it.schema));
+    let names = Vec::from_iter(reached_from_outside(&tables));
+    let applies = matches!(spec.chain, None | Some(BackupChainRole::Begins))
+        && unlogged_cascades::is_recorded(catalog);
+    (applies && !names.is_empty()).then(|| {
+        let found = format!("unlogged cascades from outside the backup reach {}", format_name_list(&names));
+        Check::warning("outside-parents", CheckScope::Source, Code::CheckFound, found)
+            .means("incremental backups copy these tables in full, and restore them only as of such a copy")
+            .fix("-- for one consistent state, take a full backup with --snapshot")
     })
 }
 
