@@ -162,3 +162,26 @@ async fn a_promoted_listed_standby_stops_the_job() {
     run(&cluster, &["resume"]).await;
     until_refused(&cluster, "promoted to timeline 2").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_promoted_standby_of_the_target_prevents_a_cutover() {
+    let (source, target) = (source_server(), server_with(""));
+    let standby = target.standby();
+    let hosts = target
+        .url("shop")
+        .replace("/shop", &format!(",127.0.0.1:{}/shop", standby.port));
+    let (cluster, options) = (
+        Cluster::start(1, 1).await,
+        "[follow]\nmode = 'live'\n[cutover]\n",
+    );
+    cluster
+        .apply("shop", &source.url("shop"), &hosts, options)
+        .await
+        .expect_ok();
+    run(&cluster, &["wait", "--for", "Following"]).await;
+    replicate(2, &source, &target).await;
+    standby.promote();
+    until_cutover_fails(&cluster, "continuity").await;
+    standby.stop();
+    run(&cluster, &["cutover", "--yes", "--wait"]).await;
+}
