@@ -47,7 +47,7 @@ pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;
-use crate::task::inspect::foreign_keys::check_outside_parents;
+use crate::task::inspect::foreign_keys::{check_outside_cascades, check_outside_parents};
 use crate::task::inspect::source_and_target::inspect_both;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
@@ -185,6 +185,7 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
+        .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(sync_pause::check(spec, catalog))
         .chain(deferred_tables::check(spec, catalog))

@@ -14,7 +14,9 @@ use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, mapping, naming, unlogged_cascades};
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::table_index::TableIndex;
-use common::schema::{Catalog, EndpointFacts, Engine, ForeignKey, TableRef, TableSchema};
+use common::schema::{
+    Catalog, CdcAvailability, EndpointFacts, Engine, ForeignKey, TableRef, TableSchema,
+};
 use common::spec::job::{BackupChainRole, JobPurpose, JobSpec};
 use connector_base::api::foreign_keys::ParentTable;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -126,6 +128,23 @@ pub fn check_outside_parents(spec: &JobSpec, catalog: &Catalog) -> Option<Check>
         )
         .means("the copied rows can prevent deletes and key changes in these tables")
         .fix("-- for a test copy, use another server or drop these foreign keys afterwards")
+    })
+}
+
+/// Warns that a plain copy cannot replay changes, only because unlogged cascades enter the job.
+pub fn check_outside_cascades(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+    let Some(CdcAvailability::Unusable(failure)) = &catalog.log else {
+        return None;
+    };
+    (spec.follow == FollowMode::Auto && unlogged_cascades::is_recorded(catalog)).then(|| {
+        Check::warning(
+            "outside-cascades",
+            CheckScope::Source,
+            Code::CheckFound,
+            failure.what.clone(),
+        )
+        .means("the job uses snapshot mode, which can be slower and omits later changes")
+        .fix("-- add the parent to the job, or use --follow")
     })
 }
 
