@@ -173,3 +173,19 @@ async fn excluded_tables_keep_their_jobs_on_the_source() {
     assert_eq!(running(&target), "kept: SELECT 1, gone: SELECT 1");
     fixture.complete().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_warns_of_jobs_that_it_cannot_start() {
+    let Some((source, target, dir)) = start_servers(SCHEMA) else {
+        return;
+    };
+    let fixture =
+        CutoverFixture::start(dir, &source.url(DATABASE), &target.url(DATABASE), "", &[]).await;
+    target.sql(DATABASE, "ALTER TABLE cron.job ADD CHECK (NOT active)");
+    let switched = fixture.run(&["cutover", "--yes", "--wait"]).await;
+    assert!(
+        switched.code == 0 && switched.to_string().contains("jobs-paused"),
+        "{switched}"
+    );
+    fixture.complete().await;
+}

@@ -444,6 +444,7 @@ async fn the_inventory_classifies_every_kind_of_postgres_18() {
         return;
     };
     server.create("src");
+    server.sql("postgres", EXTENSION_TABLE);
     server.sql(
         "src",
         &Vec::from_iter(OBJECTS.iter().map(|it| it.2)).join(";\n"),

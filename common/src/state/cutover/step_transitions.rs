@@ -388,6 +388,9 @@ impl Job {
                     return Ok(Err(cutover_refusal(&cutover.found)));
                 }
             }
+            (CutoverOperation::Open { .. }, TaskResult::Checked(found)) => {
+                cutover.found.extend(found)
+            }
             (CutoverOperation::Settle, TaskResult::Placed(position)) => {
                 cutover.settled = Some(position)
             }

@@ -105,7 +105,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
             end.connector.guardable()?.open(&end.work).await?;
             end.call_write_block_hook(ctx, &step, HookKind::Open)
                 .await?;
-            TaskResult::Done
+            create_objects::confirm_scheduled_jobs(ctx.plan()?, &*end.connector).await
         }
         CutoverOperation::Disarm { side } => Box::pin(disarm(ctx, &step, side)).await?,
         CutoverOperation::Lift { side } => {

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use common::base::error_code::ErrorClass;
 use common::cdc::FollowMode;
 use common::cutover::schema_changes;
-use common::plan::TablePlan;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::SchemaObject;
-use connector_base::Result;
 use connector_base::api::extension_data::OBJECT_KIND;
+use connector_base::{Connector, Error, Result};
 
 use super::create_foreign_keys::CONSTRAINT_COMMENT;
 use super::{extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl};
@@ -119,11 +120,7 @@ pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
         return Ok(());
     }
     let plan = ctx.whole_plan().await?;
-    if !plan
-        .objects
-        .iter()
-        .any(|it| it.kind == "event" || it.kind == OBJECT_KIND)
-    {
+    if !may_have_scheduled_jobs(&plan) {
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
@@ -131,6 +128,24 @@ pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
         return Ok(());
     }
     ctx.target()?.start_scheduled_jobs(&plan.objects).await
+}
+
+fn may_have_scheduled_jobs(plan: &Plan) -> bool {
+    plan.objects
+        .iter()
+        .any(|it| it.kind == "event" || it.kind == OBJECT_KIND)
+}
+
+/// Returns a warning if opening a side has left jobs paused. An error would keep the clients waiting.
+pub async fn confirm_scheduled_jobs(plan: &Plan, side: &dyn Connector) -> TaskResult {
+    if may_have_scheduled_jobs(plan)
+        && let Err(Error { failure, .. }) = side.start_scheduled_jobs(&plan.objects).await
+    {
+        let check = Check::warning("jobs-paused", CheckScope::Both, failure.code, failure.what)
+            .means("scheduled jobs may run on neither side: start them on the active side");
+        return TaskResult::Checked(vec![check]);
+    }
+    TaskResult::Done
 }
 
 /// Drops the target objects, such as triggers and scheduled events, that would modify data while

@@ -8,7 +8,7 @@ use common::cutover::block_scope::BlockScope;
 use common::plan::preflight_result::Check;
 use common::schema::SchemaObject;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{LeaseCheck, Result, Role, WriteBlockRequest};
+use connector_base::{Error, LeaseCheck, Result, Role, WriteBlockRequest};
 
 use crate::catalog::roles_and_grants::{account_name, own_account};
 use crate::connection::privileges::Grants;
@@ -56,7 +56,9 @@ pub(super) async fn set_running(
         true => (STOPPED, "ENABLE"),
         false => (ENABLED, "DISABLE ON SLAVE"),
     };
-    alter(session, host, &work.current, condition, status).await
+    alter(session, host, &work.current, condition, status)
+        .await
+        .map(drop)
 }
 
 /// Starts the events among `objects` that run on the source.
@@ -81,16 +83,19 @@ pub(crate) async fn start_migrated(host: &MysqlHost, objects: &[SchemaObject]) -
         &condition,
         "ENABLE",
     )
-    .await
+    .await?
+    .map_or(Ok(()), Err)
 }
 
+/// Returns the error of the last event that the server has refused to alter.
 async fn alter(
     session: &mut MysqlSession,
     host: &MysqlHost,
     lease: &LeaseCheck,
     condition: &str,
     status: &str,
-) -> Result<()> {
+) -> Result<Option<Error>> {
+    let mut refused = None;
     for (name, definer, collation) in list(session, host, condition).await? {
         lease.still_ours().await?;
         // ALTER EVENT stores the session's collation in the event.
@@ -106,12 +111,13 @@ async fn alter(
         match session.run(&sql).await {
             Err(failed) if failed.error.class == ErrorClass::Permanent => {
                 tracing::warn!(event = %name, error = %failed.error, "cannot change the status of a scheduled event");
+                refused = Some(failed.error);
             }
             outcome => drop(outcome?),
         }
         restore_session_settings(session).await?;
     }
-    Ok(())
+    Ok(refused)
 }
 
 /// Warns about the enabled events that other tenants still need, or that the account cannot stop

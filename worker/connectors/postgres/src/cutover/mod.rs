@@ -616,7 +616,7 @@ impl WriteBlocker for Postgres {
         let mut session = open_session(&self.host, work).await?;
         unblock_writes(&mut session, &self.host, work).await?;
         match schedulers::resume(&mut session).await {
-            // Clients wait for this step. The readiness checks have tried the privileges.
+            // Clients wait for this step. The cutover tries again, and reports a warning.
             Err(error) if error.class == ErrorClass::Permanent => {
                 tracing::warn!(%error, "cannot resume the scheduled jobs");
                 Ok(())
