@@ -12,6 +12,7 @@ mod clock_and_disk;
 pub mod ddl_dry_run;
 mod deferred_tables;
 pub(crate) mod direction;
+mod generated_columns;
 pub mod hazard_notes;
 mod index_and_key_name_conflicts;
 mod locale;
@@ -25,7 +26,6 @@ mod sync_pause;
 pub(crate) mod table_limit;
 pub(crate) mod target_exposure;
 mod text_encoding;
-mod versioning_columns;
 
 use std::path::PathBuf;
 
@@ -100,7 +100,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         checks.extend(lock_waits::check_rows(source, &tables, to).await);
         checks.extend(text_encoding::check(source, spec, &tables, (from.facts.engine, to)).await);
     }
-    checks.extend(versioning_columns::check(spec, &tables));
+    checks.extend(generated_columns::check(spec, &tables));
     checks.extend(others);
     if let (Ok(target), Ok(from), Ok(to)) = (&target, &at_source, &at_target) {
         let facts = (&from.facts, &to.facts);
@@ -162,7 +162,10 @@ async fn check_plan(
     catalog_visibility::record(earlier, &mut catalog);
     // Other reasons to refuse the job must not hide its omissions.
     let plan = build_plan(catalog.clone(), spec, 0, 1).or_else(|_| replan(catalog, spec));
-    checks.extend(plan.ok().and_then(|plan| plan.inventory().check(spec)));
+    if let Ok(plan) = plan {
+        checks.extend(plan.inventory().check(spec));
+        checks.extend(generated_columns::check_generated_values(&plan, spec));
+    }
     checks
 }
 
@@ -231,7 +234,7 @@ pub async fn before_job(
     checks.extend(host_checks);
     checks.extend(exposure);
     checks.extend(locale::check((source, from), (target, to), spec).await);
-    checks.extend(versioning_columns::check(spec, tables));
+    checks.extend(generated_columns::check(spec, tables));
     checks.extend(access_control::check(source, target, (from.engine, to.engine), spec).await);
     checks.extend(overwrite_after_cutover::check((source, from), (target, to), spec, tables).await);
     checks.extend(

@@ -9,7 +9,7 @@ use common::schema::{CanonicalType, Column};
 use connector_base::shared::read::row_count::deadline_ms;
 use connector_base::{ReadRequest, Result, Role};
 
-use super::reader::{range_conditions, relation};
+use super::reader::{TOLERATES_DAMAGE, range_conditions, relation};
 use crate::connection::quote::ident;
 use crate::connection::session::{PgEndpoint, PgPurpose};
 use crate::connection::version::Feature;
@@ -64,10 +64,12 @@ fn checksum_queries(host: &PgEndpoint, request: &ReadRequest) -> Vec<String> {
         columns.join(", "),
         relation(host, request)
     );
-    // OFFSET keeps the server from encoding each row once per sum.
+    // OFFSET keeps the server from encoding each row once per sum. Without a result, the rows are
+    // read instead, which reveals warnings.
+    let end = format!("OFFSET 0) hashed HAVING NOT {TOLERATES_DAMAGE}");
     let query_for = |condition: Option<String>| match condition {
-        None => format!("{select} OFFSET 0) hashed"),
-        Some(condition) => format!("{select} WHERE {condition} OFFSET 0) hashed"),
+        None => format!("{select} {end}"),
+        Some(condition) => format!("{select} WHERE {condition} {end}"),
     };
     range_conditions(host, request)
         .into_iter()

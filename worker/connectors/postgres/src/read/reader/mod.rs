@@ -12,6 +12,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use common::schema::{CellForm, Column};
@@ -42,6 +43,9 @@ pub const BEGIN_SNAPSHOT: &str = "BEGIN TRANSACTION ISOLATION LEVEL REPEATABLE R
 /// Returns no row on a standby, whose snapshots do not list the open transactions.
 const SNAPSHOT_QUERY: &str =
     "SELECT pg_catalog.pg_current_snapshot()::text WHERE NOT pg_catalog.pg_is_in_recovery()";
+/// Whether the server only warns about damaged pages. The SQL driver does not reveal warnings.
+pub(super) const TOLERATES_DAMAGE: &str = "(pg_catalog.current_setting('zero_damaged_pages', true) = 'on' \
+    OR pg_catalog.current_setting('ignore_checksum_failure', true) = 'on') IS TRUE";
 /// Assumed row size until the first rows have been read.
 const INITIAL_ROW_BYTES: usize = 1 << 10;
 /// Round-trip time per portion in a throttled transfer. Each multiple of this latency adds one more
@@ -510,6 +514,14 @@ async fn stream_batches(
 ) -> Result<()> {
     let table = format!("table {}", work.decoder.table);
     let named = |failed: crate::error::PgError| failed.context(&table);
+    let tolerates = format!("SELECT 'on'::text WHERE {TOLERATES_DAMAGE}");
+    if session.scalar(&tolerates).await?.is_some() {
+        let what = format!(
+            "{table}: this connection would not notice damaged pages; turn off zero_damaged_pages \
+             and ignore_checksum_failure"
+        );
+        return Err(Error::permanent(Code::SourceFailed, what));
+    }
     let (columns, portion) = (work.decoder.fields.len(), work.portion);
     let empty = || RowBatch::up_to(columns, portion.bytes());
     let mut batch = empty();
