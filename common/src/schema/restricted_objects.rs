@@ -24,14 +24,15 @@ const DATABASE_WIDE_KINDS: [&str; 9] = [
     "user mapping",
 ];
 
-/// The kinds that extend the server.
-const SERVER_EXTENSION_KINDS: [&str; 9] = [
+/// The kinds that extend the server, or need its configuration.
+const SERVER_EXTENSION_KINDS: [&str; 10] = [
     "access method",
     "conversion",
     "language",
     "operator class",
     "operator family",
     "security label",
+    "tablespace",
     "text search parser",
     "text search template",
     "transform",

@@ -112,6 +112,7 @@ async fn what_the_account_may_not_create_is_listed() {
     for item in [
         "event trigger log_ddl missing_privilege behavior",
         "publication everything missing_privilege behavior",
+        "tablespace fast of item rejected performance",
         "view near missing_dependency behavior",
     ] {
         assert!(predicted.iter().any(|it| it == item), "{predicted:#?}");

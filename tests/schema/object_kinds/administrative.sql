@@ -1,7 +1,10 @@
 -- Objects that belong to a whole database or need a superuser. The wrapper has no handler, so
 -- nothing connects anywhere.
 CREATE SCHEMA other;
-CREATE TABLE item (id int PRIMARY KEY, body oid, note text);
+SET allow_in_place_tablespaces = on;
+CREATE TABLESPACE fast LOCATION '';
+CREATE TABLE item (id int PRIMARY KEY USING INDEX TABLESPACE fast, body oid, note text)
+    TABLESPACE fast;
 CREATE TABLE reading (id int NOT NULL) PARTITION BY RANGE (id);
 CREATE TABLE audit (id serial PRIMARY KEY, tag text);
 

@@ -388,7 +388,7 @@ pub const OBJECTS: &[ObjectKindCase] = &[
     ),
     (
         "pg_tablespace, pg_db_role_setting, pg_database, pg_shdescription, pg_seclabel, pg_shseclabel",
-        "tablespaces, database-level settings",
+        "database-level settings",
         "DO $$BEGIN EXECUTE format('ALTER DATABASE %I SET work_mem = 8192', current_database()); END$$",
         "database setting work_mem",
         NO_TARGET,

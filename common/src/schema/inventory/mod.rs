@@ -128,7 +128,7 @@ impl Consequence {
             "row level security of" | "security label" => Consequence::Protection,
             "check" | "primary key" | "check constraint" | "constraint" | "foreign key"
             | "primary key of" => Consequence::Integrity,
-            "index" | "statistics" | "partitioning" => Consequence::Performance,
+            "index" | "statistics" | "partitioning" | "tablespace" => Consequence::Performance,
             _ if kind.starts_with("comment") => Consequence::Metadata,
             _ => Consequence::Behavior,
         }

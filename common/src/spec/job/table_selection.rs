@@ -190,6 +190,8 @@ impl JobSpec {
             "foreign table" if self.excludes(&object.name) => false,
             // A recreated table rejoins the publications that the target has.
             "publication table" if self.target_mode == TargetMode::Recreate => true,
+            // Moving an existing table would lock it.
+            "tablespace" => self.makes_tables(),
             "subscription" if self.reverse.is_some() => false,
             _ => !object.is_database_wide() || (self.include.is_empty() && !self.shares_tables()),
         };

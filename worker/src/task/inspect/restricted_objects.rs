@@ -127,7 +127,7 @@ fn uses(object: &SchemaObject, needed: &SchemaObject) -> bool {
     let name = needed.name.split(" USING ").next().unwrap_or_default();
     let name = name.split('(').next().unwrap_or_default();
     let phrase = match needed.kind.as_str() {
-        "event trigger" | "subscription" => return false,
+        "event trigger" | "subscription" | "tablespace" => return false,
         "foreign server" => format!("server {name}"),
         "foreign data wrapper" | "language" | "publication" => needed.title(),
         _ => name.to_owned(),

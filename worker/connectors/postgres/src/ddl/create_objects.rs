@@ -9,6 +9,7 @@ use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
 use common::cdc::refresh_planned_objects::altered_kind;
 use common::plan::TablePlan;
+use common::protocol::task::TaskKind;
 use common::schema::policies::{restricted_table, revealed_table};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
@@ -72,6 +73,16 @@ pub async fn create_tables_and_dependencies<'a>(
             CreateItem::Object(object)
                 if object.optional || (has_later && can_be_postponed(object)) => {}
             _ => return Err(error),
+        }
+    }
+    // Move the tables while they are empty. The objects task repeats a move that fails here.
+    for object in &work.objects {
+        if object.kind == "tablespace"
+            && !object.optional
+            && work.kind == TaskKind::Create
+            && sql_builder::object_script(object).starts_with("ALTER TABLE ")
+        {
+            create_object(ddl, object, TargetObjectState::Absent).await?;
         }
     }
     if work.spec.reload.is_some() {

@@ -92,7 +92,6 @@ fn classify_property(
         "unreadable subscription" => {
             Item::omitted_definition("subscription", name, Reason::MissingPrivilege)
         }
-        "tablespace" => unsupported(Consequence::Performance),
         _ if kind.starts_with("comment on ") => unsupported(Consequence::Metadata),
         _ => return CatalogEntry::unknown(kind, name),
     };

@@ -5,12 +5,13 @@ use crate::catalog::table_queries::{USER_SCHEMAS, is_chunk};
 use crate::connection::quote::quote_literal;
 
 /// The kinds in the queries below that inspection reads.
-pub const OBJECT_KINDS: [&str; 6] = [
+pub const OBJECT_KINDS: [&str; 7] = [
     "index",
     "large object",
     "security label",
     "subscription",
     "row level security of",
+    "tablespace",
     "user mapping",
 ];
 
@@ -29,7 +30,8 @@ const OBJECT_QUERIES: [&str; 7] = [
     "SELECT 'hidden oid column of table', attrelid::regclass, 0, 0, attrelid FROM pg_attribute WHERE \
      current_setting('server_version_num')::int < 120000 AND attrelid >= 16384 AND attname = 'oid' \
      AND attnum < 0",
-    "SELECT 'tablespace', (SELECT spcname FROM pg_tablespace WHERE oid = c.reltablespace), 0, 0, \
+    "SELECT 'tablespace', (SELECT format('%I of %s', spcname, c.oid::regclass) FROM pg_tablespace \
+     WHERE oid = c.reltablespace), 0, 0, \
      coalesce((SELECT indrelid FROM pg_index WHERE indexrelid = c.oid), c.oid) FROM pg_class c WHERE \
      c.oid >= 16384 AND c.reltablespace <> 0",
     // The sequence of an identity column.

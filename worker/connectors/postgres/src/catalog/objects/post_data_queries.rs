@@ -37,6 +37,7 @@ pub fn post_data_queries() -> Vec<ObjectQuery> {
             "NOT convalidated",
             not_valid_checks_query(),
         ),
+        ObjectQuery::filtered("pg_class", "reltablespace <> 0", tablespaces_query()),
         index_query("indisreplident", replica_identities_query()),
         index_query("indisclustered", cluster_indexes_query()),
     ];
@@ -283,6 +284,20 @@ fn replica_identities_query() -> String {
             &[sql],
             ""
         ),
+        user_object_filter("pg_class", "c", "relnamespace")
+    )
+}
+
+/// Returns the query for the relations outside the database's tablespace.
+fn tablespaces_query() -> String {
+    let name = "format('%I of %s', s.spcname, x.oid::regclass)";
+    let sql = "format('ALTER %s %s SET TABLESPACE %I', CASE WHEN x.oid <> c.oid THEN 'INDEX' WHEN \
+               x.relkind = 'm' THEN 'MATERIALIZED VIEW' ELSE 'TABLE' END, x.oid::regclass, s.spcname)";
+    format!(
+        "SELECT {} FROM pg_class x JOIN pg_tablespace s ON s.oid = x.reltablespace LEFT JOIN pg_index i \
+         ON i.indexrelid = x.oid JOIN pg_class c ON c.oid = coalesce(i.indrelid, x.oid) {} AND \
+         i.indisvalid IS NOT FALSE ORDER BY x.oid",
+        select_list("'tablespace'", name, "c.oid", &[sql], ""),
         user_object_filter("pg_class", "c", "relnamespace")
     )
 }

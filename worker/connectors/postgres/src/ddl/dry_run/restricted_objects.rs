@@ -10,12 +10,12 @@ use connector_base::{LeaseCheck, Result, Role};
 
 use super::{DryRunStep, run_with_retries};
 use crate::connection::quote::ident;
-use crate::connection::session::{PgEndpoint, PgPurpose};
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::ddl::create_objects::{
     is_missing_dependency, is_same_definition, object_key, read_existing_objects,
 };
 use crate::ddl::initial_privileges::InitialPrivileges;
-use crate::ddl::{DDL_SETTINGS, DdlSession, sql_builder};
+use crate::ddl::{DDL_SETTINGS, DdlSession, query_first_column, sql_builder};
 use crate::error::PgError;
 
 const INSUFFICIENT_PRIVILEGE: &str = "42501";
@@ -36,7 +36,7 @@ pub async fn find_obstacles(
     };
     let schema = format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&host.schema));
     let (mut steps, mut obstacles) = (vec![step(String::new(), schema)], BTreeMap::new());
-    for object in objects {
+    for object in objects.iter().filter(|it| it.kind != "tablespace") {
         let script = sql_builder::object_script(object);
         match existing.get(&object_key(object)) {
             // There may be one for each table, which does not exist yet.
@@ -62,6 +62,7 @@ pub async fn find_obstacles(
             _ => {}
         }
     }
+    obstacles.extend(unusable_tablespaces(&mut session, objects).await?);
     session.run(DDL_SETTINGS).await?;
     session.run("BEGIN READ WRITE; SAVEPOINT steps").await?;
     let mut ddl = DdlSession {
@@ -81,6 +82,27 @@ pub async fn find_obstacles(
         obstacles.insert(step.name, classify(&failed, is_final));
     }
     Ok(obstacles)
+}
+
+/// Returns the obstacles of the relations whose tablespace is missing or closed to the account.
+async fn unusable_tablespaces(
+    session: &mut PgSession,
+    objects: &[SchemaObject],
+) -> Result<Vec<(String, ObjectObstacle)>> {
+    let mut moves = Vec::from_iter(objects.iter().filter(|it| it.kind == "tablespace"));
+    if !moves.is_empty() {
+        let sql = "SELECT format('%I of ', spcname) FROM pg_tablespace WHERE has_tablespace_privilege(oid, 'CREATE')";
+        let usable = query_first_column(session, sql).await?;
+        moves.retain(|it| {
+            !usable
+                .iter()
+                .any(|start| it.name.starts_with(start.as_str()))
+        });
+    }
+    let why = "the target lacks the tablespace, or the account may not use it";
+    Ok(Vec::from_iter(moves.iter().map(|it| {
+        (it.title(), ObjectObstacle::Rejected(why.to_owned()))
+    })))
 }
 
 fn classify(failed: &PgError, is_final: bool) -> ObjectObstacle {
