@@ -240,9 +240,10 @@ async fn final_verification_under_writes_returns_no_table_in_one_statement() {
         actual.split([' ', '.']).next()?.parse::<u32>().ok()
     };
     // A key sample has a bounded size, which exceeds that of these tables.
+    // A scan that only takes the lock shows nothing but its estimate.
     let most = log()[start..]
         .lines()
-        .filter(|line| !line.contains("Sample Scan"))
+        .filter(|line| !line.contains("Sample Scan") && !line.contains("never executed"))
         .filter_map(rows_returned)
         .max();
     assert!(most.is_some_and(|rows| rows < 1_500), "{most:?}");
