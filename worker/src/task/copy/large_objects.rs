@@ -503,7 +503,7 @@ pub async fn check(
 ) -> Option<Check> {
     let copies =
         spec.purpose.is_migration() && spec.selects_large_objects() && has_large_objects(objects);
-    if !copies || spec.target.is_archive() || may_overwrite(spec) {
+    if !copies || spec.target.is_archive() || spec.reverse.is_some() || may_overwrite(spec) {
         return None;
     }
     let (name, scope) = ("large-objects", CheckScope::Target);
