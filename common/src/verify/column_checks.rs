@@ -104,7 +104,22 @@ impl TablePlan {
             self.source.full_name(),
             self.source_name(&column.name)
         );
-        accepts_generated_values(spec, &name) || self.changes_generation_inputs()
+        accepts_generated_values(spec, &name)
+            || self.changes_generation_inputs()
+            || (spec.has_recovery_target() && self.has_several_inputs(column))
+    }
+
+    /// If the change log omits one of several inputs, as with TOAST, a backup reads the generated
+    /// value from the source. That value is exact only at the end of the backup.
+    fn has_several_inputs(&self, column: &Column) -> bool {
+        column.generated.as_ref().is_some_and(|generated| {
+            let expression = generated.expression.to_lowercase();
+            let columns = self.source.copied_columns();
+            columns
+                .filter(|it| mentions(&expression, &it.name.to_lowercase()))
+                .count()
+                > 1
+        })
     }
 
     /// Returns a plan for reading only, whose rows end with the stored generated columns. Returns

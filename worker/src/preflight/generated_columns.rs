@@ -59,8 +59,8 @@ pub(super) fn check_generated_values(plan: &Plan, spec: &JobSpec) -> Option<Chec
             names.push(table.source.full_name());
         }
     }
-    let impact = "verification skips generated values that the job accepts or whose inputs it changes \
-                  and, without CDC, those of rows that change after the copy";
+    let impact = "verification skips generated values that the job accepts, whose inputs it changes, \
+                  or that the source may no longer have as of the copied rows";
     (!names.is_empty()).then(|| {
         Check::warning(
             "generated-values",
