@@ -69,7 +69,37 @@ pub(super) fn uncompared_columns(job: &Job, table: &TablePlan) -> Vec<String> {
     columns
         .chain(recomputed)
         .map(|column| column.name.clone())
+        .chain(inexact_generated_columns(job, table))
         .collect()
+}
+
+/// Returns the generated columns that a point-in-time restore copies as ordinary ones, if the change
+/// log can omit their inputs. A backup then has their exact values only at its end.
+fn inexact_generated_columns(job: &Job, table: &TablePlan) -> Vec<String> {
+    let omits_values = job
+        .plan
+        .iter()
+        .any(|plan| !plan.source.engine.dialect().logs_old_rows());
+    table
+        .columns
+        .iter()
+        .filter(|it| it.generated && omits_values && job.spec.has_recovery_target())
+        .map(|it| it.column.clone())
+        .collect()
+}
+
+fn inexact_generated_notes(job: &Job) -> Vec<String> {
+    let mut notes = Vec::new();
+    for table in job.plan.iter().flat_map(|plan| &plan.tables) {
+        for column in inexact_generated_columns(job, table) {
+            notes.push(format!(
+                "{}.{column}: not verified: a value that is generated from a TOAST value may be of \
+                 another time than the restore point; recompute the column",
+                table.source.full_name()
+            ));
+        }
+    }
+    notes
 }
 
 /// Returns the plan's notes, followed by the notes that arose while the job ran.
@@ -108,6 +138,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         let names = plan.source_names(job.unconfirmed.iter().copied());
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
+    notes.extend(inexact_generated_notes(job));
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));
     notes.extend(job.noted.values().flatten().cloned());

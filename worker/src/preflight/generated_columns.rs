@@ -45,6 +45,8 @@ pub(super) fn check_generated_values(plan: &Plan, spec: &JobSpec) -> Option<Chec
             .is_some_and(|it| it.stored && !it.expression.starts_with("ROW "))
     };
     let may_change = plan.source.archive.is_none() && (plan.snapshot || spec.allow_changing_source);
+    let may_be_inexact =
+        spec.has_recovery_target() && !plan.source.engine.dialect().logs_old_rows();
     let mut names = Vec::new();
     for table in &plan.tables {
         let compared = table.with_generated_values(spec).filter(|_| !may_change);
@@ -55,6 +57,7 @@ pub(super) fn check_generated_values(plan: &Plan, spec: &JobSpec) -> Option<Chec
             .columns
             .iter()
             .any(is_stored)
+            || (may_be_inexact && table.columns.iter().any(|it| it.generated))
         {
             names.push(table.source.full_name());
         }
