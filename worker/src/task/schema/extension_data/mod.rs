@@ -222,7 +222,10 @@ pub async fn insert_missing_settings(ctx: &TaskContext) -> bool {
 
 /// An extension that was created after the first cutover is not in the plan.
 fn merges_at_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<bool> {
-    let may_be_new = step.mirrored && !step.is_first && ctx.source()?.extension_data().is_ok();
+    let may_be_new = step.mirrored
+        && !step.is_first
+        && ctx.source()?.extension_data().is_ok()
+        && ctx.target()?.extension_data().is_ok();
     Ok(merges_rows(ctx) && (may_be_new || !planned(ctx.plan()?).is_empty()))
 }
 
