@@ -273,10 +273,8 @@ async fn database_is_copied_indexed_and_verified() {
                 cut: None,
             };
             let outcome = fixture.run_task(verify).await;
-            assert_eq!(
-                outcome,
-                WorkUnitOutcome::Task(TaskResult::Digested(expected))
-            );
+            let result = digest_result(expected, !at_source && expected.rows == 4);
+            assert_eq!(outcome, WorkUnitOutcome::Task(result));
         }
     }
     let unknown = WorkUnitOutcome::Task(TaskResult::Settled(WriteDetectionResult::Unknown));
@@ -370,4 +368,19 @@ async fn revoked_lease_leaves_no_rows_or_locks() {
     assert!(again.is_ok(), "the target is still locked");
     rig.commit_partition(&rig.leader, &spec, 2).await;
     rig.worker.stop().await;
+}
+
+/// The read-back of `notes` also reports the digest of its two NULLs.
+fn digest_result(rows: Digest, has_nulls: bool) -> TaskResult {
+    if !has_nulls {
+        return TaskResult::Digested(rows);
+    }
+    let nulls = Digest {
+        rows: 2,
+        sum: 310_810_046_333_803_677_134_689_431_972_709_949_012,
+    };
+    TaskResult::Batch(vec![
+        TaskResult::Digested(nulls),
+        TaskResult::Digested(rows),
+    ])
 }

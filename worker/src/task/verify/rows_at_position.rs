@@ -3,7 +3,7 @@
 //! The first later change of a row shows whether the row existed and, if the log has old rows, its
 //! values. Other rows are read from the [replay's snapshot](super::replay_snapshot).
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use common::base::id::TableNo;
@@ -141,10 +141,16 @@ async fn confirm_in_snapshot(
         }
     }
     let mut expected: HashMap<u128, KeyRows> = HashMap::new();
+    let former_keys = former_keys(&mut hasher, &changes, open);
     let mut range = range.clone();
+    if !former_keys.is_empty() {
+        // A former key may lie in another range, and may have been used again.
+        range = RangeReader::new(range.ctx, range.table.clone(), Vec::new(), Vec::new(), None)?;
+        is_exact = false;
+    }
     range.snapshot = Some(Arc::clone(&held.snapshot));
     let visit = |row: RowHashes, cells: &[Option<&[u8]>]| {
-        if open.contains_key(&row.key) {
+        if open.contains_key(&row.key) || former_keys.contains(&row.key) {
             let (rows, sum) = expected.entry(row.key).or_default();
             (*rows, *sum) = (*rows + 1, sum.wrapping_add(row.row));
             if let Some(kept) = changed.get_mut(&row.key) {
@@ -167,6 +173,24 @@ async fn confirm_in_snapshot(
         changed.contains_key(key) || *found != expected.get(key).copied().unwrap_or_default()
     });
     Ok(is_exact && !table.key.is_empty() && !table.has_deferrable_key)
+}
+
+/// Returns the earlier keys under which the snapshot may have values of `open` rows that the log omits.
+fn former_keys(
+    hasher: &mut RowChecksummer,
+    changes: &[RowChange],
+    open: &BTreeMap<u128, KeyRows>,
+) -> BTreeSet<u128> {
+    let mut keys = BTreeSet::new();
+    for change in changes.iter().rev().filter(|it| !it.unchanged.is_empty()) {
+        if let (Some(old), Some(new)) = (&change.old, &change.new) {
+            let (old, new) = (hash_row(hasher, old).key, hash_row(hasher, new).key);
+            if old != new && (open.contains_key(&new) || keys.contains(&new)) {
+                keys.insert(old);
+            }
+        }
+    }
+    keys
 }
 
 fn apply_changes(
