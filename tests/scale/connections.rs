@@ -57,13 +57,13 @@ fn mariadb_url(server: &MariadbServer, name: &str) -> String {
 
 /// Clones through proxies, and returns the traffic of both sides.
 async fn clone_counted(
-    port: u16,
+    ports: [u16; 2],
     [source, target]: [String; 2],
     partition_size: &str,
 ) -> [Traffic; 2] {
     let proxies = [
-        TrafficProxy::start(port, None).await,
-        TrafficProxy::start(port, None).await,
+        TrafficProxy::start(ports[0], None).await,
+        TrafficProxy::start(ports[1], None).await,
     ];
     let dir = TestDir::new();
     clone(&dir, &proxies[0].url(&source), &proxies[1].url(&target))
@@ -107,12 +107,13 @@ async fn partitions_are_even_when_the_target_limits_the_writers() {
 
 /// The limits include loading the rows and the job's fixed cost. Storage overhead adds up to half
 /// as many partitions again.
-async fn assert_partitions_are_cheap(port: u16, urls: [String; 2]) {
+async fn assert_partitions_are_cheap(ports: [u16; 2], urls: [String; 2]) {
     let partitions = ROWS * 800 / (32 << 10);
-    let traffic = clone_counted(port, urls, "32KiB").await;
+    let traffic = clone_counted(ports, urls, "32KiB").await;
     let counts = format!("{partitions} partitions: {traffic:?}");
-    // The target is on the same server, so its writes can cause a second read of the source.
-    assert!(traffic[0].round_trips < 16 * partitions, "{counts}");
+    // Writes to a target on the same server can cause a second read of the source.
+    let limit = if ports[0] == ports[1] { 16 } else { 12 };
+    assert!(traffic[0].round_trips < limit * partitions, "{counts}");
     assert!(traffic[1].round_trips < 20 * partitions, "{counts}");
     assert!(
         traffic.iter().all(|side| side.connections < partitions),
@@ -124,7 +125,7 @@ async fn assert_partitions_are_cheap(port: u16, urls: [String; 2]) {
 async fn postgres_partitions_share_connections_and_round_trips() {
     let server = start_postgres(&[]);
     assert_partitions_are_cheap(
-        server.port,
+        [server.port; 2],
         ["shop", "copy"].map(|name| postgres_url(&server, name)),
     )
     .await;
@@ -136,10 +137,11 @@ async fn postgres_partitions_share_connections_and_round_trips() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_partitions_share_connections_and_round_trips() {
-    let server = start_mariadb().await;
+    // On one server, the target's writes make the number of source reads depend on timing.
+    let (source, server) = (start_mariadb().await, start_mariadb().await);
     assert_partitions_are_cheap(
-        server.port,
-        ["shop", "copy"].map(|name| mariadb_url(&server, name)),
+        [source.port, server.port],
+        [mariadb_url(&source, "shop"), mariadb_url(&server, "copy")],
     )
     .await;
     assert_eq!(server.count("copy.t").await, ROWS);
@@ -152,7 +154,7 @@ async fn mariadb_rows_are_compressed_in_both_directions() {
         mariadb_url(&server, "shop") + "?compress=on",
         mariadb_url(&server, "copy") + "?useCompression=true",
     ];
-    let [source, target] = clone_counted(server.port, urls, "1MiB").await;
+    let [source, target] = clone_counted([server.port; 2], urls, "1MiB").await;
     assert!(source.bytes_to_client < ROWS * 200, "{source:?}");
     assert!(target.bytes_to_server < ROWS * 200, "{target:?}");
     assert_eq!(server.count("copy.t").await, ROWS);
