@@ -113,7 +113,8 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
         inventory.withdraw(omitted_keys(plan, spec, &seen.tables));
         let (target, objects) = (ctx.target()?, &mut seen.objects);
         inventory.extend(Box::pin(large_objects::review(&*source, &*target, spec, objects)).await?);
-        let rows = extension_data::inspection::left_out(&*source, &*target, spec, objects, false);
+        let rows =
+            extension_data::inspection::list_tables(&*source, &*target, spec, objects, false);
         inventory.extend(Box::pin(rows).await?);
         inventory.inherit_exclusions();
         omitted.extend(inventory.omitted().cloned());

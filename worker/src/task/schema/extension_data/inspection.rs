@@ -28,7 +28,7 @@ pub async fn run(
     (source, target): (Inspected<'_>, Inspected<'_>),
     spec: &JobSpec,
 ) -> Result<Vec<Item>> {
-    let items = left_out(
+    let items = list_tables(
         source.0,
         target.0,
         spec,
@@ -46,7 +46,7 @@ pub async fn run(
 }
 
 /// Without `tries_merges`, lists only the tables that are excluded or unreadable, or have no equivalent.
-pub async fn left_out(
+pub async fn list_tables(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
