@@ -63,7 +63,8 @@ async fn check_omissions(kind: Kind, script: &str, expected: &[&str]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_catalogs_and_kinds_of_a_future_version_are_omitted() {
     let script = "CREATE SCHEMA sterna; CREATE TABLE sterna.birds (id int PRIMARY KEY);
-        CREATE EXTENSION tablefunc; CREATE TABLE queue AS SELECT 1 AS id;
+        BEGIN; CREATE EXTENSION tablefunc; CREATE TABLE queue AS SELECT 1 AS id;
+        CREATE TABLE doubtful AS SELECT 1 AS id; ALTER EXTENSION tablefunc ADD TABLE doubtful;
         COMMIT; ALTER EXTENSION tablefunc ADD TABLE queue;
         CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1';
         UPDATE pg_proc SET prokind = 'z' WHERE proname = 'f';
@@ -71,6 +72,7 @@ async fn postgres_catalogs_and_kinds_of_a_future_version_are_omitted() {
     let expected = [
         "catalog pg_novel unknown_kind unknown",
         "pg_proc entry of kind z f() unknown_kind unknown",
+        "rows of extension table doubtful unsupported unknown",
         "table added to an extension queue unsupported rows",
         "table sterna.birds unsupported rows",
     ];

@@ -1,4 +1,4 @@
-//! A replicated row may need a row that was added to an extension's table during CDC.
+//! Rows that are added to an extension's table during CDC.
 
 use test_support::processes::sterna_command::short_wait;
 use test_support::wait::until;
@@ -24,5 +24,32 @@ async fn cdc_fetches_the_reference_system_that_an_index_needs() {
         (target.sql(DATABASE, "SELECT count(*) FROM site") == "1").then_some(())
     })
     .await;
+    fixture.complete_with(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_names_the_tables_that_it_neither_blocks_nor_maps() {
+    let schema =
+        "CREATE EXTENSION pg_cron; CREATE SCHEMA shop; CREATE TABLE shop.cart (id int PRIMARY KEY)";
+    let Some((source, target, dir)) = start_servers(schema) else {
+        return;
+    };
+    let (from, to) = (source.url(DATABASE), target.url(DATABASE));
+    let options = ["--map-schema", "shop=store"];
+    let fixture = CutoverFixture::start_with(dir, (&from, &to), "", &[], &options).await;
+    source.sql(
+        DATABASE,
+        "SELECT cron.schedule('0 0 1 1 *', 'VACUUM shop.cart')",
+    );
+    let checked = fixture
+        .run(&["cutover", "--dry-run", "-o", "json"])
+        .await
+        .to_string();
+    for expected in [
+        "extension-writes",
+        "schema names in extension data job of pg_cron",
+    ] {
+        assert!(checked.contains(expected), "{checked}");
+    }
     fixture.complete_with(&[]).await;
 }

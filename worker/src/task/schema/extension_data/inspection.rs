@@ -14,7 +14,9 @@ use connector_base::api::extension_data::{
 };
 use connector_base::{Connector, Error, Result, Role};
 
-use super::{ITEM_KIND, Pass, is_excluded, object, open_reader, renames_schemas, table_merge};
+use super::{
+    ITEM_KIND, Pass, is_excluded, is_stable, object, open_reader, renames_schemas, table_merge,
+};
 
 fn has_tables(objects: &[SchemaObject]) -> bool {
     objects.iter().any(|it| it.kind == OBJECT_KIND)
@@ -45,7 +47,7 @@ pub async fn run(
     Ok(items)
 }
 
-/// Without `tries_merges`, lists only the tables that are excluded or unreadable, or have no equivalent.
+/// Without `tries_merges`, lists only the exclusions and omissions that are known without a merge.
 pub async fn list_tables(
     source: &dyn Connector,
     target: &dyn Connector,
@@ -87,17 +89,11 @@ pub async fn list_tables(
             tried.push(table);
         }
     }
+    if renames_schemas(spec) {
+        items.extend(tried.iter().filter(|it| is_stable(it)).map(unmapped_names));
+    }
     if tried.is_empty() || !tries_merges {
         return Ok(items);
-    }
-    if renames_schemas(spec) {
-        let item = Item::omitted(
-            "schema names in",
-            ITEM_KIND,
-            Reason::Unsupported,
-            Consequence::Behavior,
-        );
-        items.push(item.with_note("schemas are not renamed in the rows of extension tables"));
     }
     if !spec.target.is_archive() {
         items.extend(
@@ -114,6 +110,20 @@ pub async fn list_tables(
     Ok(items)
 }
 
+fn unmapped_names(table: &ExtensionTable) -> Item {
+    let note = format!(
+        "schemas are not renamed in the rows of {ITEM_KIND} {}",
+        table.name
+    );
+    Item::omitted(
+        "schema names in extension data",
+        &table.name,
+        Reason::Unsupported,
+        Consequence::Behavior,
+    )
+    .with_note(note)
+}
+
 fn foreign_jobs(table: &ExtensionTable) -> Item {
     let note = format!(
         "{}'s jobs for other databases stay paused on the target",
@@ -126,10 +136,6 @@ fn foreign_jobs(table: &ExtensionTable) -> Item {
         Consequence::Behavior,
     )
     .with_note(note)
-}
-
-fn is_stable(table: &ExtensionTable) -> bool {
-    matches!(table.contents, Contents::Settings | Contents::Jobs)
 }
 
 fn undated_rows(table: &ExtensionTable) -> Option<Item> {

@@ -50,6 +50,16 @@ impl Pass {
     }
 }
 
+/// The result of a merge.
+#[derive(Default)]
+struct Merged {
+    is_changed: bool,
+    /// The carried tables that users write, including the empty ones.
+    user_tables: Vec<String>,
+    /// The tables whose scheduled jobs are not paused on the side that was read.
+    running_jobs: Vec<String>,
+}
+
 /// The owner tags of each table, and the fenced session that stores them.
 #[derive(Default)]
 struct Ownership {
@@ -108,6 +118,11 @@ fn is_excluded(spec: &JobSpec, table: &ExtensionTable) -> bool {
 
 fn renames_schemas(spec: &JobSpec) -> bool {
     !spec.schema_map.is_empty() || naming::default_schema_rename(spec).is_some()
+}
+
+/// Returns whether only users change the rows. Logs and sequences advance by themselves.
+fn is_stable(table: &ExtensionTable) -> bool {
+    matches!(table.contents, Contents::Settings | Contents::Jobs)
 }
 
 /// Returns the names of the plan's extension tables.
@@ -217,7 +232,7 @@ pub async fn insert_missing_settings(ctx: &TaskContext) -> bool {
         return false;
     }
     let merged = Box::pin(merge(ctx, Side::Target, Pass::MissingSettings, &[])).await;
-    merged.is_ok_and(|(is_changed, _)| is_changed)
+    merged.is_ok_and(|it| it.is_changed)
 }
 
 /// An extension that was created after the first cutover is not in the plan.
@@ -237,19 +252,37 @@ pub async fn prepare_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<()
     Ok(())
 }
 
-/// Tries [`finish_cutover`], and returns a check only if that fails or leaves jobs running.
-pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Option<Check> {
-    let failure = match hand_over(ctx, step, Pass::Trial).await {
-        Ok(running) => {
-            let found = format!(
-                "only part of the database moves, so the old side keeps its jobs: {}",
-                running.join(", ")
-            );
-            let check = Check::warning("scheduled-jobs", CheckScope::Both, Code::CheckFound, found)
+/// Names what stays active on the old side. The write block omits extension tables, because only
+/// their owner could drop its triggers, and the extensions themselves write to them.
+fn old_side_warnings(merged: &Merged) -> Vec<Check> {
+    let warning = |name: &str, found: &str, tables: &[String]| {
+        let found = format!("{found}: {}", tables.join(", "));
+        Check::warning(name, CheckScope::Both, Code::CheckFound, found)
+    };
+    let mut checks = Vec::new();
+    if !merged.user_tables.is_empty() {
+        let found = "the write block does not cover the tables of extensions";
+        checks.push(
+            warning("extension-writes", found, &merged.user_tables)
+                .means("a later change to these tables on the old side does not reach the new side")
+                .fix("-- after the switch, change these tables only on the new side"),
+        );
+    }
+    if !merged.running_jobs.is_empty() {
+        let found = "only part of the database moves, so the old side keeps its jobs";
+        checks.push(
+            warning("scheduled-jobs", found, &merged.running_jobs)
                 .means("these jobs would run on both sides")
-                .fix("-- switch off each job on the side that does not need it");
-            return (!running.is_empty()).then_some(check);
-        }
+                .fix("-- switch off each job on the side that does not need it"),
+        );
+    }
+    checks
+}
+
+/// Tries [`finish_cutover`], and returns its failure or the warnings about the old side.
+pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
+    let failure = match hand_over(ctx, step, Pass::Trial).await {
+        Ok(merged) => return old_side_warnings(&merged),
         Err(error) => error.failure,
     };
     let check = Check::failed(
@@ -259,7 +292,7 @@ pub async fn check_cutover(ctx: &TaskContext, step: &CutoverTask) -> Option<Chec
         failure.what,
     )
     .means("the rows of extensions cannot be merged, or the old side's jobs cannot be paused");
-    Some(failure.fixes.into_iter().fold(check, Check::fix))
+    vec![failure.fixes.into_iter().fold(check, Check::fix)]
 }
 
 /// Merges the last changes, and pauses the jobs of the old side if the whole database moves.
@@ -282,20 +315,19 @@ fn excludes_tables(spec: &JobSpec) -> bool {
         .any(|pattern| !KINDS.iter().any(|kind| pattern.starts_with(kind)))
 }
 
-/// Returns the names of the tables whose jobs keep running on the old side.
-async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<Vec<String>> {
+async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<Merged> {
     if !merges_at_cutover(ctx, step)? {
-        return Ok(Vec::new());
+        return Ok(Merged::default());
     }
-    let (_, jobs) = Box::pin(merge(ctx, step.to, pass, &[])).await?;
+    let mut merged = Box::pin(merge(ctx, step.to, pass, &[])).await?;
     let spec = &ctx.job.spec;
     let is_partial = !spec.include.is_empty()
         || (excludes_tables(spec) && !step.to.is_source())
         || spec.has_filters()
         || spec.shares_tables()
         || renames_schemas(spec);
-    if jobs.is_empty() || is_partial {
-        return Ok(jobs);
+    if merged.running_jobs.is_empty() || is_partial {
+        return Ok(merged);
     }
     ctx.lease_check().still_ours().await?;
     let old = if step.to.is_source() {
@@ -303,11 +335,12 @@ async fn hand_over(ctx: &TaskContext, step: &CutoverTask, pass: Pass) -> Result<
     } else {
         ctx.source()?
     };
+    let jobs = std::mem::take(&mut merged.running_jobs);
     let paused = old
         .extension_data()?
         .pause_jobs(&jobs, pass == Pass::Trial)
         .await;
-    paused.map(|()| Vec::new()).map_err(with_remedy)
+    paused.map(|()| merged).map_err(with_remedy)
 }
 
 fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> TableMerge {
@@ -326,13 +359,7 @@ fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> T
     merge
 }
 
-/// Returns whether a row has changed, and the names of the merged tables that hold jobs.
-async fn merge(
-    ctx: &TaskContext,
-    to: Side,
-    pass: Pass,
-    created: &[String],
-) -> Result<(bool, Vec<String>)> {
+async fn merge(ctx: &TaskContext, to: Side, pass: Pass, created: &[String]) -> Result<Merged> {
     let (from, into) = match to {
         Side::Target => (ctx.source()?, ctx.target()?),
         Side::Source => (ctx.target()?, ctx.source()?),
@@ -341,7 +368,7 @@ async fn merge(
     let mut reader = open_reader(&*from, Role::Source).await?;
     let tables = carried(ctx, reader.tables(), (&*into, to), pass).await?;
     if tables.is_empty() && !spec.target.is_archive() {
-        return Ok((false, Vec::new()));
+        return Ok(Merged::default());
     }
     let mut ownership = Ownership::default();
     if pass != Pass::MissingSettings && !spec.target.is_archive() {
@@ -349,15 +376,20 @@ async fn merge(
     }
     let trial: Option<&[SchemaObject]> = if pass == Pass::Trial { Some(&[]) } else { None };
     let mut writer = into.extension_data()?.writer(trial).await?;
-    let (mut mirrored, mut jobs) = (BTreeMap::new(), Vec::new());
+    let (mut mirrored, mut result) = (BTreeMap::new(), Merged::default());
     for table in tables {
         let name = table.name.clone();
+        result
+            .user_tables
+            .extend(is_stable(&table).then(|| name.clone()));
         let owned = ownership.tags.entry(name.clone()).or_default();
         if table.has_rows == Some(false) && owned.is_empty() {
             continue;
         }
         let newest = pass.newest(&table);
-        jobs.extend((table.contents == Contents::Jobs).then(|| name.clone()));
+        result
+            .running_jobs
+            .extend((table.contents == Contents::Jobs).then(|| name.clone()));
         reader.open(&table, newest).await.map_err(with_remedy)?;
         let mut merge = table_merge(spec, table, to, pass);
         merge.owned.clone_from(owned);
@@ -371,16 +403,16 @@ async fn merge(
         owned.extend(tags.iter().cloned());
         mirrored.extend((merge.mode == MergeMode::Mirror).then_some((name, tags)));
     }
-    let is_changed = writer.merge().await.map_err(with_remedy)?;
+    result.is_changed = writer.merge().await.map_err(with_remedy)?;
     if pass == Pass::Trial {
-        return Ok((false, jobs));
+        return Ok(result);
     }
     ownership.save().await?;
     ctx.lease_check().still_ours().await?;
     writer.commit().await?;
     ownership.tags.extend(mirrored);
     ownership.save().await?;
-    Ok((is_changed, jobs))
+    Ok(result)
 }
 
 fn with_remedy(mut error: Error) -> Error {

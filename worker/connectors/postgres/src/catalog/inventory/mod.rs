@@ -88,6 +88,10 @@ fn classify_property(
         }
         "policy added to an extension" => unsupported(Consequence::Protection),
         "table added to an extension" => unsupported(Consequence::Rows),
+        "rows of extension table" => unsupported(Consequence::Unknown).with_note(format!(
+            "table {name} belongs to an extension, so its rows are not copied: if the table is \
+             yours, detach it with ALTER EXTENSION ... DROP TABLE"
+        )),
         "object added to an extension" => unsupported(Consequence::Behavior),
         "unreadable subscription" => {
             Item::omitted_definition("subscription", name, Reason::MissingPrivilege)

@@ -62,14 +62,16 @@ const DATABASE_QUERIES: [&str; 8] = [
      xmin::text FROM pg_depend WHERE classid = x.tableoid AND objid = x.oid)) AND d.classid = ANY \
      ('{pg_policy, pg_trigger, pg_rewrite, pg_class, pg_constraint, pg_attrdef}'::regclass[])",
     // Likewise for a table that joined an extension later, which CREATE EXTENSION does not restore.
-    "SELECT 'table added to an extension', d.objid::regclass FROM pg_extension x, LATERAL (SELECT \
+    // Any other member with rows may be such a table too. TimescaleDB's are its catalog.
+    "SELECT CASE WHEN d.is_known AND NOT d.is_own THEN 'table added to an extension' ELSE \
+     'rows of extension table' END, d.objid::regclass FROM pg_extension x, LATERAL (SELECT \
      array_agg(xmin::text) || x.xmin::text AS scripts FROM pg_depend WHERE classid = x.tableoid \
      AND objid = x.oid) e, LATERAL (SELECT classid, objid, xmin::text = ANY (e.scripts) AS \
      is_own, bool_or(xmin::text = ANY (e.scripts)) OVER () AS is_known FROM pg_depend WHERE \
-     refclassid = x.tableoid AND refobjid = x.oid AND deptype = 'e') d WHERE CASE WHEN d.is_known \
-     AND NOT d.is_own AND d.classid = 'pg_class'::regclass AND d.objid <> ALL \
-     (coalesce(x.extconfig, '{}')) THEN (SELECT pg_relation_size(oid) > 0 FROM pg_class WHERE oid \
-     = d.objid AND relkind = 'r') END",
+     refclassid = x.tableoid AND refobjid = x.oid AND deptype = 'e') d WHERE CASE WHEN d.classid = \
+     'pg_class'::regclass AND d.objid <> ALL (coalesce(x.extconfig, '{}')) THEN (SELECT \
+     pg_relation_size(oid) > 0 FROM pg_class WHERE oid = d.objid AND relkind = 'r' AND \
+     relnamespace::regnamespace::text !~ '^_timescaledb_') END",
     "SELECT 'large object', 'contents' FROM pg_largeobject_metadata LIMIT 1",
     "SELECT CASE WHEN current_setting('is_superuser')::bool THEN 'subscription' ELSE \
      'unreadable subscription' END, quote_ident(subname) FROM db, pg_subscription WHERE subdbid = db.oid",
