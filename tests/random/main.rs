@@ -307,6 +307,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow excluded-parent cutover",
         "mariadb sqlite follow excluded-parent",
         "mariadb mariadb follow external-parent cutover",
+        "mariadb mariadb restore external-parent backup restore-point",
         "sqlite postgres follow truncate target-column reload",
         "sqlite sqlite apply target-index reload",
         "postgres postgres follow target-publication reload",

@@ -77,6 +77,24 @@ impl Dump {
         found
     }
 
+    /// Replaces the rows of `table` with those in `earlier`, a dump of the same MySQL or MariaDB
+    /// database.
+    pub fn replace_rows(&mut self, table: &str, earlier: &Dump) {
+        match (self, earlier) {
+            (Dump::Native(lines), Dump::Native(earlier)) => {
+                let prefix = format!("row INSERT INTO `{table}` ");
+                lines.retain(|line, _| !line.starts_with(&prefix));
+                let rows = earlier.iter().filter(|(line, _)| line.starts_with(&prefix));
+                lines.extend(rows.map(|(line, count)| (line.clone(), *count)));
+            }
+            (Dump::Portable(tables), Dump::Portable(earlier)) => {
+                let (_, rows) = tables.get_mut(table).expect("the table exists");
+                rows.clone_from(&earlier[table].1);
+            }
+            _ => panic!("the dumps were taken for different comparisons"),
+        }
+    }
+
     /// Returns whether a comparison can ignore this `table.column`. It cannot if the column was
     /// renamed after its loss was accepted.
     pub fn can_ignore(&self, column: &str) -> bool {

@@ -1,6 +1,8 @@
 //! Parses the notes of a job report for objects that were not migrated. The dumps are allowed to
 //! differ in those objects.
 
+use std::time::SystemTime;
+
 /// Phrases of the notes about objects that were created, changed or dropped during the job.
 const SCHEMA_CHANGE_PHRASES: [&str; 4] = [
     " now exists on the source",
@@ -50,6 +52,17 @@ pub fn unmigrated_object_names(output: &str, applies: bool) -> Vec<String> {
         }
     }
     names
+}
+
+/// Returns the time that a restore reports for the rows of a table that the change log does not cover.
+pub fn reported_copy_time(output: &str, table: &str) -> Option<SystemTime> {
+    output.lines().find_map(|line| {
+        let (_, rest) = line.split_once("their rows are from a copy that began at ")?;
+        let (time, tables) = rest.split_once(' ')?;
+        humantime::parse_rfc3339(time)
+            .ok()
+            .filter(|_| mentions_object(tables, table))
+    })
 }
 
 /// Returns whether a dump line mentions the named object.

@@ -1,5 +1,6 @@
 //! Backups of the source during a story, and their restore to a moment or to the final state.
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use test_support::test_env::Kind;
@@ -10,6 +11,7 @@ use super::job::{Job, error_code, run_command};
 use super::verdict::Comparison;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::Dump;
+use crate::oracle::report_notes::reported_copy_time;
 use crate::oracle::{Checked, Oracle};
 use crate::site::{Side, Site};
 use crate::story::{Event, Setup, satisfies};
@@ -19,6 +21,9 @@ use crate::story::{Event, Setup, satisfies};
 const NEEDS_FULL_BACKUP: [&str; 5] = ["ST2005", "ST2012", "ST2013", "ST2014", "ST2015"];
 /// The stories in which the manual allows periods that cannot be restored.
 const HAS_GAPS: &str = "alter-table|add-table|random-ddl|source-failover|cutover";
+/// The child of [`Setup::ExternalParent`]. MariaDB does not log its cascades, so every backup copies
+/// the table, and a restore uses the last copy before the restore point.
+const RECOPIED_TABLE: &str = "coupon";
 
 #[derive(Default)]
 pub struct Backups {
@@ -26,11 +31,15 @@ pub struct Backups {
     /// Whether a backup could not continue its chain.
     has_gap: bool,
     restore_point: Option<(SystemTime, SourceState)>,
+    /// When the last backup that copied [`RECOPIED_TABLE`] ran, and the source's dump at its end.
+    last_copy: Option<(Range<SystemTime>, Dump)>,
 }
 
 struct SourceState {
     dump: Dump,
     transactions: usize,
+    /// The period of the backup that supplies the rows of [`RECOPIED_TABLE`].
+    copy_period: Option<Range<SystemTime>>,
 }
 
 impl Run<'_> {
@@ -66,9 +75,17 @@ impl Run<'_> {
                     .has(Setup::SmallPartitions)
                     .then_some("--partition-size=16KiB"),
             );
+            let began = SystemTime::now();
             let backup = run_command(self.job.command(&create)).await?;
             if backup.code == 0 {
                 self.backups.has_chain = !options.is_empty();
+                let is_recopied = story.has(Setup::ExternalParent) && story.from == Kind::Mariadb;
+                if is_recopied && story.has_event(Event::RestorePoint) {
+                    let period = began..SystemTime::now();
+                    // The table changes only between events.
+                    let dump = self.dump_source("backup.dump").await;
+                    self.backups.last_copy = Some((period, dump));
+                }
                 return Ok(());
             }
             failure = backup.stderr;
@@ -86,6 +103,7 @@ impl Run<'_> {
         SourceState {
             dump: self.dump_source(file).await,
             transactions: transactions.expect("the source has a journal"),
+            copy_period: None,
         }
     }
 
@@ -98,7 +116,12 @@ impl Run<'_> {
         let _idle = self.application.suspend().await;
         let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let time = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs() + 1);
-        self.backups.restore_point = Some((time, self.source_state("moment.dump").await));
+        let mut state = self.source_state("moment.dump").await;
+        if let Some((period, dump)) = &self.backups.last_copy {
+            state.dump.replace_rows(RECOPIED_TABLE, dump);
+            state.copy_period = Some(period.clone());
+        }
+        self.backups.restore_point = Some((time, state));
         let end = time + Duration::from_millis(1_050);
         pause(end.duration_since(SystemTime::now()).unwrap_or_default()).await;
         Ok(true)
@@ -142,12 +165,14 @@ impl Run<'_> {
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
             // The restore has no `--grants`, and omits keys to absent databases.
             comparison.ignore_definitions(&["GRANT ", "dba_crm"]);
-            // A table that unlogged cascades reach is restored only as of its last copy.
-            if name == "moment"
-                && self.story.has(Setup::ExternalParent)
-                && self.story.from == Kind::Mariadb
+            if let Some(period) = &expected.copy_period
+                && !reported_copy_time(&output, RECOPIED_TABLE)
+                    .is_some_and(|time| period.contains(&time))
             {
-                comparison.ignore_rows("coupon");
+                return Oracle::Dumps.reject(
+                    "restored copy time",
+                    format!("expected {period:?}: {output}"),
+                );
             }
             comparison.ignore_sterna_objects();
             // A sequence's value is not in the log, so it need only be past its column's values.

@@ -34,10 +34,6 @@ impl Comparison {
             .retain(|line| !texts.iter().any(|text| line.contains(text)));
     }
 
-    pub fn ignore_rows(&mut self, table: &str) {
-        self.found.rows.retain(|line| !mentions_object(line, table));
-    }
-
     /// Ignores the objects of a backup chain or of a job that has not ended.
     pub fn ignore_sterna_objects(&mut self) {
         self.ignore_definitions(&["sterna", "REPLICA IDENTITY FULL"]);
