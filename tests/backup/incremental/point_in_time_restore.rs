@@ -5,10 +5,12 @@ use std::time::SystemTime;
 
 use common::archive::ArchiveTimestamp;
 use common::base::id::Millis;
+use serde_json::json;
 use test_support::oracle::{row_diff, schema_dumps};
 use test_support::processes::sterna_command::Sterna;
 use test_support::test_env::{Database, Kind, TestEnv};
 
+use super::fixture::ChainFixture;
 use crate::backup::concurrent_writes::{CONCURRENT_WRITES, SETUP};
 use crate::backup::external_readers::{duckdb_python, manual_code_block};
 use crate::backup::restore::round_trip::local_archive;
@@ -127,6 +129,43 @@ async fn chain_restores_to_another_engine() {
     lab.copy(&archive, &target, &[]).await;
     row_diff::assert_same(&source, &target, &[]).await;
     assert_duckdb_reads_chain(&archive);
+}
+
+/// On another engine, `digest` is an ordinary column, and the WAL lacks one of its inputs in row 1.
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_to_another_engine_reports_inexact_generated_values() {
+    let setup = [
+        "CREATE TABLE note (id int PRIMARY KEY, title text, body text, \
+         digest text GENERATED ALWAYS AS (title || md5(body)) STORED)",
+        "ALTER TABLE note ALTER body SET STORAGE EXTERNAL",
+        "INSERT INTO note VALUES (1, 'a', repeat('x', 3000)), (2, 'a', 'x')",
+    ];
+    let chain = ChainFixture::new(Kind::Postgres, &setup).await;
+    chain.create(&["--keep-log"]).ok().await;
+    chain.source.exec(&["UPDATE note SET title = 'b'"]).await;
+    let time = chain.moment().await;
+    chain.source.exec(&["UPDATE note SET title = 'c'"]).await;
+    chain.create(&["--since", "latest"]).ok().await;
+
+    let target = chain.lab.database(Kind::Sqlite, "moment").await;
+    let command = restore(&chain.lab, &chain.archive, &target, &time);
+    let report = command.args(&["-o", "json"]).ok().await.json();
+    assert_eq!(report["tables"][0]["uncompared_columns"], json!(["digest"]));
+    assert!(
+        report["notes"]
+            .to_string()
+            .contains("note.digest: not verified"),
+        "{report}"
+    );
+    let other_values_are_exact = "SELECT count(*) = 2 FROM note WHERE title = 'b' AND \
+         (id = 1 AND length(body) = 3000 OR id = 2 AND digest = 'b9dd4e461268c8034f5c8564e155c67a6')";
+    assert_eq!(target.query_bool(other_values_are_exact).await, Ok(true));
+
+    // At the end of a backup, every value is exact.
+    let end = chain.lab.database(Kind::Sqlite, "end").await;
+    chain.lab.copy(&chain.archive, &end, &[]).await;
+    row_diff::assert_same(&chain.source, &end, &[]).await;
+    chain.source.exec(DROP_SLOTS_AND_PUBLICATIONS).await;
 }
 
 /// Asserts that the manual's DuckDB query returns the table's state at the end of the chain.
