@@ -1,7 +1,7 @@
 //! Finds the objects that the account cannot create, by trying them without the job's tables in a
 //! transaction that is rolled back. The server checks privileges before it looks for tables.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
@@ -76,9 +76,11 @@ pub async fn find_obstacles(
     // An extension may have loaded a library into the session.
     ddl.session.run("ROLLBACK").await?;
     ddl.session.close();
+    let mappings = objects.iter().filter(|it| it.kind == "user mapping");
+    let mappings = BTreeSet::from_iter(mappings.map(SchemaObject::title));
     for (step, failed) in left {
         // A mapping needs no table, so it lacks its server or role. `--grants` creates roles later.
-        let is_final = step.name.starts_with("user mapping ") && !spec.grants;
+        let is_final = mappings.contains(&step.name) && !spec.grants;
         obstacles.insert(step.name, classify(&failed, is_final));
     }
     Ok(obstacles)
