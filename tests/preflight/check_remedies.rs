@@ -87,3 +87,21 @@ async fn objects_of_other_definers_are_created_without_super() {
         .expect("the view and the function exist");
     assert_eq!(four, Some(4));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn check_warns_if_omissions_cannot_be_checked() {
+    let server = mariadb::acquire().await;
+    let source = dataset::narrow_table(&server, "big", 1).await;
+    let target = server.create("copy").await;
+    let dir = TestDir::new();
+    let check = ["check", &source, &target, "--include-check", "omissions"];
+    let check = Sterna::new(dir.path(), &check).args(&["-t", "absent", "-o", "json"]);
+    let checked = check.run().await;
+    assert_eq!(checked.code, 0, "{checked}");
+    let report = checked.json();
+    assert_eq!(report["checks"][0]["verdict"], "warning", "{checked}");
+    assert!(
+        report["checks"][0].to_string().contains("absent"),
+        "{checked}"
+    );
+}

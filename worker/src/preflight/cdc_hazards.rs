@@ -7,14 +7,15 @@ use common::cdc::FollowMode;
 use common::cdc::foreign_key_cascade::Cascades;
 use common::cutover::schema_changes::check_reverse_ddl;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{Plan, TablePlan, build_plan};
-use common::schema::{CanonicalType, Catalog, TableSchema};
+use common::plan::{Plan, TablePlan};
+use common::schema::{CanonicalType, TableSchema};
 use common::spec::job::{DriftMode, JobSpec, TargetMode};
 use common::transform::Expression;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 
 use crate::stored_tables::{TargetTables, unwritten_columns};
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::may_take_place;
 
 pub fn is_required(spec: &JobSpec) -> bool {
@@ -37,18 +38,18 @@ fn keeps_tables(spec: &JobSpec) -> bool {
     spec.has_rows() || matches!(spec.target_mode, TargetMode::Append | TargetMode::Truncate)
 }
 
-/// Returns the checks that apply. `catalog` must have the job's claims.
+/// Returns the checks that apply. `planned` must have the job's claims.
 pub async fn check(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-    catalog: &Catalog,
+    planned: &PlannedCatalog<'_>,
 ) -> Vec<Check> {
     if !is_required(spec) {
         return Vec::new();
     }
-    let plan = match build_plan(catalog.clone(), spec, 0, 1) {
-        Ok(plan) if plan.follow != FollowMode::Off => plan,
+    let plan = match planned.plan() {
+        Some(plan) if plan.follow != FollowMode::Off => plan,
         _ => return Vec::new(),
     };
     let mut checks = Vec::new();

@@ -3,14 +3,16 @@
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::{CdcAvailability, FollowMode};
+use common::plan::TablePlan;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::plan::{TablePlan, build_plan};
-use common::schema::{Catalog, TableSchema};
+use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use connector_base::Connector;
 use connector_base::shared::preflight::check_result_builders::{
     check_not_run, format_name_list, with_fixes,
 };
+
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 const NAME: &str = "old-rows";
 
@@ -18,10 +20,14 @@ pub fn is_required(spec: &JobSpec) -> bool {
     spec.purpose.is_migration() && spec.has_filters() && (spec.shares_tables() || spec.has_rows())
 }
 
-/// Returns a check if the change log lacks such old rows, and records in `catalog` that CDC is
-/// unavailable. `catalog` must have the job's claims.
-pub async fn check(source: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog) -> Option<Check> {
-    let tables = tables_needing_old_rows(spec, catalog).filter(|tables| !tables.is_empty())?;
+/// Returns a check if the change log lacks such old rows, and records in `planned` that CDC is
+/// unavailable. `planned` must have the job's claims.
+pub async fn check(
+    source: &dyn Connector,
+    spec: &JobSpec,
+    planned: &mut PlannedCatalog<'_>,
+) -> Option<Check> {
+    let tables = tables_needing_old_rows(spec, planned).filter(|tables| !tables.is_empty())?;
     let mut fixes = match source
         .followable()
         .ok()?
@@ -40,7 +46,7 @@ pub async fn check(source: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     );
     let mut failure = Failure::new(Code::LogUnusable, found.clone());
     failure.fixes.extend(fixes.clone());
-    catalog.log = Some(CdcAvailability::Unusable(failure));
+    planned.catalog_mut().log = Some(CdcAvailability::Unusable(failure));
     let check = match spec.follow {
         FollowMode::Auto => Check::warning(NAME, CheckScope::Source, Code::LogUnusable, found),
         _ => Check::failed(NAME, CheckScope::Source, Code::LogUnusable, found),
@@ -50,11 +56,14 @@ pub async fn check(source: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     Some(with_fixes(check.means(impact), fixes))
 }
 
-fn tables_needing_old_rows(spec: &JobSpec, catalog: &Catalog) -> Option<Vec<TableSchema>> {
+fn tables_needing_old_rows(
+    spec: &JobSpec,
+    planned: &PlannedCatalog<'_>,
+) -> Option<Vec<TableSchema>> {
     if !is_required(spec) {
         return None;
     }
-    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let plan = planned.plan()?;
     // CDC always requires the full rows of a table without a key.
     let needs_old_rows = |table: &&TablePlan| {
         plan.follow != FollowMode::Off

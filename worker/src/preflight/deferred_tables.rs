@@ -1,9 +1,11 @@
 //! Reports the tables that a CDC job syncs when writes stop, and what that costs.
 
 use common::plan::preflight_result::Check;
-use common::plan::{build_plan, unlogged_cascades};
-use common::schema::{Catalog, Engine, TableSchema};
+use common::plan::unlogged_cascades;
+use common::schema::{Engine, TableSchema};
 use common::spec::job::JobSpec;
+
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 /// Returns whether the job may sync any of the `tables` of its `source` when writes stop.
 pub fn is_required<'a>(
@@ -20,8 +22,9 @@ pub fn is_required<'a>(
         && (may_miss_cascades || tables.any(|table| source.dialect().log_gap(table).is_some()))
 }
 
-/// `catalog` must have the job's claims.
-pub fn check(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
+/// `planned` must have the job's claims.
+pub fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
+    let catalog = planned.catalog();
     let tables = catalog.tables.iter().map(|table| &table.schema);
     if !is_required(
         spec,
@@ -31,7 +34,7 @@ pub fn check(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
     ) {
         return None;
     }
-    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let plan = planned.plan()?;
     plan.check_deferred_ownership(spec)
         .or_else(|| plan.check_final_sync(spec, &plan.final_sync_tables()))
 }

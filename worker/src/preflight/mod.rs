@@ -28,14 +28,15 @@ pub(crate) mod target_exposure;
 mod text_encoding;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::{Action, Remedy};
-use common::plan::build_plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
-use common::schema::{Catalog, EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::schema::inventory::Item;
+use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use common::verify::schema_drift_and_failures::replan;
@@ -48,7 +49,8 @@ use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;
 use crate::task::inspect::foreign_keys::{check_outside_cascades, check_outside_parents};
-use crate::task::inspect::source_and_target::inspect_both;
+use crate::task::inspect::planned_catalog::PlannedCatalog;
+use crate::task::inspect::source_and_target::{Inspections, pair_inspections};
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND_CHECK: &str = "left-behind";
@@ -62,10 +64,7 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
 /// Like [`run`]. `opposite` lists the unfinished jobs that have source and target swapped.
 pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
     let [source, target] = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
-    let (at_source, at_target) = tokio::join!(
-        inspect(&source, Role::Source, spec),
-        inspect(&target, Role::Target, spec)
-    );
+    let (at_source, left_out, at_target) = inspect(&source, &target, spec).await;
     let tables = match &at_source {
         Ok(inspection) => selected_tables(spec, inspection, at_target.as_ref().ok()),
         Err(_) => Vec::new(),
@@ -109,9 +108,11 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         let tables = (&tables[..], &existing[..]);
         checks.extend(index_and_key_name_conflicts::check(&**target, spec, tables, facts).await);
     }
-    if let (Ok(source), Ok(target), Ok(from), Ok(to)) = (&source, &target, &at_source, &at_target) {
-        let objects = (&from.objects[..], &objects[..]);
-        let (from, to) = ((&**source, &from.facts), (&**target, &to.facts));
+    if let (Ok(source), Ok(target), Ok(at_source), Ok(at_target)) =
+        (&source, &target, at_source, at_target)
+    {
+        let objects = (&at_source.objects[..], &objects[..]);
+        let (from, to) = ((&**source, &at_source.facts), (&**target, &at_target.facts));
         checks.extend(overwrite_after_cutover::check(from, to, spec, &tables).await);
         checks.extend(lock_waits::check(from.0, (to.0, to.1.engine), spec).await);
         checks.extend(locale::check(from, to, spec).await);
@@ -123,8 +124,10 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
             .extend(access_control::check(from.0, to.0, (from.1.engine, to.1.engine), spec).await);
         checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
-        let planned = Box::pin(check_plan(from.0, to.0, spec, &checks)).await;
-        checks.extend(planned);
+        let seen = ((at_source, left_out), at_target);
+        let checking = check_plan(&**source, &**target, spec, seen, &mut checks);
+        let failure = Box::pin(checking).await.err();
+        checks.extend(failure.map(omissions_not_checked));
     }
     checks
 }
@@ -141,46 +144,56 @@ pub(crate) fn check_saved_row_store(spec: &JobSpec, store: &SavedRowStore) -> Op
     may_resync.then(|| store.check()).flatten()
 }
 
-/// Checks the omissions of the job's plan, and runs [`check_catalog`] unless an `earlier` check has
-/// failed. Returns nothing if the databases cannot be inspected.
+/// Adds the check of the plan's omissions to `checks`, and those of [`check_catalog`] unless a check
+/// has failed. Fails if the job cannot be planned.
 async fn check_plan(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-    earlier: &[Check],
-) -> Vec<Check> {
-    let Ok(seen) = inspect_both(source, target, spec).await else {
-        return Vec::new();
-    };
-    let Ok(mut catalog) = seen.build_catalog(source, spec, 1).await else {
-        return Vec::new();
-    };
-    let mut checks = Vec::new();
-    if blocking_error(earlier).is_none() {
-        checks = check_catalog(source, target, spec, &mut catalog).await;
+    inspections: Inspections,
+    checks: &mut Vec<Check>,
+) -> Result<()> {
+    let seen = pair_inspections(source, target, spec, inspections).await?;
+    let mut catalog = seen.build_catalog(source, spec, 1).await?;
+    catalog_visibility::record(checks, &mut catalog);
+    let mut planned = PlannedCatalog::new(spec, &mut catalog);
+    if blocking_error(checks).is_none() {
+        checks.extend(check_catalog(source, target, spec, &mut planned).await);
     }
-    catalog_visibility::record(earlier, &mut catalog);
-    // Other reasons to refuse the job must not hide its omissions.
-    let plan = build_plan(catalog.clone(), spec, 0, 1).or_else(|_| replan(catalog, spec));
-    if let Ok(plan) = plan {
-        checks.extend(plan.inventory().check(spec));
-        checks.extend(generated_columns::check_generated_values(&plan, spec));
-    }
-    checks
+    let plan = match planned.plan() {
+        Some(plan) => plan,
+        // Other reasons to refuse the job must not hide its omissions.
+        None => Arc::new(replan(planned.catalog().clone(), spec).map_err(Error::refused)?),
+    };
+    checks.extend(plan.inventory().check(spec));
+    checks.extend(generated_columns::check_generated_values(&plan, spec));
+    Ok(())
 }
 
-/// Runs the checks that need a plan, and records in `catalog` which target rows the job claims.
+/// Only warns: a job does not start without a plan, so nothing can be lost.
+fn omissions_not_checked(error: Error) -> Check {
+    let Failure { code, what, .. } = error.failure;
+    let found = format!("not checked, because the job could not be planned: {what}");
+    Check::warning("omissions", CheckScope::Both, code, found)
+        .means("what the job would omit is unknown, and other checks of the plan were skipped")
+        .fix("-- run `sterna plan` for the remedy, then check again")
+}
+
+/// Runs the checks that need a plan, and records in the catalog which target rows the job claims.
 pub(crate) async fn check_catalog(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-    catalog: &mut Catalog,
+    planned: &mut PlannedCatalog<'_>,
 ) -> Vec<Check> {
+    let catalog = planned.catalog();
+    // The dry run has its own plan, in which all losses are accepted.
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
     let oids = Box::pin(large_objects::check(source, target, spec, &catalog.objects)).await;
-    let scope = row_ownership::check(target, spec, catalog).await;
-    let old_rows = change_ownership::check(source, spec, catalog).await;
-    let hazards = Box::pin(cdc_hazards::check(source, target, spec, catalog)).await;
+    let scope = row_ownership::check(target, spec, planned).await;
+    let old_rows = change_ownership::check(source, spec, planned).await;
+    let hazards = Box::pin(cdc_hazards::check(source, target, spec, planned)).await;
+    let catalog = planned.catalog();
     definitions
         .into_iter()
         .chain(oids)
@@ -190,8 +203,8 @@ pub(crate) async fn check_catalog(
         .chain(hazards)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
-        .chain(sync_pause::check(spec, catalog))
-        .chain(deferred_tables::check(spec, catalog))
+        .chain(sync_pause::check(spec, planned))
+        .chain(deferred_tables::check(spec, planned))
         .collect()
 }
 
@@ -275,10 +288,19 @@ async fn check_hosts(
 
 type ConnectorResult = Result<Box<dyn Connector>>;
 
-async fn inspect(end: &ConnectorResult, role: Role, spec: &JobSpec) -> Result<Inspection> {
-    match end {
-        Ok(connector) => connector.inspect(role, spec).await,
-        Err(error) => Err(error.clone()),
+/// Returns the source's inspection, the items that it has left out, and the target's inspection.
+async fn inspect(
+    source: &ConnectorResult,
+    target: &ConnectorResult,
+    spec: &JobSpec,
+) -> (Result<Inspection>, Vec<Item>, Result<Inspection>) {
+    let spec = &spec.known_ends();
+    let [source, target] = [source, target].map(|end| end.as_ref().map_err(Error::clone));
+    let at_source = async move { source?.inspect_source(spec).await };
+    let at_target = async move { target?.inspect(Role::Target, spec).await };
+    match tokio::join!(at_source, at_target) {
+        (Ok((at_source, left_out)), at_target) => (Ok(at_source), left_out, at_target),
+        (Err(error), at_target) => (Err(error), Vec::new(), at_target),
     }
 }
 

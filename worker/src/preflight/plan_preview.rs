@@ -11,6 +11,7 @@ use common::spec::job::JobSpec;
 use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
 
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::inspect::source_and_target;
 use crate::{connector, preflight};
 
@@ -38,15 +39,9 @@ pub async fn preview(spec: &JobSpec, secrets: &Secrets, slots: u32) -> Result<Pr
     let (occupied, target_notes) = (seen.target_conflict.take(), seen.target_notes.clone());
     let mut catalog = seen.build_catalog(&*source, spec, slots).await?;
     if preflight::blocking_error(&checks).is_none() {
-        checks.extend(
-            Box::pin(preflight::check_catalog(
-                &*source,
-                &*target,
-                spec,
-                &mut catalog,
-            ))
-            .await,
-        );
+        let mut planned = PlannedCatalog::new(spec, &mut catalog);
+        let checking = preflight::check_catalog(&*source, &*target, spec, &mut planned);
+        checks.extend(Box::pin(checking).await);
     }
     preflight::catalog_visibility::record(&checks, &mut catalog);
     let failed = preflight::blocking_error(&checks).map(|error| error.failure);

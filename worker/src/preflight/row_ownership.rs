@@ -5,14 +5,14 @@
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cdc::FollowMode;
+use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::scope::{RowScope, record_claim};
-use common::plan::{Plan, build_plan};
-use common::schema::Catalog;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Result, TargetTableState};
 
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::row_scope::{has_target_rows, may_hold_foreign_rows};
 
 const NAME: &str = "scope";
@@ -23,17 +23,21 @@ pub fn is_required(spec: &JobSpec) -> bool {
         && !spec.target.is_archive()
 }
 
-/// Checks the target's rows and records the job's claims in `catalog`. Returns `None` if there is
+/// Checks the target's rows and records the job's claims in `planned`. Returns `None` if there is
 /// nothing to check, or if planning fails, which is reported elsewhere.
-pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog) -> Option<Check> {
+pub async fn check(
+    target: &dyn Connector,
+    spec: &JobSpec,
+    planned: &mut PlannedCatalog<'_>,
+) -> Option<Check> {
     if !is_required(spec) {
         return None;
     }
-    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let plan = planned.plan()?;
     let result = if spec.shares_tables() {
-        let claimed = claim_rows(target, spec, &plan, catalog).await;
+        let claimed = claim_rows(target, spec, &plan, planned).await;
         claimed.map(|mut check| {
-            let unrepairable = unrepairable_tables(spec, catalog);
+            let unrepairable = unrepairable_tables(spec, planned);
             if let Some(names) = &unrepairable {
                 check
                     .found
@@ -49,12 +53,12 @@ pub async fn check(target: &dyn Connector, spec: &JobSpec, catalog: &mut Catalog
     result.unwrap_or_else(|error| Some(check_not_run(NAME, CheckScope::Target, error)))
 }
 
-/// Names the keyless tables of unknown ownership in a live job. `catalog` must have the job's claims.
-fn unrepairable_tables(spec: &JobSpec, catalog: &Catalog) -> Option<String> {
+/// Names the keyless tables of unknown ownership in a live job. `planned` must have the job's claims.
+fn unrepairable_tables(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<String> {
     if spec.follow != FollowMode::Live || spec.auto_resync {
         return None;
     }
-    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let plan = planned.plan()?;
     let tables = plan
         .tables
         .iter()
@@ -72,7 +76,7 @@ async fn claim_rows(
     target: &dyn Connector,
     spec: &JobSpec,
     plan: &Plan,
-    catalog: &mut Catalog,
+    planned: &mut PlannedCatalog<'_>,
 ) -> Result<Check> {
     let (mut unclaimed, mut contested) = (Vec::new(), Vec::new());
     let names = Vec::from_iter(plan.tables.iter().map(|table| table.target.place()));
@@ -82,7 +86,7 @@ async fn claim_rows(
         let reason = match plan.scope(spec, table).target_bound {
             None if !table.has_filter() => {
                 if state != TargetTableState::HoldsRows {
-                    record_claim(catalog, name.clone());
+                    record_claim(planned.catalog_mut(), name.clone());
                 }
                 "no filter"
             }
@@ -94,7 +98,7 @@ async fn claim_rows(
                 if !assume_rows_if_unreadable(
                     has_target_rows(target, table, Some(own.sql(None))).await,
                 )? {
-                    record_claim(catalog, name);
+                    record_claim(planned.catalog_mut(), name);
                     continue;
                 }
                 contested.push(name.clone());

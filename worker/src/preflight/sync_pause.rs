@@ -2,13 +2,13 @@
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
-use common::plan::build_plan;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::{Catalog, TableSchema};
+use common::schema::TableSchema;
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 
 use crate::task::DisplacingApplier;
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 
 /// About two minutes at the rate that the estimate of a final sync assumes.
 const LARGE_TABLE_BYTES: u64 = 1 << 30;
@@ -21,11 +21,12 @@ pub fn applies(spec: &JobSpec, table: &TableSchema) -> bool {
         && spec.reverse.is_none()
 }
 
-pub fn check(spec: &JobSpec, catalog: &Catalog) -> Option<Check> {
-    if !catalog.tables.iter().any(|it| applies(spec, &it.schema)) {
+pub fn check(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
+    let tables = &planned.catalog().tables;
+    if !tables.iter().any(|it| applies(spec, &it.schema)) {
         return None;
     }
-    let plan = build_plan(catalog.clone(), spec, 0, 1).ok()?;
+    let plan = planned.plan()?;
     let (mut large, mut unsplit) = (Vec::new(), Vec::new());
     for table in &plan.tables {
         if applies(spec, &table.source) && plan.syncs_when_stale(spec, table) {

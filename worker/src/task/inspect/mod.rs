@@ -7,6 +7,7 @@ pub(super) mod inventory;
 mod key_sampling;
 pub(super) mod lineage;
 mod match_target_tables;
+pub(crate) mod planned_catalog;
 mod restricted_objects;
 pub(super) mod schema_drift;
 pub(crate) mod source_and_target;

@@ -28,6 +28,7 @@ use super::key_sampling::{sample_tables, try_join_prioritized};
 use super::match_target_tables::{
     map_to_existing_names, missing_tables_failure, newly_partitioned_tables,
 };
+use super::planned_catalog::PlannedCatalog;
 use super::table_selection;
 use super::{added_tables, backup_base, inventory, lineage, restricted_objects};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
@@ -49,11 +50,8 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         // The rows are assessed even if a preflight check would refuse the migration.
         let migration = one_time_copy(spec);
         let seen = Box::pin(inspect_both(&*source, &*target, &migration)).await?;
-        return upload(
-            ctx,
-            Box::pin(seen.build_catalog(&*source, spec, slots)).await?,
-        )
-        .await;
+        let catalog = Box::pin(seen.build_catalog(&*source, spec, slots)).await?;
+        return upload(ctx, catalog).await;
     }
     let mut seen = inspect_both(&*source, &*target, spec).await?;
     if let Some(failure) = seen.target_conflict.take() {
@@ -90,8 +88,11 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
     }
-    let checking = preflight::check_catalog(&*source, &*target, spec, &mut catalog);
-    let checks = Box::pin(checking).await;
+    let checks = {
+        let mut planned = PlannedCatalog::new(spec, &mut catalog);
+        let checking = preflight::check_catalog(&*source, &*target, spec, &mut planned);
+        Box::pin(checking).await
+    };
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
     catalog.notes.extend(hazard_notes::from_checks(&checks));
     passed.extend(checks);
@@ -148,10 +149,22 @@ pub async fn inspect_both(
     target: &dyn Connector,
     spec: &JobSpec,
 ) -> Result<InspectedPair> {
-    let spec = &spec.known_ends();
-    let ((mut at_source, left_out), mut at_target) = read_catalogs(source, target, spec).await?;
+    let inspections = read_catalogs(source, target, &spec.known_ends()).await?;
+    Box::pin(pair_inspections(source, target, spec, inspections)).await
+}
+
+/// The source's inspection with the items that it has left out, and the target's inspection.
+pub type Inspections = ((Inspection, Vec<Item>), Inspection);
+
+/// Like [`inspect_both`], for databases whose catalogs were already read.
+pub async fn pair_inspections(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    ((mut at_source, left_out), mut at_target): Inspections,
+) -> Result<InspectedPair> {
     at_target.facts = at_target.facts.after(&at_source.facts);
-    let spec = &spec.reading(&at_source.facts);
+    let spec = &spec.known_ends().reading(&at_source.facts);
     let mut inventory = Box::pin(inventory::take(source, spec, &at_source, left_out)).await?;
     let sides = (
         (source, &mut at_source.objects),
@@ -217,7 +230,7 @@ async fn read_catalogs(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
-) -> Result<((Inspection, Vec<Item>), Inspection)> {
+) -> Result<Inspections> {
     let at_source = async {
         let inspection = source.inspect_source(spec).await?;
         fault_injection::point(Fault::InspectMidway).await?;

@@ -1,0 +1,44 @@
+//! A catalog with the plan that the preflight checks share. The plan is built on first use, and
+//! again only after the catalog has changed.
+
+use std::sync::{Arc, OnceLock};
+
+use common::plan::{Plan, build_plan};
+use common::schema::Catalog;
+use common::spec::job::JobSpec;
+
+pub struct PlannedCatalog<'a> {
+    spec: &'a JobSpec,
+    catalog: &'a mut Catalog,
+    plan: OnceLock<Option<Arc<Plan>>>,
+}
+
+impl<'a> PlannedCatalog<'a> {
+    pub fn new(spec: &'a JobSpec, catalog: &'a mut Catalog) -> Self {
+        Self {
+            spec,
+            catalog,
+            plan: OnceLock::new(),
+        }
+    }
+
+    pub fn catalog(&self) -> &Catalog {
+        self.catalog
+    }
+
+    /// Discards the plan.
+    pub fn catalog_mut(&mut self) -> &mut Catalog {
+        self.plan.take();
+        self.catalog
+    }
+
+    /// Returns `None` if the planner refuses the job.
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        let build = || {
+            build_plan(self.catalog().clone(), self.spec, 0, 1)
+                .ok()
+                .map(Arc::new)
+        };
+        self.plan.get_or_init(build).clone()
+    }
+}
