@@ -5,6 +5,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::cutover::Side;
 use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
 use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
@@ -49,6 +50,7 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
         "source    {}",
         describe_source_consistency(status.source_proof)
     ));
+    lines.extend(retired_side(status).map(|side| format!("retired   {}", describe_retired(side))));
     lines.extend(objects_summary(status).map(|summary| format!("objects   {summary}")));
     let recoveries = cdc_status::recovery_fields(status).into_iter();
     lines.extend(recoveries.map(|(label, text)| format!("{label:<10}{text}")));
@@ -65,6 +67,22 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
         lines.push(format!("note      {note}"));
     }
     lines.join("\n")
+}
+
+/// Returns the inactive side of a job that was cut over, even if it has failed back since.
+fn retired_side(status: &JobStatus) -> Option<Side> {
+    let active = status.authority?;
+    let has_failed_back = status.cutover.as_deref().is_some_and(|cutover| {
+        let attempt = cutover.last.as_deref().unwrap_or(cutover);
+        attempt.to == Side::Source
+    });
+    (active == Side::Target || has_failed_back).then(|| active.other())
+}
+
+/// States what completion leaves on the inactive side. Only a switch stops the application's writes,
+/// so only a switch can make both sides equal.
+pub fn describe_retired(side: Side) -> String {
+    format!("the {side} may lack rows, tables and other changes made since the last switch")
 }
 
 /// Returns the lines that name the omitted items.
@@ -185,6 +203,7 @@ pub fn render_json(
         "complete": states.inventory.omitted().next().is_none(),
         "source_proof": status.source_proof,
         "position": cdc_status::final_position(status),
+        "retired_side": retired_side(status),
         "losses_accepted": accepted_loss_lines(status),
         "notes": status.notes,
     });

@@ -149,7 +149,8 @@ impl DatabasePair {
     }
 }
 
-async fn query_u64(side: &Database, sql: &str) -> u64 {
+/// Returns the number that `sql` selects.
+pub async fn query_u64(side: &Database, sql: &str) -> u64 {
     // Read the value as text, because the drivers use different numeric types.
     let found = query_strings(side, &format!("SELECT CAST(({sql}) AS char(20))")).await;
     found[0].trim().parse().expect("a number")

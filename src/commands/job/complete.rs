@@ -9,7 +9,7 @@ use super::pause_resume_cancel;
 use crate::cli::{CompleteArgs, GlobalArgs, OutputFormat};
 use crate::cluster_client::ClusterClient;
 use crate::output::error::Result;
-use crate::output::{self, confirmation};
+use crate::output::{self, confirmation, migration_report};
 
 pub async fn run(args: CompleteArgs, client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let job = &args.job.job;
@@ -69,8 +69,10 @@ fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
              remove it)"
         )
     };
+    let retired = migration_report::describe_retired(other);
     format!(
         "the {authority} remains the active side, and {consequence}\n\
+         {retired}\n\
          to be removed: any replication slot or capture triggers on the {authority}, and \
          Sterna's metadata tables on both sides\n\
          to be removed: the write block on the {authority}, {write_block}"
