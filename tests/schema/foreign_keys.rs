@@ -128,16 +128,44 @@ async fn existing_keys_are_validated_after_the_load() {
             ))
             .await;
         target.script(ADDRESSES).await;
-        let ended = clone(&env.dir, &source.url, &target.url)
-            .args(&["--target-mode", "truncate"])
-            .run()
-            .await;
         let named = format!("1 in address (parent country), such as (land) = ({land})");
+        assert_reported(&env, &[&source.url, &target.url], code, &named).await;
+    }
+}
+
+/// Asserts that a copy into existing tables and a separate verification report the same violation.
+async fn assert_reported(env: &TestEnv, args: &[&str], code: i32, named: &str) {
+    let copy = clone(&env.dir, args[0], args[1]).args(&["--target-mode", "truncate"]);
+    let verify = Sterna::new(env.dir.path(), &["verify", args[0], args[1], "--rows-only"]);
+    for command in [copy, verify] {
+        let ended = command.args(&args[2..]).run().await;
         assert!(
-            ended.code == code && ended.to_string().contains(&named),
+            ended.code == code && ended.to_string().contains(named),
             "{ended}"
         );
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn existing_keys_are_validated_in_a_mapped_database() {
+    let env = TestEnv::new(&[Kind::Postgres, Kind::Mariadb])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Mariadb, "tgt").await;
+    let mapped = env.database(Kind::Mariadb, "geo").await;
+    source
+        .script(&format!(
+            "CREATE SCHEMA geo; SET search_path = geo; {ADDRESSES}; ALTER TABLE address DROP \
+             CONSTRAINT address_land; INSERT INTO country VALUES ('US'); \
+             INSERT INTO address VALUES (1, 'US'), (2, 'xx')"
+        ))
+        .await;
+    mapped.script(ADDRESSES).await;
+    use_superuser(env.dir.path(), "the job writes a second database");
+    let map = format!("--map-schema=geo={}", mapped.name);
+    let named = format!("1 in {0}.address (parent {0}.country)", mapped.name);
+    assert_reported(&env, &[&source.url, &target.url, &map], 0, &named).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

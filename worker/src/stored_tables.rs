@@ -1,11 +1,33 @@
 //! Finds the current definitions of planned tables in a database that the job writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::plan::{TablePlan, naming};
 use common::schema::{Column, TableSchema};
 use common::spec::job::JobSpec;
 use connector_base::{Connector, Result};
+
+/// Returns the tables of the other databases into which the job maps schemas.
+pub async fn mapped_definitions(
+    target: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<Vec<TableSchema>> {
+    let mut tables = Vec::new();
+    if !spec.target.is_archive() {
+        let schemas = BTreeSet::from_iter(spec.schema_map.iter().map(|(_, to)| to));
+        for schema in schemas {
+            tables.extend(target.writable()?.other_definitions(schema).await?);
+        }
+    }
+    Ok(tables)
+}
+
+/// Returns the target's tables, including [`mapped_definitions`].
+pub async fn all_definitions(target: &dyn Connector, spec: &JobSpec) -> Result<Vec<TableSchema>> {
+    let mut tables = target.writable()?.definitions().await?;
+    tables.extend(mapped_definitions(target, spec).await?);
+    Ok(tables)
+}
 
 /// The tables that exist on the job's target.
 pub struct TargetTables {
@@ -15,15 +37,22 @@ pub struct TargetTables {
 
 impl TargetTables {
     pub async fn read(target: &dyn Connector, spec: &JobSpec) -> Result<TargetTables> {
+        Ok(TargetTables::new(
+            all_definitions(target, spec).await?,
+            spec,
+        ))
+    }
+
+    pub fn new(tables: Vec<TableSchema>, spec: &JobSpec) -> TargetTables {
         let (default_schema, mut by_name) = (naming::default_schema(&spec.target), BTreeMap::new());
-        for table in target.writable()?.definitions().await? {
+        for table in tables {
             let schema = table.schema.as_ref().or(default_schema.as_ref()).cloned();
             by_name.insert((schema, table.name.clone()), table);
         }
-        Ok(TargetTables {
+        TargetTables {
             default_schema,
             by_name,
-        })
+        }
     }
 
     pub fn all(&self) -> impl Iterator<Item = &TableSchema> {

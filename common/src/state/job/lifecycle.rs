@@ -351,7 +351,7 @@ impl State {
                 Phase::Verifying if job.batched(Job::add_row_verification) => {}
                 Phase::Verifying => match job.check_null_counts() {
                     Err(failure) => return self.fail(id, failure),
-                    Ok(added) if added || job.batched(Job::add_row_counts) || job.add_drop() => {}
+                    Ok(added) if added || job.add_final_checks() || job.add_drop() => {}
                     Ok(_) => return self.end_job(id, Ending::Completed),
                 },
                 Phase::Repairing if job.repairs_by_sync() && job.add_repair_step() => {}

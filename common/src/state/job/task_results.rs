@@ -64,6 +64,7 @@ impl Job {
             (TaskKind::Objects | TaskKind::CompareViews { .. }, TaskResult::Ported(statuses)) => {
                 self.record_ported_objects(kind, statuses)
             }
+            (TaskKind::Catalogue { .. }, TaskResult::Done) if self.only_reads() => {}
             (TaskKind::Drop { table }, TaskResult::Done) => {
                 self.record_table_event(*table, TableEvent::DroppedOnTarget)
             }

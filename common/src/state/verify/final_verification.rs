@@ -28,7 +28,10 @@ impl Job {
     /// Adds the row verification tasks after the schema check. Returns false if they were already
     /// added or there are no tables.
     pub(crate) fn add_row_verification(&mut self) -> bool {
-        let last = self.live_tasks().last();
+        let last = self
+            .live_tasks()
+            .last()
+            .filter(|_| self.spec.purpose.is_migration());
         if !last.is_some_and(|task| matches!(task.kind, TaskKind::Catalogue { .. })) {
             return self.repeat_on_replay_worker();
         }

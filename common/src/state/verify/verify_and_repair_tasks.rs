@@ -55,6 +55,40 @@ impl Job {
         }
     }
 
+    /// Adds the next tasks that follow the comparison of rows. Returns false when all are done.
+    pub(crate) fn add_final_checks(&mut self) -> bool {
+        self.batched(Job::add_row_counts) || self.add_key_validation()
+    }
+
+    /// Adds the task that validates the target's foreign keys once a full verification has found all
+    /// rows equal. A CDC job validates its own keys. Returns whether the task was added.
+    fn add_key_validation(&mut self) -> bool {
+        let (JobPurpose::Verify(options), Some(plan)) = (&self.spec.purpose, &self.plan) else {
+            return false;
+        };
+        // The Raft logs of older versions have no such task.
+        let is_due = plan.strategy.lists_omissions
+            && options.following.is_none()
+            && options.sample_permille.is_none()
+            && options.columns.is_empty()
+            && plan.target.archive.is_none()
+            && plan
+                .tables
+                .iter()
+                .any(|it| !it.target.foreign_keys.is_empty())
+            && self
+                .verdicts
+                .iter()
+                .all(|it| it.counts.differing() + it.counts.in_flight == 0)
+            && !self
+                .live_tasks()
+                .any(|task| matches!(task.kind, TaskKind::Catalogue { .. }));
+        if is_due {
+            self.add_task(TaskKind::Catalogue { mark: None });
+        }
+        is_due
+    }
+
     /// Returns the numbers of the ranges to verify or repair. The selection is deterministic.
     pub fn ranges(&self) -> Vec<u32> {
         match &self.spec.purpose {

@@ -377,6 +377,10 @@ impl TargetConnector for MysqlConnector {
         inspection::read_tables(&mut session, &database, None, &mut Notes::default()).await
     }
 
+    async fn other_definitions(&self, schema: &str) -> Result<Vec<TableSchema>> {
+        inspection::read_other_database(&self.host, schema).await
+    }
+
     fn ddl(&self, plan: &Plan) -> Vec<String> {
         sql_builder::plan_statements(&self.host.database, plan)
     }

@@ -33,6 +33,7 @@ use super::table_selection;
 use super::{added_tables, backup_base, inventory, lineage, restricted_objects};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::mapped_definitions;
 use crate::task::copy::transforming_reader;
 use crate::task::schema::extension_data;
 use crate::task::verify::repair::cdc_route;
@@ -201,7 +202,7 @@ pub async fn pair_inspections(
         }
         (false, true) => Some((at_target.tables, at_target.objects)),
         (false, false) => {
-            let full = target.inspect(Role::Source, spec).await?;
+            let full = inspect_target_fully(target, spec).await?;
             Some((full.tables, full.objects))
         }
     };
@@ -244,7 +245,12 @@ async fn read_catalogs(
     };
     let inspecting = futures::future::join(at_source, target.inspect(role, spec));
     match inspecting.await {
-        (Ok(at_source), Ok(at_target)) => Ok((at_source, at_target)),
+        (Ok(at_source), Ok(mut at_target)) => {
+            at_target
+                .tables
+                .extend(mapped_definitions(target, spec).await?);
+            Ok((at_source, at_target))
+        }
         (Err(first), Err(second)) => Err(combine_errors(first, second)),
         (Err(error), _) | (_, Err(error)) => Err(error),
     }
@@ -315,7 +321,7 @@ async fn existing_target_tables(
         // yet.
         seen
     } else {
-        target.inspect(Role::Source, spec).await?.tables
+        inspect_target_fully(target, spec).await?.tables
     };
     let is_filled = |table: &TableSchema| names.contains(&table.name.to_ascii_lowercase());
     let mut own: Vec<TableSchema> = inspected.into_iter().filter(is_filled).collect();
@@ -323,6 +329,13 @@ async fn existing_target_tables(
         table.native_ddl = None;
     }
     Ok(Some((own, Vec::new())))
+}
+
+async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Result<Inspection> {
+    let mapped = mapped_definitions(target, spec).await?;
+    let mut full = target.inspect(Role::Source, spec).await?;
+    full.tables.extend(mapped);
+    Ok(full)
 }
 
 fn is_read_only(spec: &JobSpec) -> bool {

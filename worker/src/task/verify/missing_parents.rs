@@ -6,6 +6,7 @@
 //! warnings: the source has the same orphans, or the job does not own all rows involved.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
@@ -18,16 +19,19 @@ use common::plan::{Plan, naming};
 use common::protocol::task::TaskResult;
 use common::schema::inventory::{Item, Reason};
 use common::schema::{Engine, ForeignKey, TableSchema, WriteCounters};
-use common::spec::job::{Endpoint, JobSpec};
+use common::spec::job::{Endpoint, JobPurpose, JobSpec};
+use common::throttle::MonitoredSide;
 use common::verify::missing_key_constraints::BEFORE_CUTOVER;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::shared::read::row_count;
 use connector_base::{Connector, Error, ReadRequest, Result};
+use tokio::time::Instant;
 
 use super::schema_check::{self, is_same_dialect};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::TargetTables;
+use crate::throttle::rate_limiter::UnitThrottle;
 
 const CHECK_NAME: &str = "missing-parents";
 const VALUE_CHARS_MAX: usize = 60;
@@ -48,7 +52,40 @@ struct TargetKey<'a> {
     is_pending: bool,
 }
 
-/// Runs the schema check, and in the final verification also validates the keys.
+/// Runs queries as the job's throttle allows.
+struct Pacer<'a> {
+    ctx: &'a TaskContext,
+    /// `None` in a cutover, which is never throttled.
+    throttle: Option<UnitThrottle>,
+    last_query: Duration,
+}
+
+impl<'a> Pacer<'a> {
+    fn new(ctx: &'a TaskContext, is_cutover: bool) -> Pacer<'a> {
+        let limiter = ctx.shared.throttles.for_job(ctx.lease.job);
+        Pacer {
+            ctx,
+            // A task that is released at each pause would start over and might never finish.
+            throttle: (!is_cutover).then(|| UnitThrottle::without_pause_limit(limiter)),
+            last_query: Duration::ZERO,
+        }
+    }
+
+    async fn run<T>(&mut self, side: WaitOn, query: impl Future<Output = T>) -> T {
+        if let Some(throttle) = &self.throttle {
+            let validity = &self.ctx.shared.lease_validity;
+            throttle
+                .wait(validity, self.last_query, &MonitoredSide::ALL, (0, 0))
+                .await;
+        }
+        let started = Instant::now();
+        let result = self.ctx.meter.timed(side, query).await;
+        self.last_query = started.elapsed();
+        result
+    }
+}
+
+/// Runs a migration's schema check, and outside a cutover also validates the keys.
 pub async fn with_schema_check(
     ctx: &TaskContext,
     mark: Option<WriteCounters>,
@@ -56,16 +93,24 @@ pub async fn with_schema_check(
     if mark == Some(BEFORE_CUTOVER) {
         return Box::pin(schema_check::run(ctx, None)).await;
     }
-    let result = Box::pin(schema_check::run(ctx, mark)).await?;
+    let result = if ctx.job.spec.purpose.is_migration() {
+        Box::pin(schema_check::run(ctx, mark)).await?
+    } else {
+        TaskResult::Done
+    };
     let found = Box::pin(find_violations(ctx, false)).await?;
     if !found.errors.is_empty() {
         let what = format!(
             "only the target finds no parent for some rows: {}",
             format_name_list(&found.errors)
         );
+        let mut drop_key = Remedy::on_target("drop the foreign key on the target");
+        if ctx.job.spec.purpose.is_migration() {
+            drop_key = drop_key.then(Action::Resume);
+        }
         let failure = Failure::new(Code::SchemaDiffers, what)
             .fix("give these source rows exactly the values of their parents, and copy them again")
-            .remedy(Remedy::on_target("drop the foreign key on the target").then(Action::Resume));
+            .remedy(drop_key);
         return Err(Error::refused(failure));
     }
     Ok(ctx.plan()?.attach_items(result, found.warnings))
@@ -101,10 +146,10 @@ pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>>
 fn may_have_bypassed_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
     let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);
-    spec.purpose.is_migration()
-        && spec.reload.is_none()
+    spec.reload.is_none()
         && plan.target.archive.is_none()
-        && (!spec.makes_tables()
+        && (!spec.purpose.is_migration()
+            || !spec.makes_tables()
             || plan.follow == FollowMode::Live
             || keys.any(|key| !own.has_parent_of(key)))
 }
@@ -115,19 +160,33 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
         return Ok(found);
     }
     let target = ctx.target()?;
-    let stored = TargetTables::read(&*target, spec).await?;
+    let stored = if spec.purpose.is_migration() {
+        TargetTables::read(&*target, spec).await?
+    } else {
+        // The plan of a verification has the target's own definitions.
+        TargetTables::new(
+            plan.tables.iter().map(|it| it.target.clone()).collect(),
+            spec,
+        )
+    };
     let mut keys = target_keys(plan, &stored, is_cutover);
     if keys.is_empty() {
         return Ok(found);
     }
     let checkpoint = schema_check::load_checkpoint(ctx).await?;
     keys.retain(|it| it.needs_scan(plan, spec, &checkpoint));
-    for key in Box::pin(without_satisfied(&*target, plan, spec, &keys)).await {
+    let mut pacer = Pacer::new(ctx, is_cutover);
+    let open = Box::pin(without_satisfied(&*target, plan, &mut pacer, &keys)).await;
+    for key in open {
         let scanning = Box::pin(key.describe_orphans(&*target, plan, spec));
-        match ctx.meter.timed(WaitOn::Target, scanning).await {
+        match pacer.run(WaitOn::Target, scanning).await {
             Ok(None) => {}
             Ok(Some(text)) => {
-                if !key.may_lag(plan, &checkpoint) && Box::pin(key.must_hold(ctx)).await? {
+                if !key.may_lag(plan, &checkpoint)
+                    && pacer
+                        .run(WaitOn::Source, Box::pin(key.must_hold(ctx)))
+                        .await?
+                {
                     found.errors.push(text);
                 } else {
                     found.warnings.push(key.to_item(text));
@@ -152,15 +211,18 @@ async fn find_violations(ctx: &TaskContext, is_cutover: bool) -> Result<Violatio
 async fn without_satisfied<'a>(
     target: &dyn Connector,
     plan: &Plan,
-    spec: &JobSpec,
+    pacer: &mut Pacer<'_>,
     keys: &'a [TargetKey<'a>],
 ) -> Vec<&'a TargetKey<'a>> {
-    let requests = Vec::from_iter(keys.iter().map(|it| it.orphans(plan, spec)));
+    let requests = Vec::from_iter(keys.iter().map(|it| it.orphans(plan, &pacer.ctx.job.spec)));
     let mut counts = Vec::new();
     for batch in row_count::batches(&requests, |it| &it.table) {
         let counted = match batch {
             [_] => None,
-            _ => target.count_with_nulls(batch).await.ok(),
+            _ => pacer
+                .run(WaitOn::Target, target.count_with_nulls(batch))
+                .await
+                .ok(),
         };
         let mut rows = counted.into_iter().flatten().map(|it| it.map(|it| it.rows));
         counts.extend(batch.iter().map(|_| rows.next().flatten()));
@@ -221,6 +283,12 @@ impl TargetKey<'_> {
         {
             return false;
         }
+        let is_identical =
+            is_same_dialect(plan) && self.tables().all(|no| plan.table(no).rule.is_none());
+        if let JobPurpose::Verify(options) = &spec.purpose {
+            let is_schema_equal = !options.rows_only && plan.schema_differences.is_empty();
+            return !(is_identical && is_schema_equal && self.parent.is_some());
+        }
         let is_planned = self.child.is_some_and(|no| {
             let mut planned = plan.table(no).target.foreign_keys.iter();
             (spec.reverse.is_some() || plan.has_created(spec, no))
@@ -229,8 +297,6 @@ impl TargetKey<'_> {
         if !is_planned {
             return true;
         }
-        let is_identical =
-            is_same_dialect(plan) && self.tables().all(|no| plan.table(no).rule.is_none());
         let is_changed = plan.follow == FollowMode::Live
             && self.tables().any(|no| checkpoint.touched.contains(&no));
         self.key.is_validated()
@@ -299,9 +365,15 @@ impl TargetKey<'_> {
         };
         let is_whole =
             |no: TableNo| !plan.table(no).has_filter() && !plan.is_shared(plan.table(no));
+        let may_fail = if spec.purpose.is_migration() {
+            !plan.has_created(spec, child)
+        } else {
+            // A failure would replace the report of the differences.
+            plan.schema_differences.is_empty()
+        };
         let applies = self.key.is_validated()
             && !self.is_pending
-            && !plan.has_created(spec, child)
+            && may_fail
             && spec.reverse.is_none()
             && !spec.allow_changing_source
             && self.tables().all(is_whole);

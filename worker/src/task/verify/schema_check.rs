@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use super::null_counts::{self, SourceNulls};
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::stored_tables::TargetTables;
+use crate::stored_tables::{TargetTables, all_definitions, mapped_definitions};
 use crate::task::inspect::{inventory, schema_drift, table_selection};
 use crate::throttle::rate_limiter::UnitThrottle;
 
@@ -167,7 +167,7 @@ async fn target_definitions(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
     if !missing_key_constraints::should_verify_keys(ctx.plan()?, &ctx.job.spec) {
         return Ok(Vec::new());
     }
-    ctx.target()?.writable()?.definitions().await
+    all_definitions(&*ctx.target()?, &ctx.job.spec).await
 }
 
 /// Returns whether source and target have the same engine and flavor, so that their definitions are
@@ -371,7 +371,10 @@ async fn changed_since(
     if changed.is_empty() && altered.is_empty() {
         return Ok(changed);
     }
-    let existing = target.inspect(Role::Source, spec).await?;
+    let mut existing = target.inspect(Role::Source, spec).await?;
+    existing
+        .tables
+        .extend(mapped_definitions(&*target, spec).await?);
     let existing = ExistingObjects {
         tables: existing.tables,
         objects: existing.objects,

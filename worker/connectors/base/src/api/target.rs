@@ -159,6 +159,13 @@ pub trait TargetConnector: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Returns the tables of `schema` if [`Self::definitions`] and inspection do not cover it, because
+    /// it is another database.
+    async fn other_definitions(&self, schema: &str) -> Result<Vec<TableSchema>> {
+        let _ = schema;
+        Ok(Vec::new())
+    }
+
     /// Prepares the staging tables of `work` to replace their `live` tables without losing what only
     /// the target has. For a create task, it only fails if that is impossible; for an index task, it
     /// builds such indexes and constraints. The swap repeats both. Idempotent.

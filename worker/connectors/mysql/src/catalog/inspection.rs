@@ -213,6 +213,23 @@ pub async fn read_tables(
     }
 }
 
+/// Reads the target tables of a database other than the URL's, and names them as a plan does.
+pub async fn read_other_database(host: &MysqlHost, database: &str) -> Result<Vec<TableSchema>> {
+    if database == host.database {
+        return Ok(Vec::new());
+    }
+    let mut session = host.open(Role::Target, SessionUse::Read).await?;
+    let mut tables = read_tables(&mut session, database, None, &mut Notes::default()).await?;
+    for table in &mut tables {
+        table.schema = Some(database.to_owned());
+        for key in &mut table.foreign_keys {
+            let schema = key.references_schema.take().or(table.schema.clone());
+            key.references_schema = schema.filter(|it| *it != host.database);
+        }
+    }
+    Ok(tables)
+}
+
 fn tables_query(columns: &str, database: &str) -> String {
     format!(
         "SELECT {columns} FROM information_schema.tables WHERE table_schema = {} AND table_type IN \
