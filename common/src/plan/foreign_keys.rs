@@ -1,6 +1,6 @@
 //! Foreign keys to tables outside a job, and the keys that must not exist while CDC applies changes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use crate::base::id::TableNo;
 use crate::schema::{Catalog, ForeignKey, ObjectStage, SchemaObject, TableRef, TableSchema};
 use crate::spec::job::FollowMode;
 
-/// A set of tables that foreign keys can reference. Case is ignored, because some servers ignore it.
+/// A set of tables that foreign keys can reference: the exact names by schema and lowercase name.
 #[derive(Clone, Debug, Default)]
-pub struct ParentSet(BTreeSet<(Option<String>, String)>);
+pub struct ParentSet(BTreeMap<(Option<String>, String), Vec<String>>);
 
 impl ParentSet {
     pub fn of<'a>(tables: impl IntoIterator<Item = &'a TableSchema>) -> ParentSet {
@@ -21,13 +21,18 @@ impl ParentSet {
     }
 
     pub fn extend(&mut self, tables: impl IntoIterator<Item = TableRef>) {
-        let folded = |table: TableRef| (table.schema, table.name.to_lowercase());
-        self.0.extend(tables.into_iter().map(folded));
+        for table in tables {
+            let folded = (table.schema, table.name.to_lowercase());
+            self.0.entry(folded).or_default().push(table.name);
+        }
     }
 
+    /// A key with a native definition has its parent's exact name from the catalog. For other keys,
+    /// case is ignored, because their servers may ignore it.
     pub fn has_parent_of(&self, key: &ForeignKey) -> bool {
         let name = key.references_table.to_lowercase();
-        self.0.contains(&(key.references_schema.clone(), name))
+        let names = self.0.get(&(key.references_schema.clone(), name));
+        names.is_some_and(|names| key.native.is_none() || names.contains(&key.references_table))
     }
 }
 
