@@ -133,6 +133,11 @@ impl CutoverFixture {
         (self.dir, self.process.finish(short_wait()).await)
     }
 
+    /// Waits for the process to exit, and returns its report.
+    pub async fn finish(self) -> CommandOutput {
+        self.process.finish(short_wait()).await
+    }
+
     /// Completes the job and removes the write blocks. Returns the directory, whose files exist
     /// until it is dropped.
     pub async fn complete(self) -> TestDir {

@@ -255,3 +255,49 @@ async fn keys_that_the_account_cannot_disable_are_created_by_the_cutover() {
     row_diff::assert_same(&source, &target, &["person"]).await;
     assert_eq!(source.query_bool(VALID_KEYS).await, Ok(true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_are_validated_or_reported_after_a_reload_in_reverse() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source.script(&format!(
+        "{PEOPLE}; {}; CREATE TABLE own_a (id int CONSTRAINT kept REFERENCES orders); CREATE TABLE own_b \
+         (id int CONSTRAINT broken REFERENCES orders); INSERT INTO own_b VALUES (4); \
+         COMMENT ON CONSTRAINT kept ON own_a IS 'mine'", orders("person"))).await;
+    let urls = (source.url.as_str(), target.url.as_str());
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &["-x", "own_*"]).await;
+    job.switch("cutover").await;
+    target.script("DELETE FROM orders WHERE id = 4").await;
+    until_true(&source, "SELECT count(*) = 3 FROM line").await;
+    job.run(&["reload", "-t", "orders"]).await.expect_ok();
+    let invalid = "FROM pg_constraint WHERE NOT convalidated";
+    until_true(&source, &format!("SELECT count(*) = 4 {invalid}")).await;
+    job.run(&["complete", "--yes"]).await.expect_ok();
+    let ended = job.finish().await;
+    let only_broken = format!("SELECT array_agg(conname) = '{{broken}}' {invalid}");
+    assert_eq!(source.query_bool(&only_broken).await, Ok(true));
+    assert!(
+        ended.stdout.contains("VALIDATE CONSTRAINT broken"),
+        "{ended}"
+    );
+    let comment = "SELECT count(*) = 1 FROM pg_description WHERE description = 'mine'";
+    assert_eq!(source.query_bool(comment).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_parent_whose_name_differs_in_case_is_outside_the_job() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    let namesake = "CREATE TABLE \"Person\" (id int PRIMARY KEY)";
+    source
+        .script(&format!("{PEOPLE}; {namesake}; {}", orders("person")))
+        .await;
+    let plan = ["plan", &source.url, &target.url, "-x", "person"];
+    let planned = Sterna::new(env.dir.path(), &plan).ok().await;
+    assert!(
+        planned.stdout.contains("foreign key buyer on orders"),
+        "{planned}"
+    );
+}

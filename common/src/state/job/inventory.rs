@@ -12,6 +12,9 @@ use crate::verify::schema_drift_and_failures::drift_note;
 /// [`TaskResult`] is a released type, so items travel as the detail of a status of this kind.
 const STATUS_KIND: &str = "inventory";
 
+/// The key in `Job::late_items` of what the job's final cleanup has found.
+pub(super) const CLEANUP_ITEMS: &str = "cleanup";
+
 impl Plan {
     /// Adds the omissions that a schema check or a `Create`, `Objects` or `ForeignKeys` task has
     /// found to its result. They replace those of the task's last run.
@@ -86,6 +89,7 @@ impl Job {
             {
                 "key validation".to_owned()
             }
+            TaskKind::Resolve { .. } => CLEANUP_ITEMS.to_owned(),
             TaskKind::Create => "creation".to_owned(),
             TaskKind::Objects => "objects".to_owned(),
             TaskKind::ForeignKeys { table } => format!("foreign keys {}", table.0),

@@ -375,6 +375,13 @@ impl State {
         }
         let job = self.existing_job(id);
         job.ending = None;
+        // Users read only the report of the parent job.
+        if let Some(parent) = job.spec.reverse.as_ref().map(|it| it.of)
+            && let Some(items) = job.late_items.remove(super::inventory::CLEANUP_ITEMS)
+            && let Some(parent) = self.jobs.get_mut(&parent)
+        {
+            parent.late_items.insert(format!("cleanup {}", id.0), items);
+        }
         let phase = match ending {
             Ending::Completed => Phase::Completed,
             Ending::Failed => Phase::Failed,

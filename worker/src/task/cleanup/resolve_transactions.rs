@@ -2,15 +2,20 @@
 //! writes.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use common::base::error_code::Code;
+use common::plan::Plan;
 use common::protocol::lease::WorkUnit;
 use common::protocol::task::{ResolveUnit, TaskResult};
 use common::schema::inventory::Notes;
+use common::spec::job::FollowMode;
 use connector_base::{Error, ResolveRequest, Result};
 
+use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
+use crate::task::schema::create_foreign_keys::validate_reloaded_keys;
 use crate::task::schema::create_objects;
 
 pub async fn run(
@@ -38,28 +43,28 @@ pub async fn run(
     };
     let target = ctx.target()?;
     let reload = ctx.job.spec.reload.as_ref();
-    if let Some(reload) = reload.filter(|_| drop_bookkeeping) {
-        // Drop the reload's staging tables and the old tables that it replaced.
+    let reload = reload.filter(|_| drop_bookkeeping);
+    let altered = Box::pin(plan_if_altered(ctx, &work)).await?;
+    if reload.is_some() || altered.is_some() {
         let first = ResolveRequest {
             drop_bookkeeping: false,
             ..work.clone()
         };
         target.writable()?.resolve(first).await?;
+    }
+    if let Some(reload) = reload {
+        // Drop the reload's staging tables and the old tables that it replaced.
         target.writable()?.discard(&reload.place).await?;
     }
+    let invalid_keys = match &altered {
+        Some(plan) => Box::pin(validate_reloaded_keys(ctx, plan, completes)).await?,
+        None => Vec::new(),
+    };
     if completes {
         Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
         incremental_backup::record_log_retention(ctx).await?;
     }
-    let mut notes = Notes::default();
-    if completes && ctx.job.spec.target.is_archive() {
-        let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-        let extension = Box::pin(current).await?.1;
-        notes.items = extension.omitted;
-        if ctx.plan()?.snapshot {
-            notes.texts = extension.inconsistency_notes;
-        }
-    }
+    let notes = archive_notes(ctx, completes).await?;
     let (committed, rolled_back) = target.writable()?.resolve_with_notes(work, &notes).await?;
     if completes {
         incremental_backup::release_superseded_logs(ctx).await;
@@ -70,10 +75,59 @@ pub async fn run(
     if may_rewrite && ctx.plan()?.strategy.syncs_tables {
         return Box::pin(outcome_of_each(ctx, &units)).await;
     }
-    Ok(TaskResult::Resolved {
+    let resolved = TaskResult::Resolved {
         committed,
         rolled_back,
+    };
+    Ok(match altered {
+        Some(plan) => plan.attach_items(resolved, invalid_keys),
+        None => resolved,
     })
+}
+
+async fn archive_notes(ctx: &TaskContext, completes: bool) -> Result<Notes> {
+    let mut notes = Notes::default();
+    if completes && ctx.job.spec.target.is_archive() {
+        let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
+        let extension = Box::pin(current).await?.1;
+        notes.items = extension.omitted;
+        if ctx.plan()?.snapshot {
+            notes.texts = extension.inconsistency_notes;
+        }
+    }
+    Ok(notes)
+}
+
+/// Returns the current plan if the job may leave reloaded tables with keys to validate. Reverse
+/// replication ends by being cancelled.
+async fn plan_if_altered(ctx: &TaskContext, work: &ResolveRequest) -> Result<Option<Arc<Plan>>> {
+    let spec = &ctx.job.spec;
+    let is_due = work.drop_bookkeeping
+        && (work.completes || spec.reverse.is_some())
+        && spec.follow == FollowMode::Live
+        && spec.reload.is_none()
+        && !spec.target.is_archive()
+        && ctx
+            .plan()
+            .ok()
+            .is_none_or(|plan| plan.target.engine.facts().keys.are_checked);
+    if !is_due {
+        return Ok(None);
+    }
+    let (target, job) = (ctx.target()?, &ctx.job);
+    let checkpoint = target
+        .writable()?
+        .follow_mark(&job.uid)
+        .await?
+        .unwrap_or_default();
+    if checkpoint.altered.is_empty() && checkpoint.joining.is_none() {
+        return Ok(None);
+    }
+    let contexts = &ctx.shared.contexts;
+    let whole = contexts
+        .get(ctx.lease.job, &job.uid, job.revision, &PlanScope::Whole)
+        .await?;
+    Ok(whole.with_altered(&checkpoint.altered).plan)
 }
 
 /// Reports which of the fenced partitions are committed. A transaction that was only held open may

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::TableNo;
+use common::cutover::Side;
 use common::engine::mapping::indexes_and_keys;
 use common::plan::{Plan, TablePlan};
 use common::protocol::task::{TaskKind, TaskResult};
@@ -66,6 +67,46 @@ pub async fn alter_cutover_keys(
     let target = ctx.target()?;
     let altering = target.writable()?.alter_foreign_keys(work, operation);
     ctx.meter.timed(WaitOn::Target, altering).await
+}
+
+/// Validates the keys that reloads have left NOT VALID on the target of an ending job. The planned keys
+/// of a job that `completes` have had their own tasks.
+pub async fn validate_reloaded_keys(
+    ctx: &TaskContext,
+    plan: &Plan,
+    completes: bool,
+) -> Result<Vec<Item>> {
+    let mut tables = Vec::from_iter(plan.tables.iter().map(TablePlan::definitions));
+    if completes {
+        for table in &mut tables {
+            table.target.foreign_keys.clear();
+        }
+    }
+    let members = (0u32..).map(TableNo).take(tables.len());
+    let members = members.map(|table| TaskKind::ForeignKeys { table });
+    let work = ctx.ddl_request(TaskKind::Batch(members.collect()), tables, Vec::new())?;
+    let target = ctx.target()?;
+    let validating = target
+        .writable()?
+        .alter_foreign_keys(work, KeyOperation::Validate);
+    match ctx.meter.timed(WaitOn::Target, validating).await {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            let side = ctx
+                .job
+                .spec
+                .reverse
+                .as_ref()
+                .map_or(Side::Target, |it| it.feeds);
+            let note = format!(
+                "foreign keys on the {side} remain NOT VALID: {}",
+                error.failure.what
+            );
+            let name = format!("validation on the {side}");
+            let item = Item::omitted_definition("foreign key", &name, Reason::Rejected);
+            Ok(vec![item.with_note(note)])
+        }
+        validated => validated.map(|()| Vec::new()),
+    }
 }
 
 /// Comments on the postponed keys, which a cutover creates after the other objects.

@@ -25,6 +25,7 @@ use crate::catalog::objects::CREATE_POLICY;
 use crate::catalog::table_queries::{is_chunk, options_sql};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
+use crate::ddl::foreign_keys::recreate_key_sql;
 use crate::ddl::reload_staging_tables::{
     BOUNDS_CONSTRAINT, attach_statement, inheritance_parents, sequence_ownership_statements,
 };
@@ -100,11 +101,12 @@ pub async fn swap_tables(
     // Other engines allow foreign key references that PostgreSQL rejects. Such keys are reported
     // when the job ends.
     let loose = if ddl.same_engine { &[] } else { plans };
+    let planned = planned_keys(plans, &ddl.schema);
     // Read the dependent objects before any table moves, so that definitions that span several
     // tables use the final names.
     for swap in &pending {
         rename_conflicting_relations(ddl, swap, plans).await?;
-        detach_dependents(ddl, swap, (&copied, loose), &mut post_swap).await?;
+        detach_dependents(ddl, swap, (&copied, loose, &planned), &mut post_swap).await?;
     }
     // Recreate routines unchanged, even if their bodies no longer match the tables.
     ddl.execute("SET LOCAL check_function_bodies = off").await?;
@@ -127,6 +129,22 @@ pub async fn swap_tables(
     }
     ddl.execute("COMMIT").await?;
     Ok(())
+}
+
+/// Returns a query for the table OID and the name of each planned foreign key.
+fn planned_keys(plans: &[TablePlan], default_schema: &str) -> String {
+    let (mut tables, mut names) = (Vec::new(), Vec::new());
+    for plan in plans {
+        for (key, _) in sql_builder::foreign_key_statements(plan, false, default_schema) {
+            tables.push(&plan.target);
+            names.push(key);
+        }
+    }
+    format!(
+        "SELECT * FROM unnest({}, {})",
+        sql_builder::oid_array(tables, default_schema),
+        sql_builder::text_array(&names)
+    )
 }
 
 /// Completes the staging tables, and returns the target-only items to restore after the swap, each
@@ -365,7 +383,7 @@ async fn rename_conflicting_relations(
 async fn detach_dependents(
     ddl: &mut DdlSession,
     swap: &TableSwap,
-    (copied, plans): (&str, &[TablePlan]),
+    (copied, plans, planned): (&str, &[TablePlan], &str),
     post_swap: &mut PostSwapStatements,
 ) -> Result<()> {
     let (new, table) = (&swap.beside.target, &swap.table.target);
@@ -391,8 +409,14 @@ async fn detach_dependents(
     let loose = { swap.left.iter() }.chain(plans.iter().map(|plan| &plan.target));
     let loose = sql_builder::oid_array(loose, &ddl.schema);
     let (names, is_recreated) = ((&*old, &*name, &*staging), swap.recreated.is_some());
-    for statement in
-        plan_dependent_transfer(ddl, names, (copied, &loose), is_recreated, post_swap).await?
+    for statement in plan_dependent_transfer(
+        ddl,
+        names,
+        (copied, &loose, planned),
+        is_recreated,
+        post_swap,
+    )
+    .await?
     {
         let changed = ddl.execute(&statement).await;
         changed.map_err(|failed| failed.context(DEPENDENTS_ERROR_PREFIX))?;
@@ -558,7 +582,7 @@ async fn ensure_swappable(
 async fn plan_dependent_transfer(
     ddl: &mut DdlSession,
     (old, name, new): (&str, &str, &str),
-    (copied, loose): (&str, &str),
+    (copied, loose, planned): (&str, &str, &str),
     is_recreated: bool,
     post_swap: &mut PostSwapStatements,
 ) -> Result<Vec<String>> {
@@ -566,12 +590,12 @@ async fn plan_dependent_transfer(
     ddl.execute("SET LOCAL search_path = pg_catalog").await?;
     // A foreign key that references a partitioned table also references each of its partitions.
     let keys = format!(
-        "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', c.conrelid::regclass, c.conname), \
-         format('ALTER TABLE %s ADD CONSTRAINT %I %s', c.conrelid::regclass, c.conname, \
-         pg_get_constraintdef(c.oid)), CASE WHEN r.oid = ANY ({copied}) THEN 'own' ELSE r.relkind::text \
-         END, (r.oid = ANY ({loose}))::text FROM pg_constraint c JOIN pg_class r ON r.oid = c.conrelid WHERE c.contype = 'f' AND \
-         (c.confrelid = {old} OR c.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
-         c.conrelid <> {old} AND c.conparentid = 0"
+        "SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', k.conrelid::regclass, k.conname), {}, \
+         CASE WHEN c.oid = ANY ({copied}) THEN 'own' ELSE 'other' END, (c.oid = ANY ({loose}))::text \
+         FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid WHERE k.contype = 'f' AND \
+         (k.confrelid = {old} OR k.confrelid IN (SELECT relid FROM pg_partition_ancestors({old}))) AND \
+         k.conrelid <> {old} AND k.conparentid = 0",
+        recreate_key_sql(&format!("(c.oid, k.conname::text) IN ({planned})"))
     );
     let mut before = Vec::new();
     for row in ddl.session.rows(&keys).await? {
@@ -586,7 +610,7 @@ async fn plan_dependent_transfer(
         } else {
             &mut post_swap.referencing_keys
         };
-        keys.extend(key.map(|key| with_not_valid(&key, kind == "p")));
+        keys.extend(key);
     }
     // Restore the owner first: a sequence must have the same owner as its table.
     let privileges = query_first_column(&mut ddl.session, &privileges_query(old, name)).await?;

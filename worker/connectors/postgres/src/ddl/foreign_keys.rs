@@ -10,7 +10,10 @@ use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::shared::fault_injection;
 use connector_base::{DdlRequest, Error, Result, Role};
 
-use super::{DdlSession, existing_relations, open_session, query_each_relation, sql_builder};
+use super::{
+    DdlSession, existing_relations, open_session, query_each_relation, query_first_column,
+    sql_builder,
+};
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::error::FOREIGN_KEY_VIOLATION;
@@ -18,6 +21,21 @@ use crate::error::FOREIGN_KEY_VIOLATION;
 /// Suffix of a foreign key definition that skips the validation of existing rows. Validating
 /// separately avoids long locks on both tables, so several keys can be validated in parallel.
 const NOT_VALID: &str = " NOT VALID";
+
+/// Starts the comment of a key that a reload has made NOT VALID, if no plan records that it was valid.
+const AWAITS_VALIDATION: &str = "[Sterna validates this key at completion]";
+
+/// Returns an SQL expression for the statement that recreates the `pg_constraint` row `k` of the
+/// `pg_class` row `c` with its comment. Only a partitioned table is scanned, because it has no NOT VALID
+/// keys before PostgreSQL 18. `is_planned` is an SQL condition.
+pub fn recreate_key_sql(is_planned: &str) -> String {
+    format!(
+        "format('ALTER TABLE %1$s ADD CONSTRAINT %2$I %3$s%4$s; COMMENT ON CONSTRAINT %2$I ON %1$s IS %5$L', \
+         c.oid::regclass, k.conname, pg_get_constraintdef(k.oid), CASE WHEN k.convalidated AND c.relkind = 'r' \
+         THEN '{NOT_VALID}' END, concat(CASE WHEN k.convalidated AND c.relkind = 'r' AND ({is_planned}) IS NOT \
+         TRUE THEN '{AWAITS_VALIDATION}' END, obj_description(k.oid, 'pg_constraint')))"
+    )
+}
 
 /// A planned foreign key that is missing on the target or awaits validation.
 struct PendingKey {
@@ -90,11 +108,23 @@ async fn validate_keys(host: &PgEndpoint, tables: &[TablePlan]) -> Result<()> {
         TablePlan::keeps_definition,
     )
     .await?;
+    let keys = keys
+        .into_iter()
+        .filter(|it| it.state == KeyState::NotValidated);
+    let mut statements = Vec::from_iter(keys.map(|it| it.validate));
+    let oids = sql_builder::oid_array(tables.iter().map(|it| &it.target), &host.schema);
+    let marked = format!(
+        "SELECT format('ALTER TABLE %1$s VALIDATE CONSTRAINT %2$I; COMMENT ON CONSTRAINT %2$I ON %1$s IS %3$L', \
+         conrelid::regclass, conname, replace(description, '{AWAITS_VALIDATION}', '')) FROM pg_constraint k JOIN \
+         pg_description ON objoid = k.oid AND classoid = k.tableoid WHERE description LIKE \
+         '{AWAITS_VALIDATION}%' AND EXISTS (SELECT FROM unnest({oids}) t WHERE t IN (conrelid, confrelid))"
+    );
+    statements.extend(query_first_column(&mut session, &marked).await?);
     let mut violated = Vec::new();
-    for key in keys.iter().filter(|it| it.state == KeyState::NotValidated) {
-        match session.run_within(&key.validate, DDL_DEADLINE_MS).await {
+    for statement in &statements {
+        match session.run_within(statement, DDL_DEADLINE_MS).await {
             Err(failed) if failed.sqlstate == FOREIGN_KEY_VIOLATION => {
-                violated.push(key.validate.as_str())
+                violated.push(statement.as_str())
             }
             validated => _ = validated?,
         }

@@ -9,6 +9,7 @@ use common::schema::CanonicalType;
 use connector_base::shared::target_only::Replacement;
 use connector_base::{DdlRequest, Result};
 
+use super::foreign_keys::recreate_key_sql;
 use super::reload_staging_tables::{BOUNDS_CONSTRAINT, rewrite_statement};
 use super::{DdlSession, query_first_column, sql_builder};
 use crate::connection::quote::{ident, quote_literal};
@@ -141,14 +142,14 @@ pub async fn detach(
         "''"
     };
     let sql = format!(
-        "SELECT format('foreign key %I', k.conname), format('ALTER TABLE %s ADD CONSTRAINT %I %s%s', {name}, \
-         k.conname, pg_get_constraintdef(k.oid), CASE WHEN k.convalidated AND c.relkind = 'r' THEN \
-         ' NOT VALID' END) FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid WHERE c.oid = {old} \
+        "SELECT format('foreign key %I', k.conname), {} \
+         FROM pg_constraint k JOIN pg_class c ON c.oid = k.conrelid WHERE c.oid = {old} \
          AND k.contype = 'f' AND k.conparentid = 0 AND k.conname <> ALL ({keys}::name[]) AND \
          (k.confrelid = ANY ({obsolete})) IS NOT TRUE \
          UNION ALL SELECT format('its membership in publication %I', p.pubname), format('ALTER PUBLICATION \
          %I ADD TABLE ONLY %s%s', p.pubname, {name}, {filters}) FROM {MEMBERSHIPS} WHERE r.prrelid = {old} \
          UNION ALL {}",
+        recreate_key_sql("false"),
         settings_query(ddl, table)
     );
     let items = query_pairs(ddl, &sql).await?;
