@@ -4,6 +4,7 @@
 //! [`planning`] sets aside what cannot be planned, so that one problem hides no other. A job then
 //! runs the [`scanner`] over all rows, and [`report`] combines both results.
 
+pub mod decision;
 pub mod finding;
 pub mod planning;
 pub mod report;
