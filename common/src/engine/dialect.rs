@@ -19,6 +19,18 @@ use crate::schema::{
 };
 use crate::sql::translate::{Server, Translator};
 
+/// Which strings a case-insensitive column treats as equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CaseRules {
+    /// Those that differ in the case of ASCII letters.
+    Ascii,
+    /// Like `Ascii` for printable ASCII text. Other characters follow further rules.
+    Neutral,
+    /// The rules of a language or locale apply to ASCII letters too, as with the Turkish I.
+    Language,
+}
+
 /// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
 pub trait Dialect: Sync {
     fn facts(&self) -> &'static EngineFacts;
@@ -193,6 +205,17 @@ pub trait Dialect: Sync {
     fn folds_case(&self, column: &Column) -> bool {
         let _ = column;
         false
+    }
+
+    /// Returns how a column, or a unique key on it, ignores case.
+    fn case_folding(&self, table: &TableSchema, column: &Column) -> Option<CaseRules> {
+        let _ = table;
+        self.folds_case(column).then_some(CaseRules::Language)
+    }
+
+    /// Returns the text type that ignores case, if the engine has one.
+    fn case_insensitive_type(&self) -> Option<&'static str> {
+        None
     }
 
     /// Returns whether distinct values can compare as equal in the column.

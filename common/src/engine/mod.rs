@@ -32,7 +32,7 @@ pub use self::capabilities::{
     ObjectBehavior, ServerFlavor, SyntaxRules,
 };
 pub use self::dialect::{
-    Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
+    CaseRules, Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
 };
 pub use self::sqlite::HIDDEN_ROWID;
 pub use self::table_definitions::top_level_words;

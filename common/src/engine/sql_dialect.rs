@@ -56,6 +56,12 @@ pub trait SqlDialect: Sync {
     fn is_sequence_call(&self, _default: &str) -> bool {
         false
     }
+
+    /// Returns the template of a condition that text has a character outside printable ASCII. The
+    /// condition is false for NULL.
+    fn non_ascii_test(&self) -> Option<&'static str> {
+        None
+    }
 }
 
 /// The rules in which engines evaluate the same SQL differently.

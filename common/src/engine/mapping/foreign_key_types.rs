@@ -52,7 +52,9 @@ fn column_at(tables: &[TableSchema], (table, column): ColumnPosition) -> &Column
 }
 
 /// Pairs each foreign key column with the column that it references.
-fn foreign_key_column_pairs(tables: &[TableSchema]) -> Vec<(ColumnPosition, ColumnPosition)> {
+pub(crate) fn foreign_key_column_pairs(
+    tables: &[TableSchema],
+) -> Vec<(ColumnPosition, ColumnPosition)> {
     let locate = |schema: &Option<String>, table: &str, column: &str| {
         let at = find_referenced_table(tables, schema, table)?;
         let names = tables[at]

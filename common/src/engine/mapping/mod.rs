@@ -3,5 +3,5 @@
 
 pub(crate) mod column_defaults;
 pub mod documented_type_list;
-pub(super) mod foreign_key_types;
+pub(crate) mod foreign_key_types;
 pub mod indexes_and_keys;

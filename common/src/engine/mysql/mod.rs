@@ -24,7 +24,7 @@ use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::url_encoding::decode_component;
 use super::{
-    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
+    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
     IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
 };
 use crate::plan::data_loss::Loss;
@@ -362,6 +362,20 @@ impl Dialect for MysqlDialect {
         let collation = column.collation.as_deref().unwrap_or_default();
         let collation = collation.to_ascii_lowercase();
         collation.ends_with("_ci") || collation.ends_with("_ai")
+    }
+
+    fn case_folding(&self, _: &TableSchema, column: &Column) -> Option<CaseRules> {
+        const NEUTRAL: [&str; 9] = [
+            "general", "unicode", "520", "0900", "uca1400", "nopad", "ai", "as", "ci",
+        ];
+        let name = column.collation.as_deref()?.to_ascii_lowercase();
+        let is_neutral = name.split('_').skip(1).all(|it| NEUTRAL.contains(&it));
+        let folding = if is_neutral || name == "latin1_swedish_ci" {
+            CaseRules::Neutral
+        } else {
+            CaseRules::Language
+        };
+        self.folds_case(column).then_some(folding)
     }
 
     fn equates(&self, column: &Column) -> bool {

@@ -79,7 +79,6 @@ pub fn finish_tables(
             );
         }
         prefix_long_columns(table);
-        indexes_and_keys::note_collations(source, table, context.from, mapping);
     }
     let has_collation = |column: &Column| column.collation.as_deref() == Some(collation);
     if tables

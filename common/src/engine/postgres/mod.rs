@@ -316,6 +316,10 @@ impl Dialect for PostgresDialect {
         native.ends_with("citext")
     }
 
+    fn case_insensitive_type(&self) -> Option<&'static str> {
+        Some("citext")
+    }
+
     fn equates(&self, column: &Column) -> bool {
         let native = column.native_type.to_ascii_lowercase();
         native.contains("citext") || column.collation.is_some()

@@ -98,7 +98,8 @@ impl SqlDialect for PostgresSql {
         Some(match (name, parse_canonical_type(Engine::Postgres, name)) {
             ("interval", _) => CastType::Interval,
             _ if name.starts_with("character(") || name == "oid" => return None,
-            ("citext", _) | (_, None) => CastType::Label,
+            _ if name.ends_with("citext") => CastType::Label,
+            (_, None) => CastType::Label,
             (_, Some(canonical)) => CastType::Canonical(canonical),
         })
     }
@@ -109,6 +110,7 @@ impl SqlDialect for PostgresSql {
             ("character" | "char" | "bpchar", _) => Storage::Padded,
             ("character varying", _) => Storage::Varying,
             ("text" | "varchar" | "citext" | "", _) => Storage::Plain,
+            (name, _) if name.ends_with(".citext") => Storage::Plain,
             ("money" | "oid", _) | (_, CanonicalType::Text { .. }) => Storage::Special,
             _ => Storage::Plain,
         }
@@ -190,6 +192,10 @@ impl SqlDialect for PostgresSql {
             O::FullJoin => "FULL JOIN",
             O::Extract(_) => return None,
         })
+    }
+
+    fn non_ascii_test(&self) -> Option<&'static str> {
+        Some("((CAST({0} AS text) COLLATE \"C\" ~ '[^ -~]') IS TRUE)")
     }
 
     fn is_sequence_call(&self, default: &str) -> bool {

@@ -87,7 +87,6 @@ pub fn finish_tables(
             restrict_auto_increment(&source.name, column, mapping);
         }
         column_defaults::map_defaults(source, table, context, mapping);
-        indexes_and_keys::note_collations(source, table, context.from, mapping);
         indexes_and_keys::drop_special_indexes(source, table, context, mapping);
         map_prefix_indexes(source, table, mapping);
     }
@@ -125,6 +124,19 @@ fn restrict_auto_increment(table: &str, column: &mut Column, mapping: &mut Mappi
     }
 }
 
+fn is_long(column: &Column) -> bool {
+    match column.canonical {
+        CanonicalType::Text { max_chars: length } | CanonicalType::Bytes { max_len: length } => {
+            length.is_none_or(|length| length > KEY_CHARS_MAX)
+        }
+        _ => false,
+    }
+}
+
+fn is_citext(column: &Column) -> bool {
+    Engine::Postgres.dialect().folds_case(column)
+}
+
 /// Replaces prefix indexes, which PostgreSQL lacks. A short column is indexed in full, and a long one
 /// through `substr`. Queries on the column cannot use that key, so an index that starts with it is
 /// created only to enforce uniqueness.
@@ -133,12 +145,6 @@ fn map_prefix_indexes(
     table: &mut TableSchema,
     mapping: &mut MappingDiagnostics,
 ) {
-    let is_long = |column: &Column| match column.canonical {
-        CanonicalType::Text { max_chars: length } | CanonicalType::Bytes { max_len: length } => {
-            length.is_none_or(|length| length > KEY_CHARS_MAX)
-        }
-        _ => false,
-    };
     let mut indexes = std::mem::take(&mut table.indexes);
     let needs_prefix = |part: &IndexColumn| {
         part.prefix.is_some() && source.column(&part.name).is_some_and(is_long)
@@ -151,6 +157,7 @@ fn map_prefix_indexes(
             )
         })
     };
+    let ignores_case = |part: &IndexColumn| table.column(&part.name).is_some_and(is_citext);
     indexes.retain_mut(|index| {
         if !index.columns.iter().any(needs_prefix) {
             return true;
@@ -179,6 +186,9 @@ fn map_prefix_indexes(
                 .prefix
                 .filter(|_| needs_prefix(&part) || (index.unique && is_string(&part)))
             {
+                Some(length) if ignores_case(&part) => {
+                    format!("lower(substr({name}, 1, {length})){order}")
+                }
                 Some(length) => format!("substr({name}, 1, {length}){order}"),
                 None => name + order,
             }

@@ -27,6 +27,7 @@ pub fn to_canonical(parsed: &ParsedTypeName) -> Option<CanonicalType> {
         "real" | "float4" => CanonicalType::Float32,
         "double precision" | "float8" | "float" => CanonicalType::Float64,
         "text" | "citext" => CanonicalType::Text { max_chars: None },
+        name if name.ends_with(".citext") => CanonicalType::Text { max_chars: None },
         "varchar" | "character varying" => CanonicalType::Text {
             max_chars: parsed.number(0),
         },

@@ -15,7 +15,7 @@ use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
-    CaseFolding, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
+    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
     IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
 };
 use crate::plan::data_loss::Loss;
@@ -252,6 +252,11 @@ impl Dialect for SqliteDialect {
     fn folds_case(&self, column: &Column) -> bool {
         let collation = column.collation.as_deref().unwrap_or_default();
         collation.eq_ignore_ascii_case("nocase")
+    }
+
+    fn case_folding(&self, table: &TableSchema, column: &Column) -> Option<CaseRules> {
+        (self.folds_case(column) || sql_dialect::declares_nocase(table, &column.name))
+            .then_some(CaseRules::Ascii)
     }
 
     fn equates(&self, column: &Column) -> bool {

@@ -77,6 +77,29 @@ fn declared_collation(create: &str, column: &str) -> Option<String> {
     Some(clause[1].value())
 }
 
+/// Returns whether a column has `COLLATE NOCASE`, or has no collation but gets this one in a unique key.
+pub(super) fn declares_nocase(table: &TableSchema, column: &str) -> bool {
+    let has_clause = |sql: &&str| sql.to_ascii_lowercase().contains("collate");
+    let create = table.native_ddl.as_deref().filter(has_clause);
+    if let Some(name) = create.and_then(|create| declared_collation(create, column)) {
+        return name.eq_ignore_ascii_case("nocase");
+    }
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    let indexes = unique.filter_map(|index| index.native.as_deref());
+    indexes.filter(has_clause).chain(create).any(|sql| {
+        let tokens = Engine::Sqlite.syntax().tokens(sql);
+        let tokens =
+            tokens.filter(|it| !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment));
+        let words = Vec::from_iter(tokens.map(|it| it.value().to_ascii_lowercase()));
+        words.windows(5).any(|key| {
+            matches!(key[0].as_str(), "(" | ",")
+                && key[1].eq_ignore_ascii_case(column)
+                && key[2..4] == ["collate", "nocase"]
+                && matches!(key[4].as_str(), ")" | "," | "asc" | "desc")
+        })
+    })
+}
+
 impl SqlDialect for SqliteSql {
     fn grammar(&self) -> &'static dyn sqlparser::dialect::Dialect {
         &SQLiteDialect {}

@@ -56,7 +56,6 @@ pub fn finish_tables(
                 index.name = free;
             }
         }
-        indexes_and_keys::note_collations(source, table, context.from, mapping);
     }
     indexes_and_keys::map_foreign_keys(tables, Engine::Sqlite, mapping);
 }

@@ -27,7 +27,18 @@ pub fn map_check_constraints(
         for check in std::mem::take(&mut table.checks) {
             let expression =
                 match translate(&check.expression, Purpose::Check, source, table, context) {
-                    Ok(translated) => translated.sql,
+                    Ok(translated) => {
+                        let title = format!(
+                            "{}: the CHECK constraint {}",
+                            source.full_name(),
+                            describe_check(&check)
+                        );
+                        let caveats = translated.caveats.iter();
+                        mapping
+                            .notes
+                            .extend(caveats.map(|it| format!("{title} is migrated, but {it}")));
+                        translated.sql
+                    }
                     Err(reason) => {
                         let note = format!(
                             "{}: the CHECK constraint {} is not migrated, because {reason}",

@@ -368,7 +368,7 @@ fn assess_column(
             .losses
             .extend(special_value_losses(context, from, source, target));
     }
-    if is_cast
+    if (is_cast || context.to.dialect().folds_case(target))
         && context.to.dialect().equates(target)
         && indexes_and_keys::is_in_unique_key(to, &target.name)
     {

@@ -5,6 +5,7 @@
 //! All engine-specific knowledge comes from `Dialect`; this module generates no SQL.
 
 mod accepted_losses;
+pub mod case_insensitive;
 mod casts;
 mod checks_and_partial_indexes;
 mod column_fidelity;
@@ -92,6 +93,7 @@ pub(super) fn map_planned_tables(
     };
     let mut mapping = MappingDiagnostics::default();
     check_patterns(spec, &mut mapping);
+    case_insensitive::validate(&context, spec, &mut mapping);
     let mut tables: Vec<TableSchema> = if context.from == context.to {
         map_tables_within_engine(sources, (source, target), &context, spec, &mut mapping)
     } else {
@@ -110,6 +112,7 @@ pub(super) fn map_planned_tables(
             && existing_tables::adopt_existing_table(to, existing, target, spec, &mut mapping);
         taken.extend(onto.then(|| to.full_name()));
         let context = MappingContext { onto, ..context };
+        case_insensitive::note_differences(from, to, origin.rule, &context, &mut mapping);
         let pair = column_fidelity::TablePair {
             context,
             spec,
@@ -331,6 +334,7 @@ fn map_across_engines(
         .map(|source| map_columns(source, &referring, context, spec, mapping))
         .collect::<Vec<_>>();
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
+    case_insensitive::assign_types(sources, &mut mapped, context, spec);
     for (source, table) in sources.iter().zip(&mut mapped) {
         checks_and_partial_indexes::map_partial_indexes(source, table, context, mapping);
         context.from.dialect().left_out(source, mapping);
@@ -338,6 +342,7 @@ fn map_across_engines(
     let dialect = context.to.dialect();
     dialect.finish(sources, &mut mapped, context, mapping);
     checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
+    case_insensitive::add_length_checks(&mut mapped, context.to);
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
 }

@@ -81,6 +81,21 @@ fn patched_column(engine: Engine, own: &Column, old: &Column, new: &Column) -> C
     } else if (&old.native_type, &old.canonical) != (&new.native_type, &new.canonical) {
         column.native_type.clone_from(&new.native_type);
         column.canonical.clone_from(&new.canonical);
+        // A new length does not change whether the column ignores case.
+        let dialect = engine.dialect();
+        let is_text = matches!(new.canonical, CanonicalType::Text { .. });
+        if is_text
+            && dialect.case_insensitive_type().is_some()
+            && dialect.folds_case(old) == dialect.folds_case(new)
+        {
+            if dialect.folds_case(own) {
+                column.native_type.clone_from(&own.native_type);
+            } else if dialect.folds_case(new)
+                && let Some((_, native)) = dialect.column(&TableSchema::default(), &[], new)
+            {
+                column.native_type = native;
+            }
+        }
         if old.charset.is_some() != new.charset.is_some()
             || std::mem::discriminant(&old.canonical) != std::mem::discriminant(&new.canonical)
         {

@@ -18,7 +18,7 @@ impl<'a> Context<'a> {
         expr: &'a Expr,
         purpose: Purpose,
     ) -> Result<TranslatedExpression> {
-        let value = match purpose {
+        let mut value = match purpose {
             Purpose::Check | Purpose::IndexPredicate => self.constraint(expr)?,
             Purpose::IndexKey | Purpose::UniqueKey => {
                 self.index_key(expr, purpose == Purpose::UniqueKey)?
@@ -27,7 +27,7 @@ impl<'a> Context<'a> {
                 self.column_value(expr, position)?
             }
         };
-        let caveats = self.all_caveats();
+        let mut caveats = self.all_caveats();
         let intolerable = match purpose {
             Purpose::IndexKey => None,
             // Folding more letters than the source could make existing rows duplicates.
@@ -37,6 +37,7 @@ impl<'a> Context<'a> {
         if let Some(caveat) = intolerable {
             return refuse(caveat);
         }
+        caveats.extend(self.add_exemptions(&mut value));
         let is_plain = |clock: &Clock| {
             clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
         };
@@ -82,6 +83,14 @@ impl<'a> Context<'a> {
         // MySQL rejects a plain column in parentheses, which a cast that is not needed leaves behind.
         if value.sql == self.quote(&self.columns_read[0]) {
             return Ok(value);
+        }
+        if is_unique && self.has_case_insensitive_type(&value) {
+            value = match value.source_collation {
+                Some(source) if source.is_insensitive => {
+                    self.build("lower({0})", &[&value], value.kind)?
+                }
+                _ => self.apply(Operation::ToText, &[&value], value.kind)?,
+            };
         }
         self.build("({0})", &[&value], value.kind)
     }

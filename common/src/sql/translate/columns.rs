@@ -118,6 +118,7 @@ impl Context<'_> {
             storage: from.storage(source),
             source_collation: Collation::BINARY,
             target_collation: Collation::BINARY,
+            case_folding: None,
         };
         if Kind::from_canonical(&source.canonical) == Kind::Text {
             if self.source_is_dynamic() {
@@ -127,6 +128,9 @@ impl Context<'_> {
                 from.collation(tables.0, source),
                 to.collation(tables.1, target),
             );
+            if collations.0.is_insensitive && !self.is_same_engine() {
+                pair.case_folding = self.from.engine.dialect().case_folding(tables.0, source);
+            }
             // An unchanged collation needs no adaptation, whatever it is.
             if !self.is_same_engine()
                 || source.collation != target.collation

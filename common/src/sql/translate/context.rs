@@ -51,6 +51,8 @@ pub struct Context<'a> {
     pub caveats: BTreeSet<String>,
     /// For each UPPER and LOWER, whether its treatment of non-ASCII letters matters.
     pub case_conversions: Vec<bool>,
+    /// The conditions under which a CHECK constraint is not enforced.
+    pub exemptions: BTreeSet<String>,
     depth: usize,
     work: usize,
 }
@@ -81,6 +83,7 @@ impl<'a> Context<'a> {
             volatile: false,
             caveats: BTreeSet::new(),
             case_conversions: Vec::new(),
+            exemptions: BTreeSet::new(),
             depth: 0,
             work: 0,
         }

@@ -11,6 +11,7 @@
 mod aggregates;
 mod arithmetic;
 mod assignment;
+mod case_folding;
 mod columns;
 mod comparison;
 mod context;

@@ -39,9 +39,13 @@ impl<'a> Context<'a> {
                 .source_collation(std::slice::from_ref(&text))
                 .is_insensitive
         {
-            self.collation_caveat();
+            let mut operands = [text, self.string(&pattern)?];
+            if !self.fold_case(&mut operands, false)? {
+                self.collation_caveat();
+                operands[0] = self.build("lower({0})", &[&operands[0]], Kind::Text)?;
+            }
             pattern = pattern.to_lowercase();
-            text = self.build("lower({0})", &[&text], Kind::Text)?;
+            [text, _] = operands;
         }
         self.collate_binary(std::slice::from_mut(&mut text), false)?;
         let Some(pattern) = rewrite_pattern(&pattern, escape, self.target.matches_globs) else {

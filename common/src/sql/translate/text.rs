@@ -72,7 +72,11 @@ impl Context<'_> {
             ));
         }
         self.require_exact(value);
-        self.convert(value, Kind::Text)
+        let text = self.convert(value, Kind::Text)?;
+        if self.has_case_insensitive_type(&text) {
+            return self.apply(Operation::ToText, &[&text], Kind::Text);
+        }
+        Ok(text)
     }
 
     pub fn concat(&mut self, operands: &[Value], skips_nulls: bool) -> Result<Value> {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::ColumnComparison;
+use crate::engine::CaseRules;
 use crate::engine::sql_dialect::{Collation, Operation, Storage, Zone};
 use crate::schema::{CanonicalType, Column};
 
@@ -144,6 +145,8 @@ pub struct ColumnPair {
     pub storage: Storage,
     pub source_collation: Collation,
     pub target_collation: Collation,
+    /// How the source ignores case, if the target is another engine.
+    pub case_folding: Option<CaseRules>,
 }
 
 /// The current time plus constant intervals, which can be written anew for any time zone.

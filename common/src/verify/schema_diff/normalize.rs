@@ -89,7 +89,9 @@ pub fn same_type(same_flavor: bool, left: &Column, right: &Column) -> bool {
     if same_flavor {
         names_match
     } else {
-        names_match || left.canonical == right.canonical
+        // A catalog qualifies the type of an extension in another schema.
+        let is_qualified = name(right).ends_with(&format!(".{}", name(left)));
+        names_match || is_qualified || left.canonical == right.canonical
     }
 }
 

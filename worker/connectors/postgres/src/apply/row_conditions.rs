@@ -3,7 +3,7 @@
 
 use common::base::error_code::Code;
 use common::plan::TablePlan;
-use common::schema::Column;
+use common::schema::{Column, Engine};
 use connector_base::{Error, Result};
 
 use crate::connection::copy_format::column_codec::CopyCodec;
@@ -72,9 +72,23 @@ struct MatchColumn {
     r#type: String,
     /// True if the column is the first column of an index.
     is_indexed: bool,
+    /// True if the type ignores the case of non-ASCII letters, which the source distinguishes.
+    folds_more: bool,
 }
 
 impl MatchColumn {
+    /// Returns the condition that the column of `t` equals `value`. Keys that differ on the source
+    /// must collide on the target, instead of replacing each other.
+    fn equals(&self, value: &str) -> String {
+        let stored = format!("t.{}", ident(&self.field.name));
+        let mut condition = format!("{stored} = {value}");
+        if self.folds_more {
+            let fold = |sql: &str| format!("lower({sql}::text COLLATE \"C\")");
+            condition.push_str(&format!(" AND {} = {}", fold(&stored), fold(value)));
+        }
+        condition
+    }
+
     /// Returns column `at` of the VALUES list `v`, cast to the table column's type. A VALUES list
     /// takes its types from the first row, but not the type modifiers: without the cast, 7.5 stays
     /// 7.5 although `numeric(12,2)` stores 7.50.
@@ -118,10 +132,14 @@ impl RowMatcher {
         positions: Vec<usize>,
     ) -> RowMatcher {
         let columns: Vec<&Column> = plan.target.copied_columns().collect();
+        let rows: Vec<&Column> = plan.rows().copied_columns().collect();
+        let dialect = Engine::Postgres.dialect();
         let part = |at: &usize| {
             Some(MatchColumn {
                 field: fields.get(*at)?.clone(),
                 r#type: columns.get(*at)?.native_type.clone(),
+                folds_more: dialect.folds_case(columns.get(*at)?)
+                    && rows.get(*at).is_some_and(|it| !dialect.equates(it)),
                 is_indexed: indexed.contains(&columns.get(*at)?.name),
             })
         };
@@ -140,6 +158,7 @@ impl RowMatcher {
             field,
             r#type,
             is_indexed: false,
+            folds_more: false,
         });
     }
 
@@ -172,8 +191,7 @@ impl RowMatcher {
     /// [`RowMatcher::keys_sql`].
     pub fn join_condition(&self) -> String {
         let parts = self.columns.iter().enumerate();
-        let parts = parts
-            .map(|(at, part)| format!("t.{} = {}", ident(&part.field.name), part.typed_value(at)));
+        let parts = parts.map(|(at, part)| part.equals(&part.typed_value(at)));
         parts.collect::<Vec<_>>().join(" AND ")
     }
 
@@ -182,7 +200,7 @@ impl RowMatcher {
         let mut parts = Vec::with_capacity(self.columns.len());
         for (part, cell) in self.columns.iter().zip(key) {
             let value = self.cast(part, *cell)?;
-            parts.push(format!("t.{} = {value}", ident(&part.field.name)));
+            parts.push(part.equals(&value));
         }
         Ok(parts.join(" AND "))
     }

@@ -6,6 +6,7 @@
 //! terminates the sessions of older epochs, so that a stale worker cannot run a late DROP.
 
 pub(crate) mod alter_enum;
+pub(crate) mod citext;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
@@ -59,7 +60,15 @@ const DDL_SETTINGS: &str = "SET check_function_bodies = off; SET client_min_mess
 pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSession> {
     let mut session = host.open_for_job(&work.job, PgPurpose::Ddl).await?;
     register_in_fence(&mut session, host, work).await?;
-    session.run(DDL_SETTINGS).await?;
+    let same_engine = work.spec.source.engine() == Some(Engine::Postgres);
+    let search_path = if same_engine {
+        ""
+    } else {
+        citext::EXTEND_SEARCH_PATH
+    };
+    session
+        .run(&format!("{DDL_SETTINGS}; {search_path}"))
+        .await?;
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
     let is_initial = work.spec.makes_tables()
         && work.spec.reload.is_none()
@@ -77,7 +86,7 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
         lease: work.current.clone(),
         schema: host.schema.clone(),
         privileges: InitialPrivileges::new(host),
-        same_engine: work.spec.source.engine() == Some(Engine::Postgres),
+        same_engine,
     })
 }
 
@@ -315,7 +324,8 @@ pub async fn create_table(
 }
 
 fn create_table_script(plan: &TablePlan, default_schema: &str, mode: TargetMode) -> String {
-    let mut sql = sql_builder::create_table_sql(plan, default_schema);
+    let mut sql = citext::preamble(plan);
+    sql.push_str(&sql_builder::create_table_sql(plan, default_schema));
     // Append mode needs the primary key before any rows are inserted.
     if mode == TargetMode::Append {
         let key = sql_builder::add_primary_key_sql(plan, default_schema);
@@ -435,6 +445,10 @@ fn is_in_primary_key(table: &TableSchema, column: &common::schema::Column) -> bo
 
 /// Normalizes a type name to the form that `format_type` returns.
 pub fn normalize_type_name(native_type: &str) -> String {
+    // The qualification depends on the session's `search_path`.
+    if native_type.ends_with(".citext") {
+        return "citext".to_owned();
+    }
     let lower = native_type.trim().replace(", ", ",");
     let word_end = lower
         .find(|c: char| !(c.is_ascii_alphanumeric() || c == '_'))

@@ -10,6 +10,7 @@ use common::schema::{
     SchemaObject, TableSchema,
 };
 
+use super::citext;
 use crate::catalog::hypertables;
 use crate::catalog::tables::ATTACH_SEPARATOR;
 use crate::connection::quote::{ident, idents, qualified, quote_literal};
@@ -27,6 +28,9 @@ pub fn plan_statements(plan: &Plan, default_schema: &str) -> Vec<String> {
         .filter(|schema| schema != "public")
         .map(|schema| format!("CREATE SCHEMA IF NOT EXISTS {}", ident(&schema)))
         .collect();
+    if tables.iter().any(citext::is_needed) {
+        statements.push(citext::CREATE.to_owned());
+    }
     let mut seen = BTreeSet::from_iter(statements.clone());
     for statement in of_stage(ObjectStage::BeforeTables) {
         if seen.insert(statement.clone()) {

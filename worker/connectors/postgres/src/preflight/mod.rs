@@ -4,6 +4,7 @@
 //! reported as failed. Checks leave nothing behind: privileges are tested in transactions that are
 //! rolled back.
 
+mod case_insensitive;
 mod check_context;
 pub(crate) mod constraint_violations;
 mod failback;

@@ -9,7 +9,7 @@ use connector_base::shared::preflight::check_result_builders::{format_name_list,
 use connector_base::{Error, Result};
 
 use super::check_context::PostgresChecker;
-use super::{schema_objects, schema_privileges, target_triggers};
+use super::{case_insensitive, schema_objects, schema_privileges, target_triggers};
 use crate::connection::quote::ident;
 use crate::ddl::{drop_existing, truncate};
 
@@ -29,6 +29,10 @@ pub async fn run_target_checks(checker: &mut PostgresChecker<'_>) -> Vec<Check> 
     }
     let result = schema_objects::check_objects(checker).await;
     checks.push(checker.finish_check("objects", result).await);
+    if checker.request.spec.case_insensitive_type().is_some() && checker.request.writes() {
+        let result = case_insensitive::check(checker).await;
+        checks.push(checker.finish_check(case_insensitive::NAME, result).await);
+    }
     if let Some(result) = check_forced_row_security(checker).await.transpose() {
         checks.push(checker.finish_check("row-security", result).await);
     }

@@ -191,7 +191,7 @@ pub fn restore_dynamic_types(table: &mut TableSchema, spec: &JobSpec) {
 }
 
 /// Returns a note listing the columns with a non-binary collation, whose values another engine
-/// compares differently.
+/// compares differently. The planner reports NOCASE.
 async fn collation_note(
     session: &mut SqliteSession,
     table: &TableSchema,
@@ -203,14 +203,18 @@ async fn collation_note(
     let collated = session.call(move |conn| {
         let is_collated = |column: &String| {
             let known = conn.column_metadata(Some("main"), name.as_str(), column.as_str());
-            known.is_ok_and(|known| known.1.is_some_and(|collation| collation != c"BINARY"))
+            known.is_ok_and(|known| {
+                known.1.is_some_and(|name| {
+                    name != c"BINARY" && !name.to_bytes().eq_ignore_ascii_case(b"nocase")
+                })
+            })
         };
         columns.into_iter().filter(is_collated).collect::<Vec<_>>()
     });
     let collated = collated.await?;
     Ok((!collated.is_empty()).then(|| {
         format!(
-            "{}: SQLite compares {} with a non-binary collation such as NOCASE or RTRIM, but \
+            "{}: SQLite compares {} with a non-binary collation such as RTRIM, but \
              the target compares byte by byte",
             table.name,
             collated.join(", ")

@@ -31,7 +31,7 @@ use crate::connection::version::ServerVersion;
 use crate::ddl::foreign_keys::create_foreign_keys;
 use crate::ddl::initial_privileges::Created;
 use crate::ddl::rename_replaced_types::drop_outdated_types;
-use crate::ddl::{self, CreateOutcome, DdlSession, sql_builder};
+use crate::ddl::{self, CreateOutcome, DdlSession, citext, sql_builder};
 
 /// Returns the statements of an alteration, and runs them unless `is_preview`. The result omits the
 /// statements that drop and restore dependent objects. `plans` lists all tables of the job.
@@ -52,9 +52,24 @@ pub async fn alter_tables(
         ident(&ddl.schema)
     );
     ddl.session.run(&settings).await?;
+    let needs_citext = alteration
+        .tables
+        .iter()
+        .any(|it| citext::is_needed(&it.after));
+    if needs_citext {
+        ddl.session.run(citext::EXTEND_SEARCH_PATH).await?;
+    }
     let names = PendingTables::candidates(alteration);
     let mut existing = existing_table::read_tables(ddl, names).await?;
     let mut required = RequiredObjects::read(&mut ddl.session, alteration).await?;
+    if needs_citext
+        && !alteration
+            .tables
+            .iter()
+            .any(|it| citext::is_needed(&it.before))
+    {
+        required.statements.push(citext::CREATE.to_owned());
+    }
     for table in existing.values_mut() {
         table.rename_types(&required.renamed_types);
     }

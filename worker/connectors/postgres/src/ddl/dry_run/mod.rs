@@ -139,7 +139,8 @@ fn plan_steps(plan: &Plan, existing: &ExistingObjects, default_schema: &str) -> 
         table_step(
             table,
             "table",
-            sql_builder::create_table_sql(table, default_schema),
+            super::citext::preamble(table)
+                + sql_builder::create_table_sql(table, default_schema).as_str(),
         )
     };
     // Create table partitions first: one attached after its parent is indexed would get an index

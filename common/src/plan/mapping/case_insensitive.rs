@@ -1,0 +1,206 @@
+//! Keeps text columns case-insensitive on another engine, and reports those that stop being so.
+//!
+//! The target's case-insensitive type has no length. A column keeps its length in its canonical
+//! type, against which values are checked, and in a CHECK constraint.
+
+use super::casts::{find_cast, find_origin};
+use crate::engine::mapping::{foreign_key_types, indexes_and_keys};
+use crate::engine::{MappingContext, MappingDiagnostics};
+use crate::plan::{Plan, TablePlan};
+use crate::schema::{CanonicalType, CheckConstraint, Column, Engine, TableSchema};
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::TableRule;
+
+/// What the setting `case_insensitive` does not preserve.
+pub const REMAINING_DIFFERENCES: &str = "accents and trailing spaces are significant on the target, and its locale decides the case of \
+     non-ASCII letters";
+
+/// A column that ignores case on the source, but not on the target.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LostColumn {
+    /// The name after rules.
+    pub column: String,
+    /// Whether the column is part of a unique key on the source.
+    pub is_unique: bool,
+}
+
+/// Returns the columns that become case-sensitive on another engine.
+pub fn lost_columns(plan: &Plan, table: &TablePlan) -> Vec<LostColumn> {
+    let (engines, rows) = ((plan.source.engine, plan.target.engine), table.rows());
+    let lost = find_lost(engines, (rows, &table.target), table.rule.as_ref());
+    Vec::from_iter(lost.into_iter().map(|column| LostColumn {
+        column: column.name.clone(),
+        is_unique: indexes_and_keys::is_in_unique_key(rows, &column.name),
+    }))
+}
+
+fn find_lost<'a>(
+    (from, to): (Engine, Engine),
+    (source, table): (&'a TableSchema, &TableSchema),
+    rule: Option<&TableRule>,
+) -> Vec<&'a Column> {
+    let pairs = source.columns.iter().zip(&table.columns);
+    let lost = pairs.filter(|(column, target)| {
+        from != to
+            && is_text(to, target)
+            && !to.dialect().folds_case(target)
+            && ignores_case(from, source, rule, column)
+    });
+    lost.map(|(column, _)| column).collect()
+}
+
+fn is_text(engine: Engine, column: &Column) -> bool {
+    matches!(column.canonical, CanonicalType::Text { .. })
+        && engine.dialect().is_called_text(column)
+}
+
+/// The table's native DDL has a column's name from before the `rule`.
+fn ignores_case(
+    from: Engine,
+    table: &TableSchema,
+    rule: Option<&TableRule>,
+    column: &Column,
+) -> bool {
+    if !matches!(column.canonical, CanonicalType::Text { .. }) {
+        return false;
+    }
+    let renamed = rule.and_then(|rule| rule.behind(&column.name));
+    let original = renamed.map(|rule| Column {
+        name: rule.column.clone(),
+        ..column.clone()
+    });
+    let column = original.as_ref().unwrap_or(column);
+    from.dialect().case_folding(table, column).is_some()
+}
+
+/// Refuses the setting where it would have no effect.
+pub(super) fn validate(
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+    mapping: &mut MappingDiagnostics,
+) {
+    let Some(wanted) = spec.case_insensitive_type() else {
+        return;
+    };
+    let problem = match context.to.dialect().case_insensitive_type() {
+        _ if context.from == context.to => "it applies only between different engines".to_owned(),
+        Some(name) if name.eq_ignore_ascii_case(wanted) => return,
+        Some(name) => format!("the only supported type is {name}"),
+        None => format!(
+            "{} has no such type; cast the columns to a type with a collation",
+            context.to.title()
+        ),
+    };
+    mapping
+        .spec
+        .push(format!("case_insensitive = {wanted:?}: {problem}"));
+}
+
+/// Applies the setting to the columns without a cast. A column that references a case-insensitive
+/// one gets the type too, because the target could not create the foreign key otherwise.
+pub(super) fn assign_types(
+    sources: &[&TableSchema],
+    tables: &mut [TableSchema],
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+) {
+    let dialect = context.to.dialect();
+    let Some(name) = spec
+        .case_insensitive_type()
+        .and(dialect.case_insensitive_type())
+    else {
+        return;
+    };
+    for (source, table) in sources.iter().zip(tables.iter_mut()) {
+        let origin = find_origin(spec, source);
+        for (column, target) in source.columns.iter().zip(&mut table.columns) {
+            if is_text(context.to, target)
+                && ignores_case(context.from, source, origin.rule, column)
+                && find_cast(spec, &origin, column).is_none()
+            {
+                target.native_type = name.to_owned();
+            }
+        }
+    }
+    let pairs = foreign_key_types::foreign_key_column_pairs(tables);
+    let mut is_changed = true;
+    while std::mem::take(&mut is_changed) {
+        for (child, parent) in &pairs {
+            let is_needed = tables[parent.0].columns[parent.1].native_type == name;
+            let column = &mut tables[child.0].columns[child.1];
+            if is_needed && is_text(context.to, column) && column.native_type != name {
+                column.native_type = name.to_owned();
+                is_changed = true;
+            }
+        }
+    }
+}
+
+/// Adds a CHECK constraint for each length that [`assign_types`] took out of a type.
+pub(super) fn add_length_checks(tables: &mut [TableSchema], to: Engine) {
+    let (name, lexis) = (to.dialect().case_insensitive_type(), &to.facts().lexis);
+    for table in tables {
+        for column in &table.columns {
+            if let CanonicalType::Text {
+                max_chars: Some(max),
+            } = column.canonical
+                && name == Some(column.native_type.as_str())
+            {
+                let quoted = lexis.quoted(&column.name);
+                table.checks.push(CheckConstraint {
+                    name: String::new(),
+                    expression: format!("({}({quoted}) <= {max})", lexis.char_length),
+                });
+            }
+        }
+    }
+}
+
+/// Notes how a created or existing table on another engine compares text differently.
+pub(super) fn note_differences(
+    source: &TableSchema,
+    table: &TableSchema,
+    rule: Option<&TableRule>,
+    &MappingContext { from, to, .. }: &MappingContext<'_>,
+    mapping: &mut MappingDiagnostics,
+) {
+    if from == to {
+        return;
+    }
+    let mut sensitive = TableSchema {
+        name: source.name.clone(),
+        ..TableSchema::default()
+    };
+    let mut keys = Vec::new();
+    for (column, target) in source.columns.iter().zip(&table.columns) {
+        if !to.dialect().folds_case(target) {
+            // The labels of an enum are not free text.
+            let is_free_text = matches!(column.canonical, CanonicalType::Text { .. });
+            sensitive
+                .columns
+                .extend(is_free_text.then(|| column.clone()));
+        } else if indexes_and_keys::is_in_unique_key(source, &column.name) {
+            keys.push(column.name.as_str());
+        }
+    }
+    indexes_and_keys::note_collations(&sensitive, table, from, mapping);
+    if !keys.is_empty() && to.dialect().case_insensitive_type().is_some() {
+        mapping.notes.push(format!(
+            "{}: a unique key on {} ignores case, but {REMAINING_DIFFERENCES}",
+            source.name,
+            keys.join(" or ")
+        ));
+    }
+    // These collations appear only in the table's DDL.
+    let mut declared = find_lost((from, to), (source, table), rule);
+    declared.retain(|column| !from.dialect().folds_case(column));
+    if !declared.is_empty() {
+        let names = Vec::from_iter(declared.iter().map(|it| it.name.as_str()));
+        mapping.notes.push(format!(
+            "{}: the source ignores case in {}, but the target compares bytewise",
+            source.name,
+            names.join(", ")
+        ));
+    }
+}

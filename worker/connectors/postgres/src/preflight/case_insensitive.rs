@@ -1,0 +1,95 @@
+//! Checks that the target can provide `citext`, and that applications will find its operators.
+
+use common::base::error_code::Code;
+use common::plan::preflight_result::Check;
+use connector_base::Result;
+
+use super::check_context::PostgresChecker;
+use crate::connection::quote::{ident, quote_literal};
+use crate::ddl::citext;
+
+pub const NAME: &str = "case-insensitive";
+
+/// Checks the job's setting `case_insensitive`.
+pub async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
+    let sql = format!(
+        "SELECT quote_ident(n.nspname), has_schema_privilege(n.oid, 'USAGE')::text, (n.nspname = {} OR \
+         n.nspname = ANY (SELECT btrim(unnest(string_to_array(reset_val, ',')), ' \"') FROM pg_settings \
+         WHERE name = 'search_path'))::text, (datctype IN ('C', 'POSIX') AND coalesce(to_jsonb(d) ->> \
+         'datlocprovider', 'c') = 'c')::text FROM pg_database d LEFT JOIN pg_extension x ON extname = \
+         'citext' LEFT JOIN pg_namespace n ON n.oid = x.extnamespace WHERE datname = current_database()",
+        quote_literal(&checker.host.schema)
+    );
+    let row = checker.query_row(&sql).await?;
+    let (schema, is_usable, is_on_path) = (row.text(0), row.is_true(1), row.is_true(2));
+    if schema.is_empty() {
+        if let Some(refused) = try_creation(checker).await? {
+            return Ok(refused);
+        }
+    } else if !is_usable {
+        let found = format!("citext is in the schema {schema}, which the role may not use");
+        let user = ident(&checker.host.options.user);
+        let check = checker.failed(NAME, Code::Privileges, found);
+        return Ok(check
+            .means("the case-insensitive columns cannot be created")
+            .fix(format!("GRANT USAGE ON SCHEMA {schema} TO {user};")));
+    } else if !is_on_path {
+        let found = format!("citext is in the schema {schema}, which is not in search_path");
+        let (database, own) = (ident(&checker.host.database), ident(&checker.host.schema));
+        let check = checker.warning(NAME, Code::CheckFound, found);
+        return Ok(check
+            .means("lookups are case-sensitive in a session whose search_path lacks this schema")
+            .fix(format!(
+                "ALTER DATABASE {database} SET search_path = {own}, {schema};"
+            )));
+    }
+    if row.is_true(3) {
+        let check = checker.warning(NAME, Code::CheckFound, "the database has the locale C");
+        return Ok(check
+            .means("citext ignores the case of ASCII letters only")
+            .fix("-- for other letters, create the database with an LC_CTYPE such as C.UTF-8"));
+    }
+    Ok(checker.passed(NAME, "the extension citext is available"))
+}
+
+/// Creates the extension and rolls back. Returns the failed check if the server refuses.
+async fn try_creation(checker: &mut PostgresChecker<'_>) -> Result<Option<Check>> {
+    let create = format!("{} SCHEMA {}", citext::CREATE, ident(&checker.host.schema));
+    let schema = checker
+        .session
+        .scalar("SELECT current_schema()::text")
+        .await?;
+    let script = match schema {
+        Some(_) => create,
+        None => format!("CREATE SCHEMA {}; {create}", ident(&checker.host.schema)),
+    };
+    let tried = checker
+        .session
+        .run(&format!("BEGIN READ WRITE; {script}"))
+        .await;
+    checker.session.run("ROLLBACK").await?;
+    let Err(failed) = tried else {
+        return Ok(None);
+    };
+    let failure = failed.error.failure;
+    let (code, fix) = match failure.code {
+        Code::Privileges => (
+            Code::Privileges,
+            format!(
+                "{}; -- run as a superuser in database {}",
+                citext::CREATE,
+                checker.host.database
+            ),
+        ),
+        _ => (
+            Code::CheckFound,
+            "-- install PostgreSQL's contrib modules on the target host".to_owned(),
+        ),
+    };
+    let check = checker.failed(NAME, code, failure.what);
+    Ok(Some(
+        check
+            .means("the setting case_insensitive needs the extension citext")
+            .fix(fix),
+    ))
+}
