@@ -8,6 +8,7 @@ pub mod block_scope;
 pub mod key_generators;
 mod lag_and_timeout_decisions;
 pub mod mirrored_objects;
+pub mod named_sequences;
 pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;

@@ -4,4 +4,5 @@
 pub mod endpoint;
 pub mod job;
 pub mod job_file;
+pub mod sequence_tie;
 pub mod transform_rules;

@@ -33,6 +33,7 @@ use std::sync::Arc;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
 use common::base::remedy::{Action, Remedy};
+use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility_note};
 use common::plan::{mapping, naming};
 use common::schema::inventory::Item;
@@ -51,6 +52,8 @@ use crate::task::copy::large_objects;
 use crate::task::inspect::foreign_keys::{check_outside_cascades, check_outside_parents};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::inspect::source_and_target::{Inspections, pair_inspections};
+use crate::task::schema::named_sequences::check_ties;
+pub use crate::task::schema::named_sequences::idle_sequences;
 
 /// Name of the check for replication slots and triggers that other jobs left on the source.
 const LEFT_BEHIND_CHECK: &str = "left-behind";
@@ -193,9 +196,16 @@ pub(crate) async fn check_catalog(
     let scope = row_ownership::check(target, spec, planned).await;
     let old_rows = change_ownership::check(source, spec, planned).await;
     let hazards = Box::pin(cdc_hazards::check(source, target, spec, planned)).await;
+    let mut ties = None;
+    if !spec.sequence_ties().is_empty()
+        && let Some(plan) = planned.plan()
+    {
+        ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;
+    }
     let catalog = planned.catalog();
     definitions
         .into_iter()
+        .chain(ties)
         .chain(oids)
         .chain(large_objects::check_cdc(spec, catalog))
         .chain(scope)

@@ -9,7 +9,7 @@ pub mod cutover;
 pub(crate) mod inspect;
 mod plan_scope;
 pub(crate) mod row_scope;
-mod schema;
+pub(crate) mod schema;
 mod verify;
 
 use std::sync::Arc;

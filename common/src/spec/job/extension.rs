@@ -90,6 +90,15 @@ impl Endpoint {
 }
 
 impl JobSpec {
+    /// Returns whether the job is a user's migration or restore into a database, and not a backup, a
+    /// reload or reverse replication.
+    pub fn loads_live_database(&self) -> bool {
+        self.purpose.is_migration()
+            && self.reverse.is_none()
+            && self.reload.is_none()
+            && !self.target.is_archive()
+    }
+
     /// Returns whether the target URL requests the source's storage engines. Tables with other writers
     /// are never converted.
     pub fn keeps_storage_engines(&self) -> bool {

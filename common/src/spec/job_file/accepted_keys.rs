@@ -136,6 +136,7 @@ sections! {
             "Copy PostgreSQL large objects even with table patterns or rules.";
         "grants": Boolean = Bool(false), ["--grants"],
             "Also copy accounts and their privileges (same engine only).";
+        "sequences": Tables(&SEQUENCE) = Unset, [], "Sequences to advance past the values of columns.";
         "table": Tables(&TABLE) = Unset, [], "Transformation rules.";
     }
     SOURCE = "`[source]`", "See [connections](../setup/connections.md) for URLs and TLS options." {
@@ -276,6 +277,11 @@ sections! {
     CAST = "`[[casts]]`", "Overrides the [default mapping](types.md) of a type in all tables." {
         "from": Text("pattern") = Required, [], "Source type, such as `tinyint(1)*`.";
         "to": Text("string") = Required, [], "Target type, in the target's SQL dialect.";
+    }
+    SEQUENCE = "`[[sequences]]`", "[Ties a sequence to columns](../guides/copy.md#tie-a-sequence-to-columns)." {
+        "name": Text("string") = Required, [], "Name of the sequence, with its schema unless that is the default.";
+        "columns": Texts("strings") = Required, [],
+            "Source columns, each as `TABLE.COLUMN`, or `-TABLE.COLUMN` if it holds negated values.";
     }
     TABLE = "`[[table]]`", "Rules for one table. See [transformations](../guides/transform.md)." {
         "name": Text("string") = Required, [], "Name on the source, with its schema if it has one.";

@@ -35,6 +35,7 @@ impl JobFileParser {
         if let Some(node) = fields.get("schema_map") {
             spec.schema_map = self.read_schema_map(node);
         }
+        self.read_sequence_ties(fields, spec);
         let mut seen = BTreeMap::new();
         for (path, node) in self.read_items(fields, "table") {
             let rule = self.read_table_rule(node, &path);
@@ -55,6 +56,21 @@ impl JobFileParser {
                     };
             if !is_placeholder {
                 spec.rules.push(rule);
+            }
+        }
+    }
+
+    fn read_sequence_ties(&mut self, fields: &Fields<'_>, spec: &mut JobSpec) {
+        for (path, node) in self.read_items(fields, "sequences") {
+            let fields = self.read_fields(node, &path, &accepted_keys::SEQUENCE);
+            let name = self.read_name(&fields, &join_path(&path, "name"), true);
+            let (path, known) = (join_path(&path, "columns"), self.problems.len());
+            let columns = self.read_strings(&fields, &path);
+            if columns.is_empty() && self.problems.len() == known {
+                self.report(node.line, &path, "is missing");
+            }
+            for (_, column) in columns {
+                spec.tie_sequence(&name, &column);
             }
         }
     }

@@ -89,6 +89,14 @@ impl Job {
             {
                 "key validation".to_owned()
             }
+            TaskKind::Cutover(step)
+                if step.act == (CutoverOperation::Disarm { side: Side::Source }) =>
+            {
+                "source views".to_owned()
+            }
+            TaskKind::Cutover(step) if step.act == CutoverOperation::Arm => {
+                "view refresh".to_owned()
+            }
             TaskKind::Resolve { .. } => CLEANUP_ITEMS.to_owned(),
             TaskKind::Create => "creation".to_owned(),
             TaskKind::Objects => "objects".to_owned(),

@@ -23,6 +23,7 @@ use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
+use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
@@ -310,6 +311,22 @@ impl Connector for MysqlConnector {
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
         Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn sequences(&self, role: Role) -> Result<Vec<Sequence>> {
+        cutover::sequences::list_named(&self.host, role).await
+    }
+
+    async fn sequence_states(
+        &self,
+        role: Role,
+        names: &[TableRef],
+    ) -> Result<Vec<Option<SequenceState>>> {
+        cutover::sequences::read_states(&self.host, role, names).await
+    }
+
+    async fn advance_sequences(&self, role: Role, advances: &[SequenceAdvance]) -> Result<()> {
+        cutover::sequences::advance_named(&self.host, role, advances).await
     }
 
     async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {

@@ -20,6 +20,7 @@ use common::base::id::{JobUid, PartitionNo};
 use common::cdc::lineage::{Lineage, SourceOrigin};
 use common::cdc::{CdcAvailability, Checkpoint, LogOrder, LogState, Position, StartPosition};
 use common::cutover::block_scope::BlockScope;
+use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
@@ -45,7 +46,7 @@ use connector_base::api::large_objects::{
     LargeObject, LargeObjectChunk, LargeObjectCursor, LargeObjectWriter,
 };
 use connector_base::api::native_value_conversion::ArchiveSupport;
-use connector_base::api::object_editor::{ObjectEditor, ObjectObstacle};
+use connector_base::api::object_editor::{ObjectEditor, ObjectObstacle, ViewRefresh};
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -315,6 +316,26 @@ impl Connector for Postgres {
 
     async fn next_value(&self, table: &TableSchema) -> Result<Option<u64>> {
         Ok(self.next_values(&[table]).await?.pop().flatten())
+    }
+
+    async fn sequences(&self, role: Role) -> Result<Vec<Sequence>> {
+        catalog::sequence_links::list_sequences(&self.host, role).await
+    }
+
+    async fn sequence_states(
+        &self,
+        role: Role,
+        names: &[TableRef],
+    ) -> Result<Vec<Option<SequenceState>>> {
+        ddl::sequence_advance::read_states(&self.host, role, names).await
+    }
+
+    async fn advance_sequences(&self, role: Role, advances: &[SequenceAdvance]) -> Result<()> {
+        ddl::sequence_advance::advance_named(&self.host, role, advances).await
+    }
+
+    async fn refresh_views(&self, request: ViewRefresh) -> Result<Vec<Item>> {
+        ddl::materialized_views::refresh(&self.host, &request).await
     }
 
     async fn next_values(&self, tables: &[&TableSchema]) -> Result<Vec<Option<u64>>> {

@@ -16,7 +16,7 @@ use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
 use crate::task::schema::create_foreign_keys::validate_reloaded_keys;
-use crate::task::schema::create_objects;
+use crate::task::schema::{create_objects, existing_objects};
 
 pub async fn run(
     ctx: &TaskContext,
@@ -56,11 +56,12 @@ pub async fn run(
         // Drop the reload's staging tables and the old tables that it replaced.
         target.writable()?.discard(&reload.place).await?;
     }
-    let invalid_keys = match &altered {
+    let mut items = match &altered {
         Some(plan) => Box::pin(validate_reloaded_keys(ctx, plan, completes)).await?,
         None => Vec::new(),
     };
     if completes {
+        items.extend(Box::pin(existing_objects::update_at_completion(ctx, altered.clone())).await?);
         Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
         incremental_backup::record_log_retention(ctx).await?;
     }
@@ -80,8 +81,9 @@ pub async fn run(
         rolled_back,
     };
     Ok(match altered {
-        Some(plan) => plan.attach_items(resolved, invalid_keys),
-        None => resolved,
+        Some(plan) => plan.attach_items(resolved, items),
+        None if items.is_empty() => resolved,
+        None => ctx.whole_plan().await?.attach_items(resolved, items),
     })
 }
 

@@ -26,7 +26,7 @@ use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::schema::create_foreign_keys::{alter_cutover_keys, comment_on_postponed_keys};
-use crate::task::schema::{create_objects, extension_data};
+use crate::task::schema::{create_objects, existing_objects, extension_data, named_sequences};
 use crate::task::verify::schema_check;
 
 /// How long lifting a write block waits for the other server, which may be down.
@@ -77,7 +77,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
             Box::pin(definitions::reject_late_ddl(ctx, &step)).await?;
             TaskResult::Done
         }
-        CutoverOperation::Arm => TaskResult::Armed(Box::pin(install_blocks(ctx, &step)).await?),
+        CutoverOperation::Arm => Box::pin(arm(ctx, &step)).await?,
         CutoverOperation::Hook { hook, authority } => {
             if hook == HookKind::Hold {
                 CutoverEndpoint::open(ctx, &step, old)?
@@ -124,7 +124,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
 }
 
 /// Removes a write block or its triggers. No application waits for this on an active target, so it also
-/// validates the keys that the cutover has added.
+/// validates the keys that the cutover has added, and refreshes the views of the tables that it has synced.
 async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<TaskResult> {
     let end = CutoverEndpoint::open(ctx, step, side)?;
     let guard = end.connector.guardable()?;
@@ -134,17 +134,21 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
         guard.disarm(&end.work).await?;
     }
     let plan = ctx.plan()?;
-    if side == Side::Source || step.is_first || plan.strategy.cutover_keys.is_none() {
+    if step.is_first {
         return Ok(TaskResult::Done);
     }
-    match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {
-        Err(error) if error.class == ErrorClass::Permanent => {
-            let note = format!("foreign keys remain NOT VALID: {}", error.failure.what);
-            let item = Item::omitted_definition("foreign key", "validation", Reason::Rejected);
-            Ok(plan.attach_items(TaskResult::Done, vec![item.with_note(note)]))
+    let mut items = existing_objects::refresh_after_switch(ctx, side).await?;
+    if side == Side::Target && plan.strategy.cutover_keys.is_some() {
+        match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {
+            Err(error) if error.class == ErrorClass::Permanent => {
+                let note = format!("foreign keys remain NOT VALID: {}", error.failure.what);
+                let item = Item::omitted_definition("foreign key", "validation", Reason::Rejected);
+                items.push(item.with_note(note));
+            }
+            validated => validated?,
         }
-        validated => validated.map(|()| TaskResult::Done),
     }
+    Ok(plan.attach_items(TaskResult::Done, items))
 }
 
 /// Adds the keys that have waited for the first cutover. Those that would act on replicated changes
@@ -166,7 +170,23 @@ async fn add_keys(ctx: &TaskContext, step: &CutoverTask, is_sealed: bool) -> Res
 async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let mut checks = Box::pin(prechecks::run(ctx, step)).await?;
     checks.extend(Box::pin(extension_data::check_cutover(ctx, step)).await);
+    let (source, target, plan) = (
+        ctx.source()?,
+        ctx.target()?,
+        plan_without_dropped(ctx, step)?,
+    );
+    let ties = named_sequences::check_ties((&*source, &*target), &plan, &ctx.job.spec, step.to);
+    checks.extend(Box::pin(ties).await);
     Ok(checks)
+}
+
+/// Refreshes the new side's materialized views and installs the write blocks.
+async fn arm(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
+    let outdated = existing_objects::refresh_before_switch(ctx, step).await?;
+    let installed = Box::pin(install_blocks(ctx, step)).await?;
+    Ok(ctx
+        .plan()?
+        .attach_items(TaskResult::Armed(installed), outdated))
 }
 
 async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<InstalledBlocks> {
@@ -220,8 +240,11 @@ async fn sync_sequences(
     new: &CutoverEndpoint,
 ) -> Result<()> {
     let numbers = old.connector.guardable()?.numbers(&old.work).await?;
-    let numbers = map_sequence_values(&plan_without_dropped(ctx, step)?, new.side, numbers);
-    let (plan, guard) = (ctx.plan()?, new.connector.guardable()?);
+    let (plan, guard) = (
+        &plan_without_dropped(ctx, step)?,
+        new.connector.guardable()?,
+    );
+    let numbers = map_sequence_values(plan, new.side, numbers);
     let raising = if plan.source.engine != plan.target.engine {
         guard.raise(&new.work, &numbers)
     } else if step.mirrored && schema_check::is_same_dialect(plan) {
@@ -229,7 +252,8 @@ async fn sync_sequences(
     } else {
         guard.continue_counters(&new.work, &numbers)
     };
-    ctx.meter.timed(WaitOn::Target, raising).await
+    ctx.meter.timed(WaitOn::Target, raising).await?;
+    Box::pin(named_sequences::advance(ctx, plan, new.side)).await
 }
 
 /// Advances the sequences of the `inactive` side to those of the active one, whose last rows may still
@@ -250,12 +274,14 @@ async fn catch_up_sequences(
             "the active side does not answer",
         ));
     };
-    let numbers = map_sequence_values(&plan_without_dropped(ctx, step)?, inactive.side, numbers?);
+    let plan = plan_without_dropped(ctx, step)?;
+    let numbers = map_sequence_values(&plan, inactive.side, numbers?);
     inactive
         .connector
         .guardable()?
         .raise(&inactive.work, &numbers)
-        .await
+        .await?;
+    Box::pin(named_sequences::advance(ctx, &plan, inactive.side)).await
 }
 
 /// With writes blocked on both sides, synchronizes sequences and checks for late schema changes.

@@ -35,7 +35,7 @@ use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::mapped_definitions;
 use crate::task::copy::transforming_reader;
-use crate::task::schema::extension_data;
+use crate::task::schema::{extension_data, named_sequences};
 use crate::task::verify::repair::cdc_route;
 use connector_archive::incremental::parent_validation;
 
@@ -211,6 +211,8 @@ pub async fn pair_inspections(
     let reviewing = restricted_objects::review(ends, spec, objects, existing.as_deref());
     inventory.withdraw(Box::pin(reviewing).await?);
     at_target.notes.retain(|_| spec.purpose.is_migration());
+    let idle = Box::pin(named_sequences::idle_notes(ends, spec)).await?;
+    at_target.notes.extend(idle);
     let target_conflict = find_target_conflict(target, spec, &tables, from, to).await?;
     Ok(InspectedPair {
         at_source,

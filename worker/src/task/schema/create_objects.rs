@@ -113,10 +113,7 @@ async fn refresh_sequence_values(ctx: &TaskContext, objects: &mut [SchemaObject]
 /// Starts the scheduled jobs of a completed job, so that they cannot disturb its verification. After a
 /// cutover, they already run on the active side.
 pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
-    let spec = &ctx.job.spec;
-    let is_original =
-        spec.purpose.is_migration() && spec.reverse.is_none() && spec.reload.is_none();
-    if !is_original || spec.target.is_archive() {
+    if !ctx.job.spec.loads_live_database() {
         return Ok(());
     }
     let plan = ctx.whole_plan().await?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::error_code::Code;
 use common::cutover::block_scope::BlockScope;
+use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
 use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
@@ -28,6 +29,7 @@ use super::extension_data::ExtensionData;
 pub use super::inspection::Inspection;
 use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
+use super::object_editor::ViewRefresh;
 use super::row_reader::{ReadRequest, SourceReader};
 use super::snapshot::{Snapshot, SnapshotRequest};
 use super::target::TargetConnector;
@@ -248,6 +250,26 @@ pub trait Connector: Send + Sync {
             values.push(self.next_value(table).await?);
         }
         Ok(values)
+    }
+
+    /// Lists the sequences, on engines that have them.
+    async fn sequences(&self, _: Role) -> Result<Vec<Sequence>> {
+        Ok(Vec::new())
+    }
+
+    /// Returns the state of each of the named [`Connector::sequences`].
+    async fn sequence_states(&self, _: Role, _: &[TableRef]) -> Result<Vec<Option<SequenceState>>> {
+        Ok(Vec::new())
+    }
+
+    /// Advances some of the [`Connector::sequences`]. Idempotent.
+    async fn advance_sequences(&self, _: Role, _: &[SequenceAdvance]) -> Result<()> {
+        Ok(())
+    }
+
+    /// Refreshes materialized views, and returns an item for each one that remains outdated.
+    async fn refresh_views(&self, _: ViewRefresh) -> Result<Vec<Item>> {
+        Ok(Vec::new())
     }
 
     /// Returns this database's accounts, owners and privileges. Unless the job is a backup, the result

@@ -1,12 +1,14 @@
 //! The interface for creating and dropping the objects that are ported from another product, and
-//! for dropping obsolete foreign keys.
+//! for dropping obsolete foreign keys; the request to refresh materialized views.
 
 use async_trait::async_trait;
 use common::base::error_code::ErrorClass;
-use common::schema::TableSchema;
 use common::schema::ported_object::TargetObject;
+use common::schema::{TableRef, TableSchema};
 
+use super::endpoint_role_and_diagnostics::Role;
 use super::error::Result;
+use crate::shared::lease_validity::LeaseCheck;
 
 /// What a target has under the name of a ported object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,4 +81,32 @@ pub enum ObjectObstacle {
     Exists,
     /// The object needs something that the trial did not create.
     Unknown,
+}
+
+/// A request to refresh the materialized views that read `tables`.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ViewRefresh {
+    pub role: Role,
+    pub tables: Vec<TableRef>,
+    /// The names of the views that the job migrates, which another task refreshes.
+    pub migrated: Vec<String>,
+    /// Whether applications may be reading the views, and must not be blocked.
+    pub is_in_use: bool,
+    /// Whether to fill the views that were created without rows.
+    pub populates: bool,
+    pub lease: LeaseCheck,
+}
+
+impl ViewRefresh {
+    pub fn new(role: Role, tables: Vec<TableRef>, lease: LeaseCheck) -> ViewRefresh {
+        ViewRefresh {
+            role,
+            tables,
+            migrated: Vec::new(),
+            is_in_use: false,
+            populates: false,
+            lease,
+        }
+    }
 }

@@ -15,7 +15,7 @@ pub(crate) mod events;
 mod foreign_keys;
 mod read_only_mode;
 mod readiness_checks;
-mod sequences;
+pub(crate) mod sequences;
 mod target_write_detection;
 mod trigger_ddl;
 

@@ -7,13 +7,14 @@ use common::base::id::TableNo;
 use common::base::limits;
 use common::cutover::SequenceValue;
 use common::cutover::key_generators::KeyGenerator;
-use common::schema::{ColumnDefault, TableSchema};
-use connector_base::{Result, WriteBlockRequest};
+use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
+use common::schema::{ColumnDefault, TableRef, TableSchema};
+use connector_base::{Result, Role, WriteBlockRequest};
 
 use super::flush_engine_logs;
 use super::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
-use crate::connection::session::{MysqlHost, MysqlSession};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::auto_increment::advance_by_insert;
 
 /// Maximum number of tables that are queried by name; with more, the whole database is queried. The
@@ -107,6 +108,118 @@ async fn list_sequences(session: &mut MysqlSession, host: &MysqlHost) -> Result<
     );
     let rows = session.query_rows(&sql).await?;
     Ok(rows.into_iter().flatten().flatten().collect())
+}
+
+/// Implements `Connector::sequences`.
+pub async fn list_named(host: &MysqlHost, role: Role) -> Result<Vec<Sequence>> {
+    let mut session = host.open(role, SessionUse::Read).await?;
+    let names = list_sequences(&mut session, host).await?;
+    Ok(names.into_iter().map(Sequence::standalone).collect())
+}
+
+fn qualified_name(host: &MysqlHost, relation: &TableRef) -> String {
+    let database = relation.schema.as_deref().unwrap_or(&host.database);
+    format!("{}.{}", quote_ident(database), quote_ident(&relation.name))
+}
+
+/// Runs queries that return one row each, and returns the rows in the same order.
+async fn query_each(
+    session: &mut MysqlSession,
+    queries: &[String],
+) -> Result<Vec<Vec<Option<String>>>> {
+    let mut rows = Vec::new();
+    for queries in queries.chunks(OBJECTS_PER_STATEMENT) {
+        let numbered = Vec::from_iter(
+            queries
+                .iter()
+                .enumerate()
+                .map(|(at, sql)| format!("SELECT q.*, {at} AS sterna_no FROM ({sql}) q")),
+        );
+        let sql = format!("{} ORDER BY sterna_no", numbered.join(" UNION ALL "));
+        // A tied column may have no index.
+        rows.extend(
+            session
+                .query_with_timeout(&sql, limits::DDL_DEADLINE_MS)
+                .await?,
+        );
+    }
+    Ok(rows)
+}
+
+/// Implements `Connector::sequence_states`.
+pub async fn read_states(
+    host: &MysqlHost,
+    role: Role,
+    names: &[TableRef],
+) -> Result<Vec<Option<SequenceState>>> {
+    let mut session = host.open(role, SessionUse::Read).await?;
+    let queries = Vec::from_iter(names.iter().map(|name| {
+        format!(
+            "SELECT next_not_cached_value, `increment` FROM {}",
+            qualified_name(host, name)
+        )
+    }));
+    let rows = query_each(&mut session, &queries).await?;
+    Ok(rows
+        .iter()
+        .map(|row| SequenceState::from_row(row))
+        .collect())
+}
+
+/// Implements `Connector::advance_sequences`. `SETVAL` takes only constants, so they are queried first.
+pub async fn advance_named(
+    host: &MysqlHost,
+    role: Role,
+    advances: &[SequenceAdvance],
+) -> Result<()> {
+    let mut session = host.open_new(role, SessionUse::Ddl).await?;
+    let queries = Vec::from_iter(advances.iter().map(|it| next_value_query(host, it)));
+    let rows = query_each(&mut session, &queries).await?;
+    let moves = Vec::from_iter(advances.iter().zip(rows).filter_map(|(advance, row)| {
+        let next = row.into_iter().next().flatten()?;
+        Some(format!(
+            "SETVAL({}, {next}, 0)",
+            qualified_name(host, &advance.name)
+        ))
+    }));
+    for moves in moves.chunks(OBJECTS_PER_STATEMENT) {
+        session.run(&format!("DO {}", moves.join(", "))).await?;
+    }
+    Ok(())
+}
+
+/// Returns the query for the first value of a sequence that satisfies `advance`.
+fn next_value_query(host: &MysqlHost, advance: &SequenceAdvance) -> String {
+    // Each is the distance from the first uncached value, in the sequence's direction.
+    let mut distances = vec!["0".to_owned()];
+    if let Some(state) = advance.state {
+        distances.push(format!(
+            "IF((s.step > 0) = {}, SIGN(s.step) * ({} - s.base), 0)",
+            state.ascends, state.next
+        ));
+    }
+    for column in &advance.columns {
+        let (name, table) = (
+            quote_ident(&column.name),
+            qualified_name(host, &column.table),
+        );
+        let (highest, lowest) = if column.is_negated {
+            ("-MIN", "-MAX")
+        } else {
+            ("MAX", "MIN")
+        };
+        distances.push(format!(
+            "COALESCE(1 + IF(s.step > 0, (SELECT FLOOR({highest}(t.{name})) FROM {table} t) - s.base, \
+             s.base - (SELECT CEIL({lowest}(t.{name})) FROM {table} t)), 0)"
+        ));
+    }
+    format!(
+        "SELECT s.base + s.step * ((GREATEST(0, {}) + ABS(s.step) - 1) DIV ABS(s.step)) AS next_value FROM \
+         (SELECT CAST(next_not_cached_value AS DECIMAL(30)) AS base, IF(`increment` = 0, 1, `increment`) AS step \
+         FROM {}) s",
+        distances.join(", "),
+        qualified_name(host, &advance.name)
+    )
 }
 
 /// Returns the next value of every `AUTO_INCREMENT` counter and sequence.

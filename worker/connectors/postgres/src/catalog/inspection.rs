@@ -18,7 +18,7 @@ use super::objects;
 use super::objects::hypertable_internals::omit_internals;
 use super::objects::missing_deps::{self, MissingDependencies};
 use super::tables::{self, CatalogTable};
-use super::{sequence_links, sequence_privileges, standby_unlogged_tables};
+use super::{sequence_privileges, standby_unlogged_tables};
 use crate::connection::capacity;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -52,7 +52,7 @@ pub async fn inspect_with_items(
         .map_err(Error::refused)?;
     match role {
         Role::Source => inspect_source(&mut session, host, spec).await,
-        Role::Target => Ok((inspect_target(&mut session, host, spec).await?, Vec::new())),
+        Role::Target => Ok((inspect_target(&mut session, host).await?, Vec::new())),
     }
 }
 
@@ -266,11 +266,7 @@ fn excluded_table_oids(spec: &JobSpec, found: &[CatalogTable]) -> Vec<u32> {
     left.map(|found| found.oid).collect()
 }
 
-async fn inspect_target(
-    session: &mut PgSession,
-    host: &PgEndpoint,
-    spec: &JobSpec,
-) -> Result<Inspection> {
+async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<Inspection> {
     let mut notes = Vec::new();
     check_writable(session, host).await?;
     let max_prepared = session.server.max_prepared_transactions;
@@ -285,15 +281,6 @@ async fn inspect_target(
         some => {
             writers_max = writers_max.min(some.saturating_sub(RESERVED_FOR_OTHERS).max(some / 2))
         }
-    }
-    // Another PostgreSQL server supplies sequence values by name.
-    if !spec.makes_tables()
-        && spec.reverse.is_none()
-        && spec.source.engine() != Some(Engine::Postgres)
-    {
-        let mut schemas = vec![host.schema.clone()];
-        schemas.extend(spec.schema_map.iter().map(|(_, target)| target.clone()));
-        notes.extend(sequence_links::unlinked_sequence_notes(session, &schemas).await?);
     }
     Ok(Inspection {
         facts: endpoint_facts(session, writers_max.max(1)),

@@ -1,10 +1,12 @@
-//! Determines which sequences supply the values of a column, and reports those that supply none.
+//! Determines which sequences supply the values of a column.
 
-use connector_base::Result;
+use common::cutover::named_sequences::Sequence;
+use connector_base::{Result, Role};
 
-use super::table_queries::not_in_extension;
+use super::sequence_privileges::IS_READABLE;
+use super::table_queries::{USER_SCHEMAS, not_in_extension, query_as};
 use crate::connection::quote::quote_literal;
-use crate::connection::session::PgSession;
+use crate::connection::session::{PgEndpoint, PgPurpose};
 
 /// Matches a default that is a `nextval` call and casts only, and captures the sequence's name. `pg_depend` is not
 /// enough: it has no entry for `nextval('name'::text)`, which schemas from before PostgreSQL 8.1 still use.
@@ -18,31 +20,25 @@ pub fn default_sequence_sql() -> String {
     )
 }
 
-/// Returns a note for each sequence in `schemas` that no numeric column owns or has as its default.
-/// Only the application knows which values such a sequence must exceed.
-pub async fn unlinked_sequence_notes(
-    session: &mut PgSession,
-    schemas: &[String],
-) -> Result<Vec<String>> {
+/// Implements `Connector::sequences`. A sequence is linked if a numeric column owns it or has it as its
+/// default.
+pub async fn list_sequences(host: &PgEndpoint, role: Role) -> Result<Vec<Sequence>> {
+    let mut session = host.open(role, PgPurpose::Read).await?;
+    session.set_search_path(&[&host.schema]).await?;
     let sql = format!(
-        "SELECT oid::regclass::text FROM (SELECT c.oid FROM pg_class c JOIN pg_namespace n ON \
-         n.oid = c.relnamespace WHERE c.relkind = 'S' AND n.nspname IN ({}) AND {} \
-         EXCEPT SELECT link.sequence FROM (SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE \
+        "SELECT json_build_object('schema', nullif(n.nspname::text, {}), 'name', c.relname) AS name, \
+         {IS_READABLE} AS can_read, has_table_privilege(c.oid, 'UPDATE') AS can_update, \
+         (c.oid IN (SELECT link.sequence FROM (SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE \
          classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i') \
          UNION ALL SELECT {}, d.adrelid, d.adnum FROM pg_attrdef d JOIN pg_class t ON t.oid = d.adrelid \
          WHERE has_schema_privilege(t.relnamespace, 'USAGE') AND t.relpersistence <> 't') \
          link(sequence, relation, attnum) JOIN pg_attribute a ON a.attrelid = link.relation AND \
-         a.attnum = link.attnum JOIN pg_type y ON y.oid = a.atttypid AND y.typcategory = 'N') s ORDER BY 1",
-        Vec::from_iter(schemas.iter().map(|schema| quote_literal(schema))).join(", "),
-        not_in_extension("pg_class", "c.oid"),
-        default_sequence_sql()
+         a.attnum = link.attnum JOIN pg_type y ON y.oid = a.atttypid AND y.typcategory = 'N')) IS TRUE AS is_linked \
+         FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.relkind = 'S' AND {USER_SCHEMAS} \
+         AND {} ORDER BY n.nspname, c.relname",
+        quote_literal(&host.schema),
+        default_sequence_sql(),
+        not_in_extension("pg_class", "c.oid")
     );
-    let names = session.rows(&sql).await?.concat();
-    let note = |name| {
-        format!(
-            "target sequence {name}: not advanced, because no numeric column owns it or has it as its \
-             default; call setval() if the application takes keys from it"
-        )
-    };
-    Ok(names.into_iter().flatten().map(note).collect())
+    query_as(&mut session, &sql).await
 }

@@ -14,6 +14,7 @@ pub(crate) mod extension_data;
 pub(crate) mod foreign_keys;
 pub(crate) mod indexes;
 pub(crate) mod initial_privileges;
+pub(crate) mod materialized_views;
 mod moved_rows;
 mod object_editor;
 pub(crate) mod reload_staging_tables;

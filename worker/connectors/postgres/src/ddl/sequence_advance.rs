@@ -5,13 +5,17 @@
 
 use std::collections::BTreeSet;
 
-use connector_base::Result;
+use common::base::limits;
+use common::cutover::named_sequences::{SequenceAdvance, SequenceState};
+use common::schema::TableRef;
+use connector_base::{Result, Role};
 use serde::Deserialize;
 
+use super::sql_builder::qualified_name;
 use crate::catalog::sequence_links::default_sequence_sql;
 use crate::catalog::table_queries::query_as;
 use crate::connection::quote::{ident, quote_literal};
-use crate::connection::session::PgSession;
+use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 
 /// First key of the advisory lock that serializes tasks whose tables share a sequence.
 const ADVISORY_LOCK_CLASS: i32 = 0x5354_5351;
@@ -127,6 +131,88 @@ impl SequenceColumn {
             format!("s.next + div(greatest(0, {distances}) + {step} - 1, {step}) * ({increment})");
         Some(set_next(&self.sequence, &next, mode))
     }
+}
+
+/// Implements `Connector::sequence_states`.
+pub async fn read_states(
+    host: &PgEndpoint,
+    role: Role,
+    names: &[TableRef],
+) -> Result<Vec<Option<SequenceState>>> {
+    let mut session = host.open(role, PgPurpose::Read).await?;
+    let mut states = Vec::new();
+    for names in names.chunks(limits::BATCH_TABLES_MAX) {
+        let queries = Vec::from_iter(names.iter().map(|name| {
+            format!(
+                "SELECT (last_value::numeric + is_called::int * seqincrement)::text, seqincrement::text \
+                 FROM {} s JOIN pg_catalog.pg_sequence ON seqrelid = s.tableoid",
+                qualified_name(name, &host.schema)
+            )
+        }));
+        let rows = session.rows(&queries.join("; ")).await?;
+        states.extend(rows.iter().map(|row| SequenceState::from_row(row)));
+    }
+    Ok(states)
+}
+
+/// Implements `Connector::advance_sequences`.
+pub async fn advance_named(
+    host: &PgEndpoint,
+    role: Role,
+    advances: &[SequenceAdvance],
+) -> Result<()> {
+    let mut session = host.open(role, PgPurpose::Ddl).await?;
+    for advances in advances.chunks(limits::BATCH_TABLES_MAX) {
+        let statements = Vec::from_iter(
+            advances
+                .iter()
+                .map(|it| named_advance_sql(it, &host.schema)),
+        );
+        // A tied column may have no index.
+        session
+            .run_within(&statements.join("; "), limits::DDL_DEADLINE_MS)
+            .await?;
+    }
+    Ok(())
+}
+
+fn named_advance_sql(advance: &SequenceAdvance, schema: &str) -> String {
+    // The lowest next values of an ascending sequence, and the highest of a descending one.
+    let (mut floors, mut ceilings) = (vec!["s.next".to_owned()], vec!["s.next".to_owned()]);
+    if let Some(state) = advance.state {
+        let bounds = if state.ascends {
+            &mut floors
+        } else {
+            &mut ceilings
+        };
+        bounds.push(state.next.to_string());
+    }
+    for column in &advance.columns {
+        let (name, table) = (ident(&column.name), qualified_name(&column.table, schema));
+        let (highest, lowest) = if column.is_negated {
+            ("-min", "-max")
+        } else {
+            ("max", "min")
+        };
+        floors.push(format!(
+            "(SELECT floor({highest}(t.{name})::numeric) + 1 FROM {table} t)"
+        ));
+        ceilings.push(format!(
+            "(SELECT ceil({lowest}(t.{name})::numeric) - 1 FROM {table} t)"
+        ));
+    }
+    let next = format!(
+        "s.next + q.seqincrement * div(CASE WHEN q.seqincrement > 0 THEN greatest({}) - 1 ELSE least({}) + 1 END \
+         - s.next + q.seqincrement, q.seqincrement)",
+        floors.join(", "),
+        ceilings.join(", ")
+    );
+    let mode = if advance.is_shared {
+        SequenceMove::Shared
+    } else {
+        SequenceMove::Forward
+    };
+    set_next(&qualified_name(&advance.name, schema), &next, mode)
 }
 
 /// Returns two statements that lock the sequence and set its next value; they must run in one

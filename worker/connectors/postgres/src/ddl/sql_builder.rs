@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use common::plan::{Plan, TablePlan};
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage,
-    SchemaObject, TableSchema,
+    SchemaObject, TableRef, TableSchema,
 };
 
 use super::citext;
@@ -82,6 +82,14 @@ pub fn target_schemas(tables: &[TablePlan], default_schema: &str) -> Vec<String>
 pub fn qualified_table_name(table: &TableSchema, default_schema: &str) -> String {
     let schema = table.schema.as_deref().unwrap_or(default_schema);
     qualified(schema, &table.name)
+}
+
+/// Returns the quoted, schema-qualified name of a table or sequence.
+pub fn qualified_name(relation: &TableRef, default_schema: &str) -> String {
+    qualified(
+        relation.schema.as_deref().unwrap_or(default_schema),
+        &relation.name,
+    )
 }
 
 /// Returns the quoted, schema-qualified target names of `tables`.
