@@ -1,4 +1,5 @@
 //! Table transformations: filters, renames, masks, casts and computed columns.
 
+mod case_insensitive;
 mod rules;
 mod scope;

@@ -73,6 +73,26 @@ async fn postgres_checks_and_free_standing_sequences() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn checks_that_ignore_case() {
+    let inserts = [
+        ("VALUES ('OPEN', 'Ab')", true),
+        ("VALUES ('other', NULL)", false),
+        ("VALUES (NULL, 'b')", false),
+    ];
+    for (from, collation, stored) in [
+        (Kind::Mariadb, "utf8mb4_general_ci", "ópen "),
+        (Kind::Sqlite, "NOCASE", "Open"),
+    ] {
+        let create = format!(
+            "CREATE TABLE t (status text COLLATE {collation}, code text COLLATE {collation}, \
+             CHECK (status IN ('open', 'Closed') AND code LIKE 'a%'))"
+        );
+        let insert = format!("INSERT INTO t VALUES ('{stored}', 'a')");
+        assert_enforced(from, &[Kind::Postgres], &[&create, &insert], &inserts).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unique_expression_indexes() {
     let schema = [
         "CREATE TABLE t (id int PRIMARY KEY, email varchar(50), parent int, n int)",
