@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use common::plan::data_loss::LossAcceptance;
+use common::row::conversion::Zone;
 use common::spec::transform_rules::TypeCast;
 
 use super::help_text::heading;
@@ -42,6 +43,13 @@ pub struct JobArgs {
     #[arg(long = "cast", value_name = "FROM=TO")]
     #[arg(help_heading = heading::MAPPING)]
     pub casts: Vec<TypeCast>,
+    /// Time zone of values that have none, such as Asia/Tokyo or +09:00; UTC if not set
+    #[arg(long, value_name = "ZONE", value_parser = Zone::parse, allow_hyphen_values = true)]
+    #[arg(help_heading = heading::MAPPING)]
+    pub time_zone: Option<Zone>,
+    /// Map the text columns that ignore letter case to this type, such as citext
+    #[arg(long, value_name = "TYPE", help_heading = heading::MAPPING)]
+    pub case_insensitive: Option<String>,
     /// Decode the text of a SQL_ASCII database, or of latin1 columns, from this encoding; with a
     /// list such as utf-8,windows-1252, from the first that fits
     #[arg(long, value_name = "NAME", help_heading = heading::MAPPING)]

@@ -136,6 +136,12 @@ pub fn apply_options(args: &JobArgs, spec: &mut JobSpec) {
     spec.exclude.extend(args.exclude.iter().cloned());
     spec.accept.extend(args.accept.iter().cloned());
     spec.casts.extend(args.casts.iter().cloned());
+    if let Some(zone) = &args.time_zone {
+        spec.set_time_zone(zone.clone());
+    }
+    if let Some(type_name) = &args.case_insensitive {
+        spec.set_case_insensitive_type(type_name);
+    }
     spec.schema_map.extend(args.schemas.iter().cloned());
     spec.overwrite_active_target |= args.overwrite_active_target;
     spec.large_objects |= args.large_objects;

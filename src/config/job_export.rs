@@ -54,7 +54,14 @@ fn option_keys(spec: &JobSpec) -> Vec<(&'static str, serde_json::Value)> {
             "accept",
             spec.accept.iter().map(ToString::to_string).collect(),
         ),
-        ("casts", json!(spec.casts)),
+        (
+            "casts",
+            spec.listed_casts()
+                .map(|it| json!({"from": it.from, "to": it.to}))
+                .collect(),
+        ),
+        ("time_zone", json!(spec.time_zone())),
+        ("case_insensitive", json!(spec.case_insensitive_type())),
         ("source_encoding", json!(spec.source_encoding)),
         ("schema_map", spec.schema_map.iter().cloned().collect()),
         ("large_objects", json!(spec.large_objects)),

@@ -94,7 +94,7 @@ impl Resolution {
     /// Adds the setting for a source table and column to a job.
     pub fn apply(&self, spec: &mut JobSpec, table: &str, column: &str) {
         match self.clone() {
-            Self::Cast(to) => spec.rule_mut(table).column_mut(column).cast = Some(to),
+            Self::Cast(to) => spec.rule_mut(table).column_mut(column).set_cast_type(&to),
             Self::StoredAs(form) => spec.rule_mut(table).column_mut(column).stored_as = Some(form),
             Self::Encoding(names) => spec.rule_mut(table).column_mut(column).encoding = Some(names),
             Self::Drop => {

@@ -9,14 +9,16 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
 use crate::engine::type_name_parser;
 use crate::plan::data_loss::{Fidelity, Loss, LossAcceptance};
-use crate::plan::mapping::{find_source_cast, flavors_differ};
+use crate::plan::mapping::{find_source_cast, flavors_differ, needs_time_zone};
 use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use crate::plan::{self, Plan, TablePlan, naming};
+use crate::row::conversion::{CastClause, Zone};
 use crate::schema::difference::origins_by_name;
 use crate::schema::{
     Catalog, CdcAvailability, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable,
     KeySample, TableSchema,
 };
+use crate::spec::cast::Cast;
 use crate::spec::job::{
     DriftMode, DroppedTablePolicy, FollowMode, JobSpec, TargetMode, VerifyMode, exact_pattern,
 };
@@ -75,7 +77,7 @@ pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
 }
 
 fn is_plain(spec: &JobSpec) -> bool {
-    spec.rules.is_empty() && spec.casts.is_empty()
+    spec.rules.is_empty() && !spec.has_type_casts()
 }
 
 fn is_same_engine(plan: &Plan) -> bool {
@@ -284,25 +286,22 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
 fn confine_casts(stream: &mut JobSpec, tables: &[&TablePlan]) {
     for table in tables.iter().filter(|it| it.form == CellForm::Canonical) {
         let casts = Vec::from_iter(table.source.copied_columns().filter_map(|column| {
-            let cast = find_source_cast(stream, table.rule.as_ref(), &column.name, column)?;
-            Some((column.name.clone(), Some(cast.to_owned())))
+            let type_name = find_source_cast(stream, table.rule.as_ref(), &column.name, column);
+            let target = table.target_column(&column.name)?;
+            let verdict = table.columns.iter().find(|it| it.column == target.name);
+            let cast = Cast::new(type_name, verdict.and_then(|it| it.converter()?.clause()));
+            (cast != Cast::default()).then(|| (&column.name, cast.to_string()))
         }));
-        let rules = &mut stream.rule_mut(&table.source.full_name()).columns;
+        let rule = stream.rule_mut(&table.source.full_name());
         for (column, cast) in casts {
-            match rules.iter_mut().find(|rule| rule.column == column) {
-                Some(rule) => rule.cast = cast,
-                None => rules.push(ColumnRule {
-                    column,
-                    cast,
-                    ..ColumnRule::default()
-                }),
-            }
+            rule.column_mut(column).cast = Some(cast);
         }
     }
     stream.casts.clear();
 }
 
 fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
+    let clauses = ReverseClauses::new(stream, plan, tables);
     stream.exchange_ends();
     // Accepted losses and casts apply only to the forward direction; the source keeps its own
     // types.
@@ -315,10 +314,64 @@ fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream.include = names.map(|name| exact_pattern(&name)).collect();
     let rules = tables.iter().filter_map(|table| inverse_rule(table, plan));
     stream.rules = rules.collect();
+    clauses.add_to(stream);
     if let Some(reverse) = &mut stream.reverse {
         reverse.unlike = { tables.iter() }
             .flat_map(|table| columns_with_accepted_loss(table, plan))
             .collect();
+    }
+}
+
+/// The `using` clauses that make reverse replication undo the job's conversions.
+struct ReverseClauses {
+    /// The job-wide zone, which also holds for columns that are added after the cutover.
+    time_zone: Option<Zone>,
+    /// The other clauses, each with its target table and column.
+    columns: Vec<(String, String, CastClause)>,
+}
+
+impl ReverseClauses {
+    fn new(spec: &JobSpec, plan: &Plan, tables: &[&TablePlan]) -> ReverseClauses {
+        let of_type = || {
+            spec.casts
+                .iter()
+                .find_map(|cast| cast.clause()?.into_time_zone())
+        };
+        let time_zone = spec.time_zone().or_else(of_type);
+        let default = time_zone.clone().unwrap_or_else(Zone::utc);
+        let mut columns = Vec::new();
+        for table in tables {
+            for ((name, target), verdict) in column_pairs(table).zip(&table.columns) {
+                let Some(source) = table.source.column(name).filter(|_| !verdict.generated) else {
+                    continue;
+                };
+                let is_zoned =
+                    needs_time_zone((plan.source.engine, source), (plan.target.engine, target));
+                let clause = verdict.converter().and_then(|it| it.clause());
+                let clause = clause.or_else(|| is_zoned.then(|| CastClause::TimeZone(Zone::utc())));
+                let is_default = |it: &CastClause| matches!(it, CastClause::TimeZone(zone) if *zone == default || (zone.is_utc() && default.is_utc()));
+                if let Some(clause) = clause.filter(|it| !is_default(it)) {
+                    columns.push((
+                        stored_target_table(table, plan).full_name(),
+                        target.name.clone(),
+                        clause,
+                    ));
+                }
+            }
+        }
+        ReverseClauses { time_zone, columns }
+    }
+
+    fn add_to(self, stream: &mut JobSpec) {
+        if let Some(zone) = self.time_zone {
+            stream.set_time_zone(zone);
+        }
+        for (table, column, clause) in self.columns {
+            stream
+                .rule_mut(&table)
+                .column_mut(&column)
+                .set_cast_clause(clause);
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use super::reverse_replication_plan::column_pairs;
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::objects::is_other_product;
 use crate::plan::{Plan, TablePlan};
+use crate::row::conversion::Converter;
 use crate::schema::{Column, EndpointFacts, TableSchema};
 use crate::spec::job::{DriftMode, JobSpec};
 use crate::spec::transform_rules::{ColumnRule, TableRule};
@@ -52,7 +53,7 @@ pub(crate) fn as_planned_forward(
         // The initial copy's conversions and accepted losses still describe the old rows.
         let mut earlier = known.iter().flat_map(|it| &it.columns);
         let earlier = earlier.find(|it| it.column == target.name).cloned();
-        earlier.unwrap_or_else(|| ColumnVerdict {
+        let mut verdict = earlier.unwrap_or_else(|| ColumnVerdict {
             column: target.name.clone(),
             from: source.native_type.clone(),
             to: target.native_type.clone(),
@@ -69,10 +70,31 @@ pub(crate) fn as_planned_forward(
             unlike: false,
             encoding: None,
             conversion: None,
-        })
+        });
+        let requested = requested_conversion(table, active, (source, target));
+        if requested.is_some() || verdict.converter().is_some_and(|it| it.clause().is_some()) {
+            verdict.conversion = requested.map(Converter::pack);
+        }
+        verdict
     });
     forward.columns = Vec::from_iter(verdicts);
     forward
+}
+
+/// Returns the forward conversion that a `using` clause gives a column in its current definition.
+fn requested_conversion(
+    table: &TablePlan,
+    active: Side,
+    (source, target): (&Column, &Column),
+) -> Option<Converter> {
+    let converter = |written: &Column| {
+        let verdict = table.columns.iter().find(|it| it.column == written.name)?;
+        verdict.converter().filter(|it| it.clause().is_some())
+    };
+    match active {
+        Side::Source => converter(target),
+        Side::Target => converter(source)?.inverse(&target.canonical),
+    }
 }
 
 /// Returns the accepted losses of a column that the `known` plan may have under another name.

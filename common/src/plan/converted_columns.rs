@@ -40,7 +40,7 @@ impl TablePlan {
             if verdict.encoding.iter().any(|it| it.is_read_as_latin1) {
                 self.form = CellForm::Canonical;
             }
-            let Some(conversion) = &verdict.conversion else {
+            let Some(conversion) = verdict.converter() else {
                 continue;
             };
             let converted = conversion.output_type(&column.canonical);
@@ -96,9 +96,8 @@ impl TablePlan {
                 verdict.encoding.is_some()
                     || matches!(source.stored_as, Some(StoredForm::Text | StoredForm::Bytes))
                     || verdict
-                        .conversion
-                        .iter()
-                        .any(|it| it.inverse(&source.canonical).is_none())
+                        .converter()
+                        .is_some_and(|it| it.inverse(&source.canonical).is_none())
             })
         })
     }
@@ -109,7 +108,7 @@ impl TablePlan {
         let Some(verdict) = self.columns.get(index) else {
             return Some(cell.into());
         };
-        let value = match &verdict.conversion {
+        let value = match verdict.converter() {
             Some(conversion) => {
                 let source = self.source_column(self.rows().copied_columns().nth(index)?)?;
                 conversion.inverse(&source.canonical)?.apply(cell)?

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::did_you_mean::closest_match;
 use crate::base::glob_pattern::Pattern;
-use crate::row::conversion::Conversion;
 use crate::row::conversion::encoding::SourceEncoding;
+use crate::row::conversion::{Conversion, Converter};
 use crate::schema::inventory::Consequence;
 
 /// The degree to which the target type preserves a column's values.
@@ -114,8 +114,10 @@ pub struct ColumnVerdict {
     /// The encoding from which the source's text is decoded, before the column's rule is applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encoding: Option<Box<SourceEncoding>>,
-    /// The conversion of the values, after the column's rule is applied.
+    /// The conversion of the values, after the column's rule is applied. Read it through
+    /// [`ColumnVerdict::converter`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "crate::row::conversion::unpacked")]
     pub conversion: Option<Box<Conversion>>,
 }
 
@@ -134,6 +136,11 @@ impl ColumnVerdict {
             encoding: None,
             conversion: None,
         }
+    }
+
+    /// Returns the conversion of the values. This can load a time zone, so call it once per column.
+    pub fn converter(&self) -> Option<Converter> {
+        self.conversion.as_deref().map(Converter::unpack)
     }
 
     /// Returns whether Sterna decodes or converts the column's values.

@@ -1,6 +1,7 @@
 //! Job definitions as submitted by the user: endpoints, options, transformation rules and job file
 //! parsing.
 
+pub mod cast;
 pub mod endpoint;
 pub mod job;
 pub mod job_file;

@@ -6,7 +6,9 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use super::cast::{self, Cast, CastClause};
 use crate::base::glob_pattern::Pattern;
+use crate::row::conversion::Zone;
 use crate::schema::{CanonicalType, Column, StoredForm, TableSchema};
 
 pub use crate::base::secret_ref::SecretRef;
@@ -97,6 +99,26 @@ impl ColumnRule {
         self.rename.as_deref().unwrap_or(&self.column)
     }
 
+    /// Returns the target type that the cast sets, if any.
+    pub fn cast_type(&self) -> Option<&str> {
+        cast::split(self.cast.as_deref()?).0
+    }
+
+    /// Returns the conversion that the cast requests. Job validation rejects an invalid one.
+    pub fn cast_clause(&self) -> Option<CastClause> {
+        Cast::parse(self.cast.as_deref()?).ok()?.clause
+    }
+
+    /// Sets the cast's type and keeps its conversion.
+    pub fn set_cast_type(&mut self, type_name: &str) {
+        self.cast = Some(Cast::new(Some(type_name), self.cast_clause()).to_string());
+    }
+
+    /// Sets the cast's conversion and keeps its type.
+    pub fn set_cast_clause(&mut self, clause: CastClause) {
+        self.cast = Some(Cast::new(self.cast_type(), Some(clause)).to_string());
+    }
+
     /// Returns whether the rule changes values by trim, null_if or mask.
     pub fn changes_values(&self) -> bool {
         self.trim.is_some() || !self.null_if.is_empty() || self.mask.is_some()
@@ -120,8 +142,9 @@ pub struct ColumnRule {
     pub null_if: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mask: Option<Mask>,
-    /// The native target type to convert the column to.
+    /// The native target type and the conversion, as a [`Cast`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(with = "cast::stored::optional")]
     pub cast: Option<String>,
     /// The form of the source values, such as the unit of a duration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -167,12 +190,42 @@ pub struct ComputedColumn {
 /// A job-wide cast from a source type to a target type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TypeCast {
-    /// A case-insensitive glob over native source type names, such as `tinyint(1)*`.
+    /// A case-insensitive glob over native source type names, such as `tinyint(1)*`, or the class
+    /// `case-insensitive`, whose columns the planner selects.
+    #[serde(with = "cast::stored")]
     pub from: String,
+    /// The native target type and the conversion, as a [`Cast`].
+    #[serde(with = "cast::stored")]
     pub to: String,
 }
 
 impl TypeCast {
+    /// Returns the target type that the cast sets, if any.
+    pub fn type_name(&self) -> Option<&str> {
+        cast::split(&self.to).0
+    }
+
+    /// Returns the conversion that the cast requests. Job validation rejects an invalid one.
+    pub fn clause(&self) -> Option<CastClause> {
+        Cast::parse(&self.to).ok()?.clause
+    }
+
+    pub fn is_case_insensitive_class(&self) -> bool {
+        self.from == cast::CASE_INSENSITIVE
+    }
+
+    /// Returns whether the cast is a conversion for all types, which every other cast overrides.
+    pub(crate) fn is_fallback(&self) -> bool {
+        self.from == cast::ALL_TYPES && self.type_name().is_none()
+    }
+
+    /// Returns the zone if the cast holds the job's `time_zone`.
+    pub(super) fn job_time_zone(&self) -> Option<Zone> {
+        self.clause()
+            .filter(|_| self.is_fallback())?
+            .into_time_zone()
+    }
+
     /// Returns whether the cast applies to the column. `json` also matches MariaDB's JSON columns,
     /// which its catalog reports as LONGTEXT.
     pub fn takes_column(&self, column: &Column) -> bool {
@@ -197,6 +250,7 @@ impl FromStr for TypeCast {
             return Err("expected FROM=TO, as in 'tinyint(1)=boolean'".to_owned());
         }
         Pattern::parse(&from).map_err(|error| error.to_string())?;
+        Cast::parse(&to)?;
         Ok(TypeCast { from, to })
     }
 }

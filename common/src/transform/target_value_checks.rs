@@ -9,7 +9,7 @@ use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
     split_decimal,
 };
-use crate::row::conversion::{Conversion, is_all_zero_date};
+use crate::row::conversion::{Converter, is_all_zero_date};
 use crate::schema::{CanonicalType, Column};
 
 /// The nonzero values of MySQL's YEAR type.
@@ -37,26 +37,51 @@ pub struct ValueCheck {
     source_type: CanonicalType,
     target_type: CanonicalType,
     /// The column's conversion. The check for [`Loss::InvalidValue`] applies it.
-    conversion: Option<Conversion>,
+    conversion: Option<Converter>,
+    /// Whether the check precedes the conversion, and finds the values that it does not convert exactly.
+    precedes_conversion: bool,
 }
 
 impl ValueCheck {
     /// Returns the checks of a column in the order in which they run.
     pub fn for_column(verdict: &ColumnVerdict, row: &Column, target: &Column) -> Vec<ValueCheck> {
         let mut losses = Vec::from_iter(verdict.losses.iter().map(|it| (it.loss, it.accepted)));
-        let conversion = verdict.conversion.as_deref();
-        if conversion.is_some_and(|it| !it.can_fail()) {
+        let conversion = verdict.converter();
+        if conversion.as_ref().is_some_and(|it| !it.can_fail()) {
             losses.push((Loss::InvalidValue, false));
         }
         // Repair invalid text first, since that can change its length. The others check converted values.
         losses.sort_by_key(|(loss, _)| (*loss != Loss::InvalidText, *loss != Loss::InvalidValue));
         let check = |(loss, accepted)| {
             Some(ValueCheck {
-                conversion: conversion.cloned(),
+                conversion: conversion.clone(),
                 ..ValueCheck::new(loss, accepted, row, target)?
             })
         };
-        losses.into_iter().filter_map(check).collect()
+        let may_be_inexact = conversion.iter().any(|it| it.inexact_values().is_some());
+        let rounding = losses
+            .iter()
+            .copied()
+            .find(|(loss, _)| may_be_inexact && *loss == Loss::NumberRange);
+        let first = rounding.and_then(check).map(|check| ValueCheck {
+            precedes_conversion: true,
+            ..check
+        });
+        first
+            .into_iter()
+            .chain(losses.into_iter().filter_map(check))
+            .collect()
+    }
+
+    /// Describes the values that the check finds, and what becomes of one if the loss is accepted.
+    pub(super) fn describe(&self) -> (&'static str, &'static str) {
+        let converter = self
+            .conversion
+            .as_ref()
+            .filter(|_| self.precedes_conversion);
+        converter
+            .and_then(Converter::inexact_values)
+            .unwrap_or((self.loss.title(), self.loss.accepted()))
     }
 
     /// Creates the check for a loss, or returns `None` if that loss is detected elsewhere.
@@ -86,11 +111,18 @@ impl ValueCheck {
             source_type: row.canonical.clone(),
             target_type: target.canonical.clone(),
             conversion: None,
+            precedes_conversion: false,
         })
     }
 
     pub fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
         match self.loss {
+            _ if self.precedes_conversion => match &self.conversion {
+                Some(converter) if !converter.is_exact(cell) => {
+                    ValueFit::Becomes(Some(cell.into()))
+                }
+                _ => ValueFit::Fits,
+            },
             Loss::ZeroDate => null_if(is_zero_date(cell)),
             Loss::DateRange => null_if(
                 is_date_out_of_range(cell)

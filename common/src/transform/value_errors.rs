@@ -37,7 +37,7 @@ impl Transform {
             "{table}.{name} contains {}{}, which the target cannot store: {}",
             self.describe_value(output, cell),
             self.describe_row(row),
-            guard.loss.title()
+            guard.describe().0
         );
         let failure = Failure::new(Code::NotRepresentable, what);
         if !helps || guard.accepted {
@@ -47,7 +47,7 @@ impl Transform {
             "{}:{table}.{name}",
             guard.loss
         )));
-        let becomes = guard.loss.accepted();
+        let becomes = guard.describe().1;
         let frees = output.required && guard.loss.leaves_null();
         match frees.then(|| self.null_remedy_for(output)) {
             None => failure.fix(format!("--accept {loss}: such a value {becomes}")),

@@ -1,9 +1,10 @@
 //! Finds the user-specified cast for a column, validates it and applies it to the target type.
 
 use crate::engine::{MappingDiagnostics, type_name_parser};
+use crate::row::conversion::{CastClause, Zone};
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::spec::job::JobSpec;
-use crate::spec::transform_rules::{ColumnRule, TableRule};
+use crate::spec::transform_rules::{ColumnRule, TableRule, TypeCast};
 
 /// The source table and rule behind a transformed table, whose table and column names may have
 /// changed.
@@ -57,7 +58,7 @@ pub fn find_cast<'a>(
     find_source_cast(spec, origin.rule, name, column)
 }
 
-/// Returns the cast for a source column. A cast in the column's rule takes precedence; otherwise
+/// Returns the cast type of a source column. A cast in the column's rule takes precedence; otherwise
 /// the first matching job-wide cast applies.
 pub fn find_source_cast<'a>(
     spec: &'a JobSpec,
@@ -65,12 +66,41 @@ pub fn find_source_cast<'a>(
     name: &str,
     column: &Column,
 ) -> Option<&'a str> {
-    let own = rule.and_then(|rule| rule.of(name));
-    if let Some(cast) = own.and_then(|rule| rule.cast.as_deref()) {
-        return Some(cast);
+    let own = rule.and_then(|rule| rule.of(name)?.cast_type());
+    own.or_else(|| matching_casts(spec, column).find_map(TypeCast::type_name))
+}
+
+/// Returns the job-wide casts that match a column, in the order of their precedence.
+fn matching_casts<'a>(spec: &'a JobSpec, column: &Column) -> impl Iterator<Item = &'a TypeCast> {
+    let listed = spec.casts.iter().filter(|cast| !cast.is_fallback());
+    let settings = spec.casts.iter().filter(|cast| cast.is_fallback());
+    listed
+        .chain(settings)
+        .filter(move |cast| cast.takes_column(column))
+}
+
+/// Returns the conversions that the job requests for a column of a transformed table, in the order of
+/// their precedence. A computed column has none.
+pub(super) fn find_clauses(
+    spec: &JobSpec,
+    origin: &TableOrigin<'_>,
+    column: &Column,
+) -> Vec<CastClause> {
+    if origin.expression(&column.name).is_some() {
+        return Vec::new();
     }
-    let general = spec.casts.iter().find(|cast| cast.takes_column(column));
-    general.map(|cast| cast.to.as_str())
+    let own = origin
+        .column_rule(&column.name)
+        .and_then(ColumnRule::cast_clause);
+    let general = matching_casts(spec, column).filter_map(TypeCast::clause);
+    own.into_iter().chain(general).collect()
+}
+
+/// Returns the time zone that the job states for a column of a transformed table, even if it has no effect.
+pub fn find_time_zone(spec: &JobSpec, origin: &TableOrigin<'_>, column: &Column) -> Option<Zone> {
+    find_clauses(spec, origin, column)
+        .into_iter()
+        .find_map(CastClause::into_time_zone)
 }
 
 /// Sets the column's type to `cast`. For an unknown type the canonical type is kept, and the column

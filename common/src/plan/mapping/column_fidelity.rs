@@ -11,7 +11,7 @@ use crate::engine::value_storage::SpecialType;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::naming;
-use crate::row::conversion::Conversion;
+use crate::row::conversion::Converter;
 use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
@@ -91,7 +91,7 @@ impl TablePair<'_> {
                 generated: false,
                 unlike: is_known_to_differ(spec, origin, &source.name),
                 encoding: encoding.map(Box::new),
-                conversion: assessed.conversion.map(Box::new),
+                conversion: assessed.conversion.map(Converter::pack),
             });
         }
         verdicts
@@ -115,10 +115,18 @@ impl TablePair<'_> {
         } else {
             Some(target.canonical.clone())
         };
-        let conversion =
-            conversions::choose_conversion(context, spec, (source, target), declared.as_ref())
-                .filter(|it| !(accepts_cast && is_cast && conversions::yields_to_server(it)));
-        let Some(conversion) = conversion else {
+        let standard =
+            conversions::choose_conversion(context, spec, (source, target), declared.as_ref());
+        let extended = conversions::choose_converter(
+            context,
+            (*spec, origin),
+            (source, target),
+            declared.as_ref(),
+            standard.as_ref(),
+        );
+        let standard =
+            standard.filter(|it| !(accepts_cast && is_cast && conversions::yields_to_server(it)));
+        let Some(conversion) = extended.or(standard.map(Converter::Standard)) else {
             let guards_numbers = context.onto && !accepts_cast;
             return assess_column(
                 context,
@@ -136,9 +144,12 @@ impl TablePair<'_> {
             };
         losses.extend(conversions::conversion_losses(context, &conversion, target));
         losses.extend(context.from.dialect().strays(from, source, target));
+        if conversion.standard().is_none() && context.from != context.to {
+            losses.extend(special_value_losses(context, from, source, target));
+        }
         ColumnAssessment {
             losses,
-            remark: conversion.description().to_owned(),
+            remark: conversion.description(),
             conversion: Some(conversion),
             ..ColumnAssessment::default()
         }
@@ -295,7 +306,7 @@ fn acceptance_names(
 
 #[derive(Default)]
 struct ColumnAssessment {
-    conversion: Option<Conversion>,
+    conversion: Option<Converter>,
     losses: Vec<Loss>,
     /// Whether the target type is wider or less specific than the source type.
     widened: bool,

@@ -1,11 +1,13 @@
 //! Chooses the built-in conversion and the source encoding of a column.
 
-use super::casts::TableOrigin;
+use super::casts::{TableOrigin, find_clauses, find_time_zone};
 use crate::engine::MappingContext;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::data_loss::{ColumnVerdict, Loss};
 use crate::row::conversion::encoding::{SourceEncoding, TextDecoder};
-use crate::row::conversion::{Conversion, from_hex, is_all_zero_date};
+use crate::row::conversion::{
+    CastClause, Conversion, Converter, ZoneShift, from_hex, is_all_zero_date,
+};
 use crate::schema::{
     CanonicalType as T, Column, ColumnDefault, EndpointFacts, Engine, StoredForm, TableSchema,
 };
@@ -57,6 +59,71 @@ pub(super) fn choose_conversion(
         _ if to.is_dated() && (is_string || holds_dates) => C::Iso8601(to.clone()),
         _ => return conversion_between_types(from, to),
     })
+}
+
+/// Returns the converter that extends or replaces the `standard` conversion of a column, if any.
+pub(super) fn choose_converter(
+    context: &MappingContext<'_>,
+    (spec, origin): (&JobSpec, &TableOrigin<'_>),
+    (source, target): (&Column, &Column),
+    declared: Option<&T>,
+    standard: Option<&Conversion>,
+) -> Option<Converter> {
+    let to = declared.filter(|_| !spec.target.is_archive())?;
+    if let Some((reads_local, writes_local)) =
+        local_sides((context.from, source), (context.to, target))
+    {
+        let zone = find_time_zone(spec, origin, source).filter(|zone| !zone.is_utc())?;
+        return Some(Converter::TimeZone(ZoneShift {
+            zone,
+            reads_local,
+            writes_local,
+            then: standard.cloned(),
+        }));
+    }
+    let converter = match (&source.canonical, to) {
+        (T::Int { .. }, T::Inet) => return Some(Converter::NumberToIpv4),
+        (T::Inet, T::Int { .. }) => return Some(Converter::Ipv4ToNumber),
+        (T::Float32, T::Float64) => Converter::ShortestDecimal(T::Float64),
+        (T::Float32, T::Decimal { .. } | T::Numeric) => Converter::ShortestDecimal(T::Numeric),
+        (T::Float64 | T::Decimal { .. } | T::Numeric, T::Float32) => Converter::NearestFloat,
+        _ => return None,
+    };
+    find_clauses(spec, origin, source)
+        .contains(&CastClause::ShortestDecimal)
+        .then_some(converter)
+}
+
+/// Returns whether a time zone changes the values that are copied from one column to the other.
+pub fn needs_time_zone(source: (Engine, &Column), target: (Engine, &Column)) -> bool {
+    let has_offsets = source.1.stored_as == Some(StoredForm::Iso8601);
+    local_sides(source, target).is_some_and(|(reads, writes)| reads != writes || has_offsets)
+}
+
+/// Returns whether the source and the target hold local times, or `None` if no time zone can matter.
+fn local_sides(source: (Engine, &Column), target: (Engine, &Column)) -> Option<(bool, bool)> {
+    let (from, to) = (&source.1.canonical, &target.1.canonical);
+    let is_count = source.1.stored_as.and_then(StoredForm::unit_ns).is_some();
+    let has_date = *from == T::Date || *to == T::Date;
+    // A count that stands for a date is a calendar day.
+    if !(from.is_dated() || to.is_dated()) || (is_count && has_date) {
+        return None;
+    }
+    let is_local = |(engine, column): (Engine, &Column)| match &column.canonical {
+        _ if engine.dialect().values().special_type(column) == Some(SpecialType::Duration) => None,
+        // A dynamically typed engine stores the same text for both types.
+        T::Timestamp { .. } => Some(engine.facts().takes_any_value),
+        T::DateTime { .. } | T::Date => Some(true),
+        T::Text { .. } | T::Enum { .. } => Some(!is_count),
+        T::Bytes { .. } if to.is_dated() => Some(!is_count),
+        other if is_number(other) && source.1.stored_as.is_some_and(StoredForm::is_temporal) => {
+            Some(!is_count)
+        }
+        _ => None,
+    };
+    let (reads, writes) = (is_local(source)?, is_local(target)?);
+    let may_have_offsets = reads && !from.is_dated() && !has_date;
+    (reads != writes || may_have_offsets).then_some((reads, writes))
 }
 
 fn conversion_between_types(from: &T, to: &T) -> Option<Conversion> {
@@ -117,7 +184,7 @@ pub(super) fn yields_to_server(conversion: &Conversion) -> bool {
 /// Returns the losses of converted values in addition to those of their type.
 pub(super) fn conversion_losses(
     context: &MappingContext<'_>,
-    conversion: &Conversion,
+    converter: &Converter,
     target: &Column,
 ) -> Vec<Loss> {
     use Conversion as C;
@@ -128,18 +195,25 @@ pub(super) fn conversion_losses(
             .refuses(loss, target, context.version)
             .then_some(loss)
     };
-    let specific = match conversion {
-        C::Reinterpret(T::Text { .. }) => [Some(Loss::InvalidText), refused(Loss::NulInText)],
-        C::Iso8601(_) | C::EpochToTimestamp { .. } => {
+    let specific = match converter.standard() {
+        Some(C::Reinterpret(T::Text { .. })) => [Some(Loss::InvalidText), refused(Loss::NulInText)],
+        Some(C::Iso8601(_) | C::EpochToTimestamp { .. }) => {
             [Some(Loss::NumberRange), refused(Loss::DateRange)]
         }
-        C::NumberToDuration { .. } => [Some(Loss::NumberRange), None],
-        C::ZeroDateToInfinity => [Some(Loss::ZeroDate), None],
-        C::InfinityToZeroDate { .. } => [refused(Loss::DateRange), None],
+        Some(C::NumberToDuration { .. }) => [Some(Loss::NumberRange), None],
+        Some(C::ZeroDateToInfinity) => [Some(Loss::ZeroDate), None],
+        Some(C::InfinityToZeroDate { .. }) => [refused(Loss::DateRange), None],
+        None if converter.time_zone().is_some() => [refused(Loss::DateRange), None],
         _ => [None, None],
     };
-    let invalid = conversion.can_fail().then_some(Loss::InvalidValue);
-    specific.into_iter().flatten().chain(invalid).collect()
+    let invalid = converter.can_fail().then_some(Loss::InvalidValue);
+    let inexact = converter.inexact_values().map(|_| Loss::NumberRange);
+    specific
+        .into_iter()
+        .flatten()
+        .chain(invalid)
+        .chain(inexact)
+        .collect()
 }
 
 /// Returns whether a column holds text that the server neither validates nor converts.
@@ -171,10 +245,21 @@ pub(super) fn choose_encoding(
 /// Returns the type that a column gets on the target if its values are stored in another form and
 /// the job has no cast for it.
 pub(super) fn denoted_type(column: &Column) -> Option<T> {
-    match column.stored_as.filter(|form| form.is_temporal())? {
-        StoredForm::Iso8601Local => Some(T::DateTime { fraction: 6 }),
-        _ => Some(T::Timestamp { fraction: 6 }),
-    }
+    let form = column.stored_as.filter(|form| form.is_temporal())?;
+    // With more digits than the count has, the target would accept values that cannot go back.
+    let scale = match column.canonical {
+        T::Int { .. } => 0,
+        T::Decimal { scale, .. } => scale.min(6) as u8,
+        _ => 6,
+    };
+    let unit_digits = form
+        .unit_ns()
+        .map_or(6, |ns| 9_u8.saturating_sub(ns.ilog10() as u8));
+    let fraction = (unit_digits + scale).min(6);
+    Some(match form {
+        StoredForm::Iso8601Local => T::DateTime { fraction },
+        _ => T::Timestamp { fraction },
+    })
 }
 
 /// Returns the form that a rule gives a column. A dynamically typed column that is dropped and unused
@@ -232,18 +317,20 @@ fn converted_default(column: &Column, verdict: &ColumnVerdict) -> Option<String>
         ColumnDefault::Bytes(digits) => from_hex(digits.as_bytes())?,
         _ => return None,
     };
-    let value = match (verdict.conversion.as_deref(), &verdict.encoding) {
-        (Some(Conversion::ZeroDateToInfinity), _) if !is_all_zero_date(&stored) => return None,
-        (
-            Some(
-                Conversion::UuidToBytes
-                | Conversion::ExtendedToWkb
-                | Conversion::Reinterpret(T::Bytes { .. })
-                | Conversion::InfinityToZeroDate { .. },
-            ),
-            _,
-        ) => return None,
-        (Some(conversion), _) => conversion.apply(&stored)?,
+    let value = match (verdict.converter(), &verdict.encoding) {
+        (Some(converter), _) => {
+            let value = converter.apply(&stored)?;
+            // An unchanged date keeps the default that the type mapping has validated.
+            let is_unchanged_date = column.canonical.is_dated() && *value == *stored;
+            let is_binary = matches!(converter.output_type(&column.canonical), T::Bytes { .. });
+            if is_unchanged_date
+                || is_binary
+                || (column.canonical.is_dated() && is_all_zero_date(&value))
+            {
+                return None;
+            }
+            value
+        }
         (None, Some(encoding)) if encoding.is_read_as_latin1 => {
             TextDecoder::new(encoding).ok()?.decode(&stored)
         }

@@ -4,22 +4,27 @@
 //! converted columns are verified like any other. It never guesses: a value that it does not
 //! recognize has no result.
 
+mod converter;
 pub mod encoding;
 mod geometry;
 pub mod temporal;
 #[cfg(test)]
 mod tests;
+mod time_zone;
 
 use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::converter::unpacked;
+pub use self::converter::{CastClause, Converter};
 pub use self::geometry::GeometryConstraint;
+pub use self::time_zone::{Zone, ZoneShift};
 use super::canonical_text::{canonical_uuid, split_decimal};
 use super::json_normalization::is_valid_json;
 use crate::schema::CanonicalType;
 
-/// The conversion of a column's values.
+/// The standard conversions of a column's values. [`Converter`] has all conversions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Conversion {

@@ -2,6 +2,7 @@
 //! validation.
 
 pub mod backup_options;
+mod cast_settings;
 mod extension;
 mod failure_remedies;
 mod notifications;

@@ -60,6 +60,7 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
     let differs = |(.., differs): &OptionComparison| *differs;
     let fixed = compare_fixed_options(before, after)
         .into_iter()
+        .chain(compare_conversions(before, after))
         .filter(differs);
     let free = compare_mutable_options(before, after)
         .into_iter()
@@ -70,8 +71,34 @@ pub fn diff_specs(before: &JobSpec, after: &JobSpec) -> Vec<OptionChange> {
         .collect()
 }
 
-fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 22] {
+fn compare_conversions(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 5] {
     let zero_dates = |it: &JobSpec| it.infinite_zero_dates;
+    [
+        (
+            "casts",
+            "--cast",
+            left.listed_casts().ne(right.listed_casts()),
+        ),
+        (
+            "time_zone",
+            "--time-zone",
+            left.time_zone() != right.time_zone(),
+        ),
+        (
+            "case_insensitive",
+            "--case-insensitive",
+            left.case_insensitive_type() != right.case_insensitive_type(),
+        ),
+        (
+            "source_encoding",
+            "--source-encoding",
+            left.source_encoding != right.source_encoding,
+        ),
+        ("zero_dates", "", zero_dates(left) != zero_dates(right)),
+    ]
+}
+
+fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 19] {
     let sizes = |it: &JobSpec| (it.partition_bytes, it.bucket_bytes, it.split_bytes_min);
     let follow = if [left.follow, right.follow].contains(&FollowMode::Off) {
         "--no-replay"
@@ -108,13 +135,6 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
         ("follow.adopt", "--resync", left.adopt != right.adopt),
         ("chain", "--since, --keep-log", left.chain != right.chain),
         ("chunk", "--partition-size", sizes(left) != sizes(right)),
-        ("casts", "--cast", left.casts != right.casts),
-        (
-            "source_encoding",
-            "--source-encoding",
-            left.source_encoding != right.source_encoding,
-        ),
-        ("zero_dates", "", zero_dates(left) != zero_dates(right)),
         (
             "schema_map",
             "--map-schema",

@@ -4,6 +4,7 @@
 use super::{DroppedTablePolicy, FollowMode, JobPurpose, JobSpec, SpecProblem, TargetMode};
 use crate::base::glob_pattern::{PATTERN_BYTES_MAX, Pattern, is_literal};
 use crate::row::conversion::encoding::parse_encodings;
+use crate::spec::cast::Cast;
 
 /// Maximum number of patterns in a job, including plain names.
 const PATTERNS_MAX: usize = 100_000;
@@ -29,12 +30,24 @@ impl JobSpec {
         let mut problems = Vec::from_iter(
             stated.filter_map(|(key, names)| Some((key, parse_encodings(names).err()?))),
         );
-        let converts = self.source_encoding.is_some()
+        let own = columns
+            .clone()
+            .filter_map(|rule| Some(("table", rule.cast.as_ref()?)));
+        let mut has_clause = false;
+        for (key, text) in own.chain(self.casts.iter().map(|cast| ("casts", &cast.to))) {
+            match Cast::parse(text) {
+                Ok(cast) => has_clause |= cast.clause.is_some(),
+                Err(why) => problems.push((key, why)),
+            }
+        }
+        let converts = has_clause
+            || self.source_encoding.is_some()
             || self.infinite_zero_dates
             || columns.any(|rule| rule.encoding.is_some() || rule.stored_as.is_some());
         if converts && self.target.is_archive() {
             let why = "is an archive, which stores unconverted values: set `source_encoding`, \
-                       `zero_dates`, `encoding` and `stored_as` in the job that restores it";
+                       `zero_dates`, `time_zone`, `using`, `encoding` and `stored_as` in the job \
+                       that restores it";
             problems.push(("target.url", why.to_owned()));
         }
         problems

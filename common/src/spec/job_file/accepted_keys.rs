@@ -124,6 +124,11 @@ sections! {
         "accept": Texts("strings") = Unset, ["--accept"],
             "Accepted [data losses](types.md#loss-codes), each as `CODE:TABLE.COLUMN`, and omissions.";
         "casts": Tables(&CAST) = Unset, ["--cast"], "Type mapping overrides.";
+        "time_zone": Text("string") = Unset, ["--time-zone"],
+            "The [time zone](../guides/conversions.md#time-zones) of values that have none, such as \
+             `Asia/Tokyo` or `+09:00`; UTC if not set.";
+        "case_insensitive": Text("string") = Unset, ["--case-insensitive"],
+            "Target type of the text columns that ignore letter case, such as `citext`.";
         "source_encoding": Text("string") = Unset, ["--source-encoding"],
             "The [real encoding](../guides/conversions.md#source-encoding) of text in a \
              `SQL_ASCII` database or in `latin1` columns.";
@@ -276,7 +281,8 @@ sections! {
     }
     CAST = "`[[casts]]`", "Overrides the [default mapping](types.md) of a type in all tables." {
         "from": Text("pattern") = Required, [], "Source type, such as `tinyint(1)*`.";
-        "to": Text("string") = Required, [], "Target type, in the target's SQL dialect.";
+        "to": Text("string") = Required, [], "Target type in the target's SQL dialect, a \
+             [`using` clause](../guides/conversions.md#the-using-clause), or both.";
     }
     SEQUENCE = "`[[sequences]]`", "[Ties a sequence to columns](../guides/copy.md#tie-a-sequence-to-columns)." {
         "name": Text("string") = Required, [], "Name of the sequence, with its schema unless that is the default.";
@@ -297,7 +303,8 @@ sections! {
         "trim": Choice(|| names(&TRIMS)) = Unset, [], "Remove white space from text: `both`, `left` or `right`.";
         "null_if": Texts("strings") = Unset, [], "Values that become NULL.";
         "mask": Table("mask", &MASK) = Unset, [], "Hash or redact the values.";
-        "cast": Text("string") = Unset, [], "Target type. Cannot be combined with `mask`.";
+        "cast": Text("string") = Unset, [], "Like `to` in `[[casts]]`. Cannot be combined with `mask`.";
+        "time_zone": Text("string") = Unset, [], "Like the job's `time_zone`, for this column.";
         "stored_as": Choice(|| names(&StoredForm::ALL)) = Unset, [],
             "The [form of the source values](../guides/conversions.md#stored-forms), such as \
              `milliseconds`.";

@@ -5,7 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ConfigNode, ConfigValue, Fields, JobFileParser, accepted_keys, join_path};
 use crate::base::glob_pattern::Pattern;
+use crate::row::conversion::{CastClause, Zone};
 use crate::schema::StoredForm;
+use crate::spec::cast::Cast;
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, ComputedColumn, Mask, TableRule, TypeCast};
 
@@ -28,6 +30,12 @@ impl JobFileParser {
             } else if let (Some(from), Some(to)) = (from, to) {
                 spec.casts.push(TypeCast { from, to });
             }
+        }
+        if let Some(zone) = self.read_time_zone(fields, "time_zone") {
+            spec.set_time_zone(zone);
+        }
+        if let Some(type_name) = self.read_optional_name(fields, "case_insensitive") {
+            spec.set_case_insensitive_type(&type_name);
         }
         spec.source_encoding = self.read_optional_name(fields, "source_encoding");
         spec.infinite_zero_dates =
@@ -132,7 +140,7 @@ impl JobFileParser {
     fn read_column_rule(&mut self, node: &ConfigNode, path: &str) -> ColumnRule {
         let fields = self.read_fields(node, path, &accepted_keys::COLUMN);
         let null_if = self.read_strings(&fields, &join_path(path, "null_if"));
-        let rule = ColumnRule {
+        let mut rule = ColumnRule {
             column: self.read_name(&fields, &join_path(path, "name"), true),
             rename: self.read_optional_name(&fields, &join_path(path, "rename")),
             drop: self.read_bool(&fields, &join_path(path, "drop")),
@@ -145,11 +153,27 @@ impl JobFileParser {
             stored_as: self.read_choice(&fields, &join_path(path, "stored_as"), &StoredForm::ALL),
             encoding: self.read_optional_name(&fields, &join_path(path, "encoding")),
         };
+        let zone_path = join_path(path, "time_zone");
+        if let Some(zone) = self.read_time_zone(&fields, &zone_path) {
+            let cast = Cast::parse(rule.cast.as_deref().unwrap_or_default());
+            if cast.is_ok_and(|cast| cast.clause.is_none()) {
+                rule.set_cast_clause(CastClause::TimeZone(zone));
+            } else {
+                self.report_at(&zone_path, "cannot be combined with `using` in the cast");
+            }
+        }
         if rule.drop && (rule.rename.is_some() || rule.cast.is_some() || rule.changes_values()) {
             let message = "cannot be combined with rename, cast, trim, null_if or mask";
             self.report_at(&join_path(path, "drop"), message);
         }
         rule
+    }
+
+    fn read_time_zone(&mut self, fields: &Fields<'_>, path: &str) -> Option<Zone> {
+        let name = self.read_optional_name(fields, path)?;
+        Zone::parse(&name)
+            .map_err(|why| self.report_at(path, why))
+            .ok()
     }
 
     fn read_mask(&mut self, node: &ConfigNode, path: &str) -> Option<Mask> {

@@ -134,7 +134,7 @@ fn omitted_index(index: &Index, table: &str) -> Item {
 }
 
 fn changes_name_or_type(change: &ColumnRule) -> bool {
-    change.drop || change.rename.is_some() || change.mask.is_some() || change.cast.is_some()
+    change.drop || change.rename.is_some() || change.mask.is_some() || change.cast_type().is_some()
 }
 
 fn rename_column(rule: &TableRule, name: &mut String) {

@@ -114,7 +114,9 @@ pub(crate) fn apply_to_tables(
 
 fn has_cast(table: &TableSchema, spec: &JobSpec) -> bool {
     let takes = |cast: &TypeCast| table.copied_columns().any(|one| cast.takes_column(one));
-    spec.casts.iter().any(takes)
+    spec.casts
+        .iter()
+        .any(|cast| cast.type_name().is_some() && takes(cast))
 }
 
 /// Returns the table with the properties from its native DDL copied into its metadata, so that it
@@ -130,9 +132,11 @@ fn with_ddl_properties(
     let retypes = |rule: &TableRule| {
         let text = engine.dialect().text_column(HASH_CHARS, true).0;
         let retyped = |change: &ColumnRule| {
-            let new = change.cast.as_ref().or(change.mask.as_ref().map(|_| &text));
+            let new = change
+                .cast_type()
+                .or(change.mask.as_ref().map(|_| text.as_str()));
             let both = new.zip(source.column(&change.column));
-            both.is_some_and(|(new, old)| *new != old.native_type)
+            both.is_some_and(|(new, old)| new != old.native_type)
         };
         !rule.computed.is_empty() || rule.columns.iter().any(retyped)
     };
@@ -209,7 +213,7 @@ fn unused_cast_notes(sources: &[&TableSchema], spec: &JobSpec) -> Vec<String> {
         let (from, to) = (&cast.from, &cast.to);
         format!("the cast {from}={to} has no effect: no source column has the type {from}")
     };
-    spec.casts.iter().filter(idle).map(describe).collect()
+    spec.listed_casts().filter(idle).map(describe).collect()
 }
 
 fn apply_table_rule(

@@ -45,7 +45,7 @@ pub async fn adapt_tables(
         if spec.select(&[&name]).0.is_empty() {
             continue;
         }
-        let typed = abroad || !spec.casts.is_empty() || rules.contains_key(name.as_str());
+        let typed = abroad || spec.has_type_casts() || rules.contains_key(name.as_str());
         let appended = spec.target_mode == TargetMode::Append;
         if (typed || appended) && table.columns.iter().any(hidden) {
             table.columns.retain(|column| !hidden(column));

@@ -72,7 +72,7 @@ pub async fn adapt_tables(
             .flatten();
         let is_renumbered = |table: &TableSchema| hidden.is_some() && table.primary_key.is_empty();
         match (same_engine, has_rule) {
-            (true, false) if spec.casts.is_empty() => {
+            (true, false) if !spec.has_type_casts() => {
                 // Clearing the key loses nothing, because the target table is created from the
                 // source's statement. SQLite uses CDC only on explicit request.
                 let follows = !matches!(spec.follow, FollowMode::Off | FollowMode::Auto);
@@ -162,7 +162,7 @@ fn rowid_column(name: String) -> Column {
 /// has casts, which select columns by type.
 pub fn restore_dynamic_types(table: &mut TableSchema, spec: &JobSpec) {
     let rule = spec.rules.iter().find(|rule| rule.table == table.name);
-    let Some(rule) = rule.filter(|_| spec.casts.is_empty()) else {
+    let Some(rule) = rule.filter(|_| !spec.has_type_casts()) else {
         return;
     };
     let computed = rule.computed.iter().map(|column| &column.expression);
