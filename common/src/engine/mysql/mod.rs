@@ -369,7 +369,11 @@ impl Dialect for MysqlDialect {
             "general", "unicode", "520", "0900", "uca1400", "nopad", "ai", "as", "ci",
         ];
         let name = column.collation.as_deref()?.to_ascii_lowercase();
-        let is_neutral = name.split('_').skip(1).all(|it| NEUTRAL.contains(&it));
+        // The general collations of macce, cp866 and others have their own rules for ASCII.
+        let is_common = ["utf", "ascii", "latin1"]
+            .iter()
+            .any(|it| name.starts_with(it));
+        let is_neutral = is_common && name.split('_').skip(1).all(|it| NEUTRAL.contains(&it));
         let folding = if is_neutral || name == "latin1_swedish_ci" {
             CaseRules::Neutral
         } else {
