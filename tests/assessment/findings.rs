@@ -34,6 +34,13 @@ async fn written_job_keeps_every_value_of_all_partitions() {
     );
     job.env.no_leftovers(&job.target).await;
 
+    // One value changes no type family unless the user chooses that.
+    let unedited = job.run_job("check", &["--data", "-o", "json"]).await.json();
+    assert_eq!(
+        summarize(&unedited),
+        ["post.born zero-date 1", "post.body nul-in-text 1"]
+    );
+    job.enable_choices();
     job.run_job("check", &["--data"]).await.expect_ok();
     job.run_job("clone", &[]).await.expect_ok();
     job.run_job("verify", &[]).await.expect_ok();
@@ -69,6 +76,7 @@ async fn values_outside_the_sqlite_sample_are_found() {
             "child.code foreign-key-type"
         ]
     );
+    job.enable_choices();
     job.run_job("clone", &[]).await.expect_ok();
     assert_true(&job.target, &[
         r"(n, at, name, b) = (1.5, timestamp '2024-03-01 10:00', 'abcd', '\xc3a9') FROM t WHERE id = 10300",
@@ -187,6 +195,7 @@ async fn special_numbers_are_kept_as_text() {
         summarize(&job.assess(&[]).await),
         ["t.n negative-zero 1", "t.p not-a-number 1"]
     );
+    job.enable_choices();
     job.run_job("clone", &[]).await.expect_ok();
     assert_true(
         &job.target,

@@ -1,6 +1,7 @@
 //! `sterna check --data`, the job files that it writes, and the built-in conversions.
 
 mod conversions;
+mod decisions;
 mod findings;
 mod fixture;
 mod generated_columns;

@@ -2,8 +2,15 @@
 
 use serde::Serialize;
 
-use super::finding::Severity;
+use super::finding::{Finding, Severity};
 use super::scan_result::Resolution;
+use crate::plan::data_loss::LossAcceptance;
+use crate::row::conversion::Zone;
+use crate::spec::job::JobSpec;
+use crate::spec::transform_rules::TypeCast;
+
+/// Number of names that a sentence lists.
+const NAMES_MAX: usize = 8;
 
 /// A setting of a job file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -27,6 +34,34 @@ pub enum JobSetting {
     Accept(String),
 }
 
+impl JobSetting {
+    pub fn for_finding(finding: &Finding, resolution: &Resolution) -> JobSetting {
+        JobSetting::Resolution {
+            table: finding.table.clone(),
+            column: finding.column.clone(),
+            resolution: resolution.clone(),
+        }
+    }
+
+    pub(super) fn apply(&self, spec: &mut JobSpec) {
+        match self.clone() {
+            Self::Resolution {
+                table,
+                column,
+                resolution,
+            } => resolution.apply(spec, &table, &column),
+            Self::Cast { from, to } => spec.casts.push(TypeCast { from, to }),
+            Self::TimeZone(name) => {
+                if let Ok(zone) = Zone::parse(&name) {
+                    spec.set_time_zone(zone);
+                }
+            }
+            Self::CaseInsensitive(to) => spec.set_case_insensitive_type(&to),
+            Self::Accept(text) => spec.accept.extend(text.parse::<LossAcceptance>()),
+        }
+    }
+}
+
 /// What the application or the job would notice, with the settings that change it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
@@ -41,6 +76,8 @@ pub struct Decision {
     pub settings: Vec<JobSetting>,
     /// Whether the settings lose nothing and rest on no guess, so that the job file enables them.
     pub is_active: bool,
+    /// Whether reverse replication cannot undo the settings.
+    pub prevents_failback: bool,
     /// The effect of the settings, or else what the user can do.
     pub advice: String,
 }
@@ -59,8 +96,31 @@ impl Decision {
             subjects,
             settings: Vec::new(),
             is_active: false,
+            prevents_failback: false,
             advice: String::new(),
         })
+    }
+
+    /// Returns whether the job cannot run until the user has made a choice or changed a database.
+    pub fn is_required(&self) -> bool {
+        self.severity == Severity::Blocking && !self.is_active
+    }
+
+    /// Summarizes the decision in one line.
+    pub fn headline(&self) -> String {
+        format!(
+            "{}: {}: {}",
+            self.code,
+            list_names(&self.subjects),
+            self.description
+        )
+    }
+
+    pub(super) fn add_advice(&mut self, text: &str) {
+        if !self.advice.is_empty() {
+            self.advice += "; ";
+        }
+        self.advice += text;
     }
 
     /// Adds settings that only the user may enable. `settings` may be empty.
@@ -79,5 +139,12 @@ impl Decision {
             is_active: true,
             ..self.with_choice(settings, advice)
         }
+    }
+}
+
+pub(super) fn list_names(names: &[String]) -> String {
+    match names.split_at(names.len().min(NAMES_MAX)) {
+        (all, []) => all.join(", "),
+        (first, others) => format!("{} and {} more", first.join(", "), others.len()),
     }
 }

@@ -2,11 +2,15 @@
 //! settings that resolve it.
 //!
 //! [`planning`] sets aside what cannot be planned, so that one problem hides no other. A job then
-//! runs the [`scanner`] over all rows, and [`report`] combines both results.
+//! runs the [`scanner`] over all rows, and [`report`] combines both results. [`proposal`] adds
+//! what the application would notice ([`behavior`]), and makes one [`decision`] per kind.
 
+pub mod behavior;
 pub mod decision;
 pub mod finding;
+mod grouping;
 pub mod planning;
+pub mod proposal;
 pub mod report;
 pub mod scan_result;
 pub mod scanner;

@@ -57,11 +57,15 @@ pub fn plan_assessment(
 
 /// Plans the tables of `catalog` that the job does not exclude.
 pub(super) fn plan_remaining(catalog: &Catalog, spec: &JobSpec) -> Result<Plan, Failure> {
+    plan_assessment(remaining_catalog(catalog, spec), spec, 0, 1)
+}
+
+pub(super) fn remaining_catalog(catalog: &Catalog, spec: &JobSpec) -> Catalog {
     let mut catalog = catalog.clone();
     catalog
         .tables
         .retain(|table| !spec.excludes(&table.schema.full_name()));
-    plan_assessment(catalog, spec, 0, 1)
+    catalog
 }
 
 /// Plans one table, or one of its columns, apart from all others.

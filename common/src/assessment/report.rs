@@ -16,6 +16,8 @@ use crate::schema::{CanonicalType as T, Catalog, Column, ColumnDefault, StoredFo
 use crate::spec::job::JobSpec;
 use crate::verify::TableVerdict;
 
+pub(super) const GEOMETRY_AS_BYTES: &str = "geometry-as-bytes";
+
 /// Returns all findings. `spec` is the migration, `existing` are the target's
 /// tables if it loads some of them, and `scanned` holds the result for each source table by name.
 pub fn collect_findings(
@@ -265,7 +267,7 @@ impl AssessedColumn<'_> {
         if from.dialect().values().special_type(self.source) == Some(SpecialType::WkbGeometry) {
             let cast = Resolution::Cast(writer.geometry_cast()?.to_owned());
             return Some(
-                warning("geometry-as-bytes", "geometries are stored as bytes")
+                warning(GEOMETRY_AS_BYTES, "geometries are stored as bytes")
                     .with_choice(cast, "needs PostGIS in the target database"),
             );
         }

@@ -92,7 +92,8 @@ pub struct ProblemCount {
     pub examples: Vec<Example>,
 }
 
-/// The problems of one column in the rows scanned so far.
+/// The problems of one column in the rows scanned so far. An entry without problems means that a
+/// value fits the planned type, but not the type that a decision would propose.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColumnProblems {
     /// The source name; empty for the table's filter.
@@ -138,9 +139,13 @@ pub fn merge_problems(total: &mut Vec<ColumnProblems>, range: Vec<ColumnProblems
             total.push(found);
             continue;
         };
-        known
-            .resolutions
-            .retain(|it| found.resolutions.contains(it));
+        if known.problems.is_empty() {
+            known.resolutions = found.resolutions;
+        } else if !found.problems.is_empty() {
+            known
+                .resolutions
+                .retain(|it| found.resolutions.contains(it));
+        }
         for entry in found.problems {
             known.add(entry.problem, entry.count, entry.examples);
         }

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 use std::iter::once_with;
 
+use super::behavior::evidence::Evidence;
 use super::planning::TrialPlanner;
-use super::scan_result::{ColumnProblems, Example, Resolution, ValueProblem};
+use super::scan_result::{ColumnProblems, Example, Resolution, ValueProblem, merge_problems};
 use crate::base::error_code::Failure;
 use crate::engine::value_storage::{SpecialType, StorageLimits};
 use crate::plan::data_loss::{Fidelity, Loss, PossibleLoss};
@@ -339,6 +340,7 @@ pub struct Scanner<'a> {
     /// The output columns that have problems, with their remaining candidates.
     columns: BTreeMap<usize, (ColumnProblems, Vec<Candidate>)>,
     filter: ColumnProblems,
+    evidence: Evidence,
 }
 
 impl<'a> Scanner<'a> {
@@ -352,6 +354,7 @@ impl<'a> Scanner<'a> {
             pipeline: Pipeline::new(context, salts)?,
             columns: BTreeMap::new(),
             filter: ColumnProblems::default(),
+            evidence: Evidence::new(context.plan, context.table),
         })
     }
 
@@ -362,6 +365,7 @@ impl<'a> Scanner<'a> {
             pipeline,
             columns,
             filter,
+            evidence,
         } = self;
         let transform = &pipeline.transform;
         for raw in Vec::from_iter(batch.cells()).chunks(batch.columns().max(1)) {
@@ -371,7 +375,7 @@ impl<'a> Scanner<'a> {
                     value,
                 };
                 match transform.passes_filter(row.cells) {
-                    Ok(true) => {}
+                    Ok(true) => evidence.observe(row.cells),
                     Ok(false) => return,
                     Err(_) => {
                         return filter.add(
@@ -419,8 +423,9 @@ impl<'a> Scanner<'a> {
                 resolutions: candidates.into_iter().map(|it| it.resolution).collect(),
                 ..found
             });
-        columns
-            .chain(Some(self.filter).filter(|it| !it.problems.is_empty()))
-            .collect()
+        let filter = Some(self.filter).filter(|it| !it.problems.is_empty());
+        let mut found = Vec::from_iter(columns.chain(filter));
+        merge_problems(&mut found, self.evidence.finish());
+        found
     }
 }

@@ -4,13 +4,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use common::assessment::behavior::own_schema::is_schema_history;
+use common::assessment::decision::Decision;
 use common::assessment::finding::{Finding, Severity};
 use common::assessment::planning::{ScannableJob, make_scannable, one_time_copy};
+use common::assessment::proposal::make_decisions;
 use common::assessment::report::collect_findings;
 use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::sequence_tie;
 use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
@@ -34,9 +38,19 @@ pub struct Assessment {
     pub tables: usize,
     pub rows: u64,
     pub findings: Vec<Finding>,
+    pub decisions: Vec<Decision>,
     /// The job file that was written.
     #[serde(skip)]
     pub job_file: Option<PathBuf>,
+}
+
+impl Assessment {
+    /// Returns the decisions that do not summarize findings.
+    pub fn further_decisions(&self) -> impl Iterator<Item = &Decision> {
+        self.decisions
+            .iter()
+            .filter(|decision| self.findings.iter().all(|it| it.code != decision.code))
+    }
 }
 
 /// Returns all checks, and the assessment unless the rows could not be scanned.
@@ -81,26 +95,56 @@ pub async fn run(
         }
     };
 
-    let mut findings = collect_findings(
-        &input.catalog,
-        &input.spec,
-        job,
-        &input.target_tables,
-        &scanned,
-    );
-    findings.splice(..0, target_findings(spec, &input));
-    findings.sort_by_key(|finding| finding.severity);
+    let mut assessment = Box::pin(assess((spec, secrets), &input, job, &scanned)).await;
     if let Some(file) = job_file {
-        file.write(&findings)?;
+        file.write(&assessment.decisions)?;
+        assessment.job_file.clone_from(&args.write_job);
     }
-    let assessment = Assessment {
+    checks.retain(|it| it.name != assessment_input::BEHAVIOR_CHECK);
+    checks.push(summary(&assessment));
+    Ok(Ok((checks, Some(assessment))))
+}
+
+/// Combines the schemas and the result of the scan.
+async fn assess(
+    (given, secrets): (&JobSpec, &Secrets),
+    input: &AssessmentInput,
+    job: ScannableJob,
+    scanned: &BTreeMap<String, TableVerdict>,
+) -> Assessment {
+    let (catalog, planned) = (&input.catalog, (job.spec.clone(), job.plan.clone()));
+    let mut findings = collect_findings(catalog, &input.spec, job, &input.target_tables, scanned);
+    findings.splice(..0, target_findings(given, input));
+    findings.sort_by_key(|finding| finding.severity);
+    let zone = assessment_input::source_time_zone(given, secrets).await;
+    let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, zone.as_deref());
+    if !input.loaded_tables.is_empty() {
+        decisions.extend(idle_sequences(&input.spec, secrets).await);
+    }
+    Assessment {
         tables: scanned.len(),
         rows: scanned.values().map(|table| table.at_source.rows).sum(),
         findings,
-        job_file: args.write_job.clone(),
-    };
-    checks.push(summary(&assessment));
-    Ok(Ok((checks, Some(assessment))))
+        decisions,
+        job_file: None,
+    }
+}
+
+/// Names the target's sequences that the job does not advance.
+async fn idle_sequences(spec: &JobSpec, secrets: &Secrets) -> Option<Decision> {
+    let (names, description) =
+        match Box::pin(worker::preflight::idle_sequences(spec, secrets)).await {
+            Ok(names) => (
+                names,
+                "the job does not advance these sequences of the target".to_owned(),
+            ),
+            Err(error) => (
+                vec!["the target".to_owned()],
+                format!("its sequences were not checked: {}", error.failure.what),
+            ),
+        };
+    let decision = Decision::new("idle-sequence", names, description)?;
+    Some(decision.with_choice(Vec::new(), sequence_tie::ADVICE))
 }
 
 /// Scans the job's tables and returns the result for each by name.
@@ -205,17 +249,7 @@ fn existing_tables(tables: &[OverwrittenTable]) -> Finding {
 /// Warns of replacing a table in which the application seems to record its schema version. The
 /// source's version describes another schema, and many applications then refuse to start.
 fn schema_history(table: &OverwrittenTable) -> Option<Finding> {
-    const SUFFIXES: [&str; 7] = [
-        "alembic_version",
-        "dbversion",
-        "db_version",
-        "schema_version",
-        "schema_history",
-        "_schema",
-        "migrations",
-    ];
-    let name = table.name.to_lowercase();
-    (table.rows > 0 && SUFFIXES.iter().any(|suffix| name.ends_with(suffix))).then(|| {
+    (table.rows > 0 && is_schema_history(&table.name)).then(|| {
         let description = "the target's rows seem to record the version of its own schema";
         Finding::new(
             "schema-history",
@@ -232,10 +266,11 @@ fn schema_history(table: &OverwrittenTable) -> Option<Finding> {
 
 fn summary(assessment: &Assessment) -> Check {
     let count = |severity| {
-        assessment
-            .findings
-            .iter()
-            .filter(|it| it.severity == severity)
+        let findings = assessment.findings.iter().map(|it| it.severity);
+        let decisions = assessment.further_decisions().map(|it| it.severity);
+        findings
+            .chain(decisions)
+            .filter(|it| *it == severity)
             .count() as u64
     };
     let scanned = format!(

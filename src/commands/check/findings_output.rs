@@ -1,14 +1,33 @@
 //! Renders the findings of an assessment as text and HTML.
 
+use common::assessment::decision::{Decision, JobSetting};
 use common::assessment::finding::{Finding, Severity};
 use common::assessment::scan_result::{Example, Resolution};
 use common::base::shell_quoting::shell_quoted;
 use common::plan::preflight_result::{Check, CheckOutcome};
 
 use super::assessment::{Assessment, CHECK_NAME};
-use super::resolved_job_file::{Setting, headline};
+use super::setting::Setting;
 use crate::output::html::{self, HtmlCell};
 use crate::output::plural;
+
+const BEHAVIOR: &str = "application behavior";
+/// Number of settings shown for one decision.
+const SETTINGS_MAX: usize = 5;
+
+/// Summarizes a finding in one line.
+fn headline(finding: &Finding) -> String {
+    let count = finding
+        .count
+        .map(|count| format!(", {}", plural(count, "row")));
+    format!(
+        "{}: {}{}: {}",
+        finding.subject(),
+        finding.code,
+        count.unwrap_or_default(),
+        finding.description
+    )
+}
 
 fn heading(severity: Severity) -> &'static str {
     match severity {
@@ -27,7 +46,8 @@ fn details(finding: &Finding) -> Vec<String> {
         (key, None) => Some(format!("row     {key}")),
         (key, Some(value)) => Some(format!("row     {key}: {value}")),
     };
-    let setting = |resolution: &Resolution| Setting::new(resolution, finding);
+    let setting =
+        |resolution: &Resolution| Setting::new(&JobSetting::for_finding(finding, resolution));
     let mut lines = Vec::from_iter(finding.examples.iter().filter_map(example));
     lines.extend(
         finding
@@ -43,24 +63,46 @@ fn details(finding: &Finding) -> Vec<String> {
     lines
 }
 
+fn decision_details(decision: &Decision) -> Vec<String> {
+    let label = if decision.is_active { "fix" } else { "choice" };
+    let shown = decision.settings.iter().take(SETTINGS_MAX);
+    let mut lines = Vec::from_iter(shown.map(|it| format!("{label:8}{}", Setting::new(it))));
+    let more = decision.settings.len() - lines.len();
+    lines.extend((more > 0).then(|| format!("{label:8}and {more} more")));
+    lines.push(format!("note    {}", decision.advice));
+    lines
+}
+
+/// Returns the heading, headline and details of each finding and further decision.
+fn entries(assessment: &Assessment) -> Vec<(&'static str, String, Vec<String>)> {
+    let findings = assessment
+        .findings
+        .iter()
+        .map(|it| (heading(it.severity), headline(it), details(it)));
+    let decisions = assessment.further_decisions().map(|it| {
+        let title = if it.is_required() {
+            heading(it.severity)
+        } else {
+            BEHAVIOR
+        };
+        (title, it.headline(), decision_details(it))
+    });
+    let mut entries = Vec::from_iter(findings.chain(decisions));
+    entries.sort_by_key(|it| it.0 != heading(Severity::Blocking));
+    entries
+}
+
 pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
     let mut text = String::new();
-    for group in assessment
-        .findings
-        .chunk_by(|a, b| a.severity == b.severity)
-    {
-        text += &format!("\n\n{}", heading(group[0].severity).to_uppercase());
-        for finding in group {
-            text += &format!("\n  {}", headline(finding));
-            text.extend(
-                details(finding)
-                    .iter()
-                    .map(|line| format!("\n      {line}")),
-            );
+    for group in entries(assessment).chunk_by(|a, b| a.0 == b.0) {
+        text += &format!("\n\n{}", group[0].0.to_uppercase());
+        for (_, headline, details) in group {
+            text += &format!("\n  {headline}");
+            text.extend(details.iter().map(|line| format!("\n      {line}")));
         }
     }
-    let findings = || assessment.findings.iter();
-    let open = findings().filter(|it| it.needs_decision()).count() as u64;
+    let decisions = || assessment.decisions.iter();
+    let open = decisions().filter(|it| it.is_required()).count() as u64;
     match &assessment.job_file {
         Some(path) => {
             let path = shell_quoted(&path.to_string_lossy());
@@ -79,7 +121,7 @@ pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
             }
             text + &format!("\n\nWrote {path}. {step}, then run: sterna clone -f {path}")
         }
-        None if findings().any(|it| it.resolution.is_some() || it.choice.is_some()) => {
+        None if decisions().any(|it| !it.settings.is_empty()) => {
             text + "\n\nThe fixes and choices are job file settings; --write-job FILE.toml writes them."
         }
         None => text,
@@ -87,13 +129,13 @@ pub fn render_text(assessment: &Assessment, checks: &[Check]) -> String {
 }
 
 pub fn render_html(assessment: &Assessment) -> String {
-    let row = |finding: &Finding| {
+    let row = |(heading, headline, details): (&str, String, Vec<String>)| {
         vec![
-            HtmlCell::Text(heading(finding.severity).to_owned()),
-            HtmlCell::Text(headline(finding)),
-            HtmlCell::Value(Some(details(finding).join("\n"))),
+            HtmlCell::Text(heading.to_owned()),
+            HtmlCell::Text(headline),
+            HtmlCell::Value(Some(details.join("\n"))),
         ]
     };
-    let rows = Vec::from_iter(assessment.findings.iter().map(row));
+    let rows = Vec::from_iter(entries(assessment).into_iter().map(row));
     html::render_table("findings", &["effect", "finding", "details"], &rows)
 }

@@ -4,6 +4,7 @@
 mod assessment;
 mod findings_output;
 mod resolved_job_file;
+mod setting;
 
 use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;

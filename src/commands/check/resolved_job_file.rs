@@ -1,142 +1,45 @@
-//! Writes the job file of `sterna check --write-job`: the assessed job with the resolutions of its
-//! findings.
+//! Writes the job file of `sterna check --write-job`: the assessed job with the settings of its
+//! decisions.
 //!
-//! Only settings that lose nothing are active. Every other one is commented out on a line of its
-//! own, so that enabling it cannot affect another column.
+//! Each decision is explained once. A choice is commented out, on one line unless it needs column
+//! rules. The file stays valid if all choices are enabled.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
 
-use common::assessment::finding::Finding;
-use common::assessment::scan_result::Resolution;
+use common::assessment::decision::Decision;
 use common::base::error_code::{Code, Failure};
-use common::spec::job::{JobSpec, exact_pattern};
+use common::spec::job::JobSpec;
 use toml::{Table, Value};
 
+use super::setting::{Section, Setting};
 use crate::cli::JobArgs;
 use crate::config::job_export::{export_job, format_key, format_value};
 use crate::output::error::Result;
-use crate::output::{html, plural};
+use crate::output::html;
 
 const HEADER: &str = "\
 # Written by `sterna check --data`. Run it with `sterna clone -f FILE`.
 # Passwords come from STERNA_SOURCE_PASSWORD and STERNA_TARGET_PASSWORD unless they are set below.
 #
-# A setting directly after a # loses data or rests on a guess: remove the # to choose it.
+# A setting directly after a # has a drawback or rests on a guess: remove the # to choose it.
 # The job cannot succeed until each finding marked DECIDE is resolved.
+# The application may notice each one marked REVIEW.
 
 ";
-/// Number of findings quoted above a setting that resolves many.
-const REASONS_MAX: usize = 10;
+const COMMENT_WIDTH: usize = 96;
 
-/// The part of a job file that holds a setting.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Section {
-    /// A section by name; empty for the top level.
-    Named(String),
-    /// The `[[table]]` section of a source table.
-    Table(String),
-}
-
-/// A resolution as a job file expresses it.
-pub struct Setting {
-    section: Section,
-    key: &'static str,
-    value: Value,
-    /// Whether the key is a list to which `value` is added.
-    is_item: bool,
-}
-
-impl Setting {
-    pub fn new(resolution: &Resolution, finding: &Finding) -> Setting {
-        let plain = |section: &str, key, value: &str| Setting {
-            section: Section::Named(section.to_owned()),
-            key,
-            value: value.into(),
-            is_item: false,
-        };
-        let item = |section, key, value: String| Setting {
-            is_item: true,
-            ..plain(section, key, &value)
-        };
-        let rule = |key, fields: Vec<(&str, Value)>| {
-            let fields = fields
-                .into_iter()
-                .chain([("name", finding.column.as_str().into())]);
-            let value = Value::Table(fields.map(|(key, value)| (key.to_owned(), value)).collect());
-            Setting {
-                section: Section::Table(finding.table.clone()),
-                key,
-                value,
-                is_item: true,
-            }
-        };
-        let column = |key, value: &str| rule("column", vec![(key, value.into())]);
-        match resolution {
-            Resolution::Cast(to) => column("cast", to),
-            Resolution::StoredAs(form) => column("stored_as", form.name()),
-            Resolution::Encoding(names) => column("encoding", names),
-            Resolution::Drop => rule("column", vec![("drop", true.into())]),
-            Resolution::Computed {
-                type_name,
-                expression,
-            } => rule(
-                "computed",
-                vec![
-                    ("type", type_name.as_str().into()),
-                    ("expression", expression.as_str().into()),
-                ],
-            ),
-            Resolution::Accept(loss) => item(
-                "",
-                "accept",
-                format!("{loss}:{}", exact_pattern(&finding.subject())),
-            ),
-            Resolution::ExcludeTable => item("tables", "exclude", exact_pattern(&finding.table)),
-            Resolution::InfiniteZeroDates => plain("", "zero_dates", "-infinity"),
-            Resolution::SourceEncoding(names) => plain("", "source_encoding", names),
-            Resolution::TruncateTarget => plain("target", "mode", "truncate"),
-        }
-    }
-}
-
-impl fmt::Display for Setting {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (key, value) = (self.key, format_value(&self.value));
-        if let Section::Named(section) = &self.section
-            && !section.is_empty()
-        {
-            write!(f, "{section}.")?;
-        }
-        if self.is_item {
-            write!(f, "{key} = [{value}]")
-        } else {
-            write!(f, "{key} = {value}")
-        }
-    }
-}
-
-/// Summarizes a finding in one line.
-pub fn headline(finding: &Finding) -> String {
-    let count = finding
-        .count
-        .map(|count| format!(", {}", plural(count, "row")));
-    format!(
-        "{}: {}{}: {}",
-        finding.subject(),
-        finding.code,
-        count.unwrap_or_default(),
-        finding.description
-    )
-}
-
-/// A value or list item with its comments.
+/// A value, or list items that are chosen together.
 struct Line {
-    value: Value,
+    values: Vec<Value>,
     is_active: bool,
-    reasons: Vec<String>,
-    advice: String,
+    comments: Vec<String>,
+}
+
+impl Line {
+    fn prefix(&self) -> &'static str {
+        if self.is_active { "" } else { "#" }
+    }
 }
 
 /// The lines of one key.
@@ -149,10 +52,9 @@ struct Entry {
 impl From<Value> for Entry {
     fn from(value: Value) -> Entry {
         let line = |value| Line {
-            value,
+            values: vec![value],
             is_active: true,
-            reasons: Vec::new(),
-            advice: String::new(),
+            comments: Vec::new(),
         };
         match value {
             Value::Array(items) => Entry {
@@ -168,32 +70,14 @@ impl From<Value> for Entry {
 }
 
 impl Entry {
-    /// Adds a line. An active column rule extends the column's existing rule.
+    /// Adds a line to a list, or replaces the value.
     fn add(&mut self, mut line: Line) {
-        if let Some(known) = self
-            .lines
-            .iter_mut()
-            .find(|known| known.value == line.value)
+        if !self.is_list
+            && let Some(known) = self.lines.pop()
+            && known.values == line.values
         {
-            return known.reasons.append(&mut line.reasons);
-        }
-        let name = line.value.get("name").cloned();
-        let is_replaced = |known: &Line| {
-            known.is_active
-                && (!self.is_list || (name.is_some() && known.value.get("name") == name.as_ref()))
-        };
-        if let Some(index) = self.lines.iter().position(is_replaced) {
-            if let (Value::Table(known), Value::Table(added)) =
-                (&self.lines[index].value, &line.value)
-                && !added.contains_key("drop")
-            {
-                line.value = Value::Table(known.clone().into_iter().chain(added.clone()).collect());
-            }
-            if line.is_active || !self.is_list {
-                line.reasons.append(&mut self.lines.remove(index).reasons);
-            } else {
-                line.advice += "; remove the column's other line";
-            }
+            line.is_active |= known.is_active;
+            line.comments.splice(..0, known.comments);
         }
         self.lines.push(line);
     }
@@ -202,27 +86,12 @@ impl Entry {
         let (key, indent) = (format_key(key), if self.is_list { "  " } else { "" });
         let mut text = String::new();
         for line in &self.lines {
-            let more = line.reasons.len().saturating_sub(REASONS_MAX);
-            let more = (more > 0).then(|| format!("and {more} more"));
-            let comments = line
-                .reasons
-                .iter()
-                .take(REASONS_MAX)
-                .chain(&more)
-                .chain([&line.advice]);
-            text.extend(
-                comments
-                    .filter(|it| !it.is_empty())
-                    .map(|it| comment(indent, it)),
-            );
-            let (hash, value) = (
-                if line.is_active { "" } else { "#" },
-                format_value(&line.value),
-            );
+            text += &render_comments(indent, &line.comments);
+            let values = Vec::from_iter(line.values.iter().map(format_value)).join(", ");
             text += &if self.is_list {
-                format!("{indent}{hash}{value},\n")
+                format!("{indent}{}{values},\n", line.prefix())
             } else {
-                format!("{hash}{key} = {value}\n")
+                format!("{}{key} = {values}\n", line.prefix())
             };
         }
         if self.is_list {
@@ -231,11 +100,82 @@ impl Entry {
             text
         }
     }
+
+    /// Renders column rules with one line per key, if a column has several rules. A list may name
+    /// a column only once.
+    fn render_as_sections(&self) -> Option<String> {
+        let mut columns: BTreeMap<String, Vec<(&Line, &Table)>> = BTreeMap::new();
+        for line in &self.lines {
+            let rule = line.values.first()?.as_table()?;
+            columns
+                .entry(format_value(rule.get("name")?))
+                .or_default()
+                .push((line, rule));
+        }
+        (columns.len() < self.lines.len()).then(|| {
+            columns
+                .iter()
+                .map(|(name, rules)| render_column(name, rules))
+                .collect()
+        })
+    }
 }
 
-/// Formats a comment that no name or value can end.
-fn comment(indent: &str, text: &str) -> String {
-    format!("{indent}# {}\n", text.replace(char::is_control, " "))
+/// Renders the section of one column. A fix replaces an earlier value, and a choice that
+/// contradicts one is only described.
+fn render_column(name: &str, rules: &[(&Line, &Table)]) -> String {
+    let mut keys: BTreeMap<&str, String> = BTreeMap::new();
+    let mut alternatives = String::new();
+    for (line, rule) in rules {
+        for (key, value) in rule.iter().filter(|(key, _)| *key != "name") {
+            let comments = render_comments("", &line.comments);
+            let pair = format!("{} = {}", format_key(key), format_value(value));
+            if line.is_active
+                || !(key == "drop" || keys.contains_key(key.as_str()))
+                || keys.is_empty()
+            {
+                keys.insert(key, format!("{comments}{}{pair}\n", line.prefix()));
+            } else {
+                alternatives += &format!("{comments}# Instead of the setting above: {pair}\n");
+            }
+        }
+    }
+    let hash = if rules.iter().any(|(line, _)| line.is_active) {
+        ""
+    } else {
+        "#"
+    };
+    let keys = String::from_iter(keys.into_values());
+    format!("\n{hash}[[table.column]]\n{hash}name = {name}\n{keys}{alternatives}")
+}
+
+/// Formats wrapped comments that no name or value can end.
+fn render_comments(indent: &str, comments: &[String]) -> String {
+    let mut text = String::new();
+    for comment in comments.iter().filter(|it| !it.is_empty()) {
+        let mut line = String::new();
+        for word in comment.split(|it: char| it == ' ' || it.is_control()) {
+            if line.len() + word.len() > COMMENT_WIDTH && !line.is_empty() {
+                text += &format!("{indent}#{line}\n");
+                line = "  ".to_owned();
+            }
+            line.extend([" ", word]);
+        }
+        text += &format!("{indent}#{line}\n");
+    }
+    text
+}
+
+fn explain(decision: &Decision) -> Vec<String> {
+    let mark = match (decision.is_active, decision.is_required()) {
+        (true, _) => "",
+        (false, true) => "DECIDE: ",
+        (false, false) => "REVIEW: ",
+    };
+    vec![
+        format!("{mark}{}", decision.headline()),
+        decision.advice.clone(),
+    ]
 }
 
 /// The job file to write, which starts as the assessed job.
@@ -286,58 +226,43 @@ impl<'a> ResolvedJobFile<'a> {
         Ok(ResolvedJobFile { path, sections })
     }
 
-    fn add(&mut self, setting: Setting, is_active: bool, reason: String, advice: String) {
-        let entry = self
-            .sections
-            .entry(setting.section)
-            .or_default()
-            .entry(setting.key.to_owned())
-            .or_default();
-        entry.is_list = setting.is_item;
-        entry.add(Line {
-            value: setting.value,
-            is_active,
-            reasons: vec![reason],
-            advice,
-        });
+    /// Adds the settings of a decision. Returns its explanation unless that is above a setting.
+    fn add(&mut self, decision: &Decision) -> Option<Vec<String>> {
+        let mut lines: Vec<(Setting, Vec<Value>)> = Vec::new();
+        for setting in decision.settings.iter().map(Setting::new) {
+            let value = setting.value.clone();
+            let is_shared = |known: &Setting| {
+                matches!(setting.section, Section::Named(_)) && known.key == setting.key
+            };
+            match lines.iter().position(|(known, _)| is_shared(known)) {
+                Some(index) if setting.is_item => lines[index].1.push(value),
+                Some(_) => {}
+                None => lines.push((setting, vec![value])),
+            }
+        }
+        let (mut explanation, is_single) = (Some(explain(decision)), lines.len() == 1);
+        for (setting, values) in lines {
+            let is_main = is_single || matches!(setting.section, Section::Named(_));
+            let comments = explanation
+                .take_if(|_| is_main)
+                .unwrap_or_else(|| vec![format!("See {}.", decision.code)]);
+            let section = self.sections.entry(setting.section).or_default();
+            let entry = section.entry(setting.key.to_owned()).or_default();
+            entry.is_list = setting.is_item;
+            entry.add(Line {
+                values,
+                is_active: decision.is_active,
+                comments,
+            });
+        }
+        explanation
     }
 
-    pub fn write(mut self, findings: &[Finding]) -> Result<()> {
+    pub fn write(mut self, decisions: &[Decision]) -> Result<()> {
         let mut text = HEADER.to_owned();
-        for finding in findings {
-            let mut reason = headline(finding);
-            if let Some(resolution) = &finding.resolution {
-                let setting = Setting::new(resolution, finding);
-                let alternative = format!("Only if you remove {setting}:");
-                self.add(
-                    setting,
-                    true,
-                    std::mem::replace(&mut reason, alternative),
-                    String::new(),
-                );
-            } else if finding.needs_decision() {
-                reason.insert_str(0, "DECIDE: ");
-            }
-            match &finding.choice {
-                Some(choice) if finding.resolution.is_some() => self.add(
-                    Setting::new(choice, finding),
-                    false,
-                    format!("{reason} {}", finding.advice),
-                    String::new(),
-                ),
-                Some(choice) => self.add(
-                    Setting::new(choice, finding),
-                    false,
-                    reason,
-                    finding.advice.clone(),
-                ),
-                None if finding.needs_decision() => text.extend([
-                    comment("", &reason),
-                    comment("", &finding.advice),
-                    "\n".to_owned(),
-                ]),
-                None => {}
-            }
+        for explanation in decisions.iter().filter_map(|it| self.add(it)) {
+            text += &render_comments("", &explanation);
+            text.push('\n');
         }
         for (section, entries) in &self.sections {
             match section {
@@ -350,14 +275,17 @@ impl<'a> ResolvedJobFile<'a> {
                     )
                 }
             }
+            let columns = entries.get("column").and_then(Entry::render_as_sections);
             let mut entries = Vec::from_iter(entries);
+            entries.retain(|(key, _)| *key != "column" || columns.is_none());
             entries.sort_by_key(|(_, entry)| {
                 (
                     entry.is_list,
-                    entry.lines.iter().any(|it| !it.reasons.is_empty()),
+                    entry.lines.iter().any(|it| !it.comments.is_empty()),
                 )
             });
             text.extend(entries.iter().map(|(key, entry)| entry.render(key)));
+            text.extend(columns);
         }
         html::write_atomically(self.path, &text)
     }

@@ -1,6 +1,10 @@
-//! Inspects both databases for an assessment, and modifies nothing.
+//! Inspects both databases for an assessment, and advises one where it is needed. Modifies nothing.
 
+use common::assessment::behavior::find_open_decisions;
+use common::assessment::decision::Decision;
 use common::assessment::planning::one_time_copy;
+use common::base::error_code::Code;
+use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
@@ -8,6 +12,7 @@ use connector_base::{Result, Role};
 
 use super::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
+use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::inspect::source_and_target::inspect_both;
 
 /// The schemas that an assessment plans and compares.
@@ -51,5 +56,38 @@ pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<AssessmentInpu
         catalog,
         loaded_tables,
         target_tables,
+    })
+}
+
+/// Returns the time zone that the source server gives new sessions, if it can be read.
+pub async fn source_time_zone(spec: &JobSpec, secrets: &Secrets) -> Option<String> {
+    let source = connector::open(&spec.source, secrets).ok()?;
+    source.default_time_zone().await.ok()?
+}
+
+/// Name of the check that advises an assessment.
+pub const BEHAVIOR_CHECK: &str = "behavior";
+
+/// Advises an assessment if the schemas show that the application will notice a difference.
+pub(super) fn check_behavior(spec: &JobSpec, planned: &PlannedCatalog<'_>) -> Option<Check> {
+    let catalog = planned.catalog();
+    let keeps_types = catalog.source.engine == catalog.target.engine
+        && spec.casts.is_empty()
+        && spec.rules.is_empty();
+    let is_internal = spec.reload.is_some() || spec.reverse.is_some();
+    if keeps_types || is_internal || !spec.purpose.is_migration() || spec.target.is_archive() {
+        return None;
+    }
+    let decisions = find_open_decisions(spec, &*planned.plan()?);
+    let found = Vec::from_iter(decisions.iter().map(Decision::headline));
+    (!found.is_empty()).then(|| {
+        Check::warning(
+            BEHAVIOR_CHECK,
+            CheckScope::Both,
+            Code::CheckFound,
+            found.join("; "),
+        )
+        .means("the application may behave differently on the target")
+        .fix("-- run `sterna check --data --write-job FILE.toml` with this job's arguments")
     })
 }

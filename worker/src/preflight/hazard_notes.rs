@@ -7,6 +7,7 @@ use common::plan::preflight_result::{Check, CheckOutcome};
 /// Stored with the job, so it must not be reworded.
 const PREFIX: &str = "preflight warning ";
 const HAZARDS: &[&str] = &[
+    "behavior",
     "ddl-dating",
     "default-privileges",
     "deferred-tables",

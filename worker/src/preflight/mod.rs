@@ -213,6 +213,7 @@ pub(crate) async fn check_catalog(
         .chain(hazards)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
+        .chain(assessment_input::check_behavior(spec, planned))
         .chain(sync_pause::check(spec, planned))
         .chain(deferred_tables::check(spec, planned))
         .collect()

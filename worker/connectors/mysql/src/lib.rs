@@ -124,6 +124,10 @@ impl Connector for MysqlConnector {
         Box::pin(catalog::inventory::enumerate(&self.host, spec)).await
     }
 
+    async fn default_time_zone(&self) -> Result<Option<String>> {
+        Box::pin(catalog::inventory::read_time_zone(&self.host)).await
+    }
+
     async fn locale(&self, _: &JobSpec) -> Result<Option<DatabaseLocale>> {
         Box::pin(catalog::inventory::read_locale(&self.host)).await
     }

@@ -58,6 +58,11 @@ pub trait Connector: Send + Sync {
         Ok(Vec::new())
     }
 
+    /// Returns the time zone that the server gives new sessions, if it is known.
+    async fn default_time_zone(&self) -> Result<Option<String>> {
+        Ok(None)
+    }
+
     /// Returns the locale of the database or backup, if it has one.
     async fn locale(&self, _spec: &JobSpec) -> Result<Option<DatabaseLocale>> {
         Ok(None)

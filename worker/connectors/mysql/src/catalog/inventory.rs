@@ -218,3 +218,11 @@ pub async fn read_locale(host: &MysqlHost) -> Result<Option<DatabaseLocale>> {
     let row = session.query_row(sql).await?;
     Ok(row.map(|row| DatabaseLocale::from_row(&["CHARACTER SET", "COLLATE"], row)))
 }
+
+/// Implements `Connector::default_time_zone`. For `SYSTEM`, the server knows only an abbreviation.
+pub async fn read_time_zone(host: &MysqlHost) -> Result<Option<String>> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let sql = "SELECT IF(@@global.time_zone = 'SYSTEM', @@system_time_zone, @@global.time_zone)";
+    let row = session.query_row(sql).await?;
+    Ok(row.and_then(|mut row| row.pop()?))
+}

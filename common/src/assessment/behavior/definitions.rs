@@ -1,0 +1,109 @@
+//! Lists the definitions that the target will lack, and what a failback needs.
+
+use std::collections::BTreeSet;
+
+use super::columns::column_names;
+use crate::assessment::decision::{Decision, JobSetting};
+use crate::assessment::finding::Severity;
+use crate::base::glob_pattern::escape;
+use crate::cutover::reverse_replication_plan::{irreversible_changes, rounded_in_reverse};
+use crate::plan::Plan;
+use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
+use crate::schema::inventory::{Consequence, Disposition, Item, REVIEW_ADVICE, Reason};
+use crate::spec::job::JobSpec;
+
+/// Returns the titles of the omitted constraints, and of the omitted objects that applications use.
+pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
+    let is_noticed = |item: &&Item| match item.disposition {
+        Disposition::Omitted {
+            reason,
+            consequence,
+        } => {
+            reason != Reason::NotRequested
+                && matches!(consequence, Consequence::Integrity | Consequence::Behavior)
+        }
+        _ => false,
+    };
+    plan.inventory()
+        .omitted()
+        .filter(is_noticed)
+        .map(Item::title)
+        .collect()
+}
+
+/// Describes each rule or conversion that reverse replication cannot undo.
+pub fn failback_obstacles(plan: &Plan) -> BTreeSet<String> {
+    plan.tables
+        .iter()
+        .flat_map(|it| irreversible_changes(it, plan))
+        .collect()
+}
+
+/// Returns what remains different in `plan`, which has all active settings.
+pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
+    let generated = column_names(plan, |it| it.verdict().is_some_and(|it| it.generated));
+    let notices = [
+        (
+            "generated-column",
+            generated,
+            "the values are copied, but the target does not compute them",
+            "let a trigger or the application maintain them after the cutover",
+        ),
+        (
+            "omitted-definition",
+            Vec::from_iter(omitted_definitions(plan)),
+            "the job does not create these definitions",
+            REVIEW_ADVICE,
+        ),
+        (
+            "no-failback",
+            Vec::from_iter(failback_obstacles(plan)),
+            "changes cannot be replicated back to the source",
+            "a cutover needs --no-reverse",
+        ),
+    ];
+    let notices = notices
+        .into_iter()
+        .filter_map(|(code, subjects, description, advice)| {
+            Some(Decision::new(code, subjects, description)?.with_choice(Vec::new(), advice))
+        });
+    notices.chain(reverse_rounding(spec, plan)).collect()
+}
+
+fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
+    let description =
+        "after a cutover, a value with more digits than the source keeps would prevent failback";
+    let decision = Decision::new(
+        "reverse-rounding",
+        rounded_in_reverse(spec, plan),
+        description,
+    )?;
+    let setting = JobSetting::Accept(LossAcceptance::reverse_rounding().to_string());
+    Some(decision.with_fix(
+        vec![setting],
+        "reverse replication rounds as the source itself would; the copy is unaffected",
+    ))
+}
+
+/// Asks for the omissions without whose acceptance the job is refused.
+pub fn unaccepted_omissions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
+    let inventory = plan.inventory();
+    if inventory.require_acceptance(spec).is_ok() {
+        return Vec::new();
+    }
+    let decide = |(code, consequence): (&'static str, Consequence)| {
+        let open = Vec::from_iter(inventory.omitted().filter(|item| {
+            item.consequence() == Some(consequence)
+                && !spec.accept.iter().any(|it| it.covers_item(item))
+        }));
+        let settings = open.iter().map(|item| match item.name.as_str() {
+            "" => JobSetting::Accept(format!("{code}:*")),
+            name => JobSetting::Accept(format!("{code}:{}", escape(name))),
+        });
+        let titles = open.iter().map(|it| it.title()).collect();
+        let mut decision = Decision::new(code, titles, "the job omits these items")?;
+        decision.severity = Severity::Blocking;
+        Some(decision.with_choice(settings.collect(), consequence.describe()))
+    };
+    OMISSION_CODES.into_iter().filter_map(decide).collect()
+}

@@ -1,0 +1,110 @@
+//! Watches a scan for values that fit the planned type, but not the type that a decision proposes.
+//! Such a column is reported as a [`ColumnProblems`] without problems.
+
+use std::collections::BTreeMap;
+
+use super::columns::ColumnPair;
+use crate::assessment::scan_result::ColumnProblems;
+use crate::engine::type_name_parser::parse_canonical_type;
+use crate::plan::mapping::case_insensitive::lost_columns;
+use crate::plan::{Plan, TablePlan};
+use crate::row::conversion::Conversion;
+use crate::schema::{CanonicalType as T, Column, Engine, TableSchema};
+use crate::verify::TableVerdict;
+
+/// The result of the scan of each source table, by name.
+pub type Scanned = BTreeMap<String, TableVerdict>;
+
+/// Returns whether the scan found no value against another type for a source column.
+pub fn is_unopposed(scanned: &Scanned, table: &TablePlan, column: &str) -> bool {
+    let found = scanned.get(&table.source.full_name());
+    found.is_none_or(|it| it.problems.iter().all(|it| it.column != column))
+}
+
+/// Returns the type in which `engine` stores booleans, in lower case.
+pub fn boolean_type(engine: Engine) -> Option<String> {
+    let column = Column::new("", "", T::Bool);
+    let (_, name) = engine
+        .dialect()
+        .column(&TableSchema::default(), &[], &column)?;
+    Some(name.to_lowercase())
+}
+
+/// Returns the columns that the source declares as booleans, and that get another type.
+pub fn lost_booleans<'a>(plan: &Plan, table: &'a TablePlan) -> Vec<ColumnPair<'a>> {
+    let names = Vec::from_iter(Engine::ALL.iter().filter_map(|it| boolean_type(*it)));
+    let is_declared = |column: &Column| {
+        let native = column.native_type.to_lowercase();
+        column.canonical == T::Bit { width: 1 }
+            || names.iter().any(|it| native.starts_with(it.as_str()))
+            || parse_canonical_type(plan.source.engine, &native) == Some(T::Bool)
+    };
+    ColumnPair::in_table(table)
+        .filter(|it| it.target.canonical != T::Bool && is_declared(it.source))
+        .collect()
+}
+
+type ValueTest = fn(&[u8]) -> bool;
+
+/// Returns the test for the values of `column` that can become booleans.
+pub fn boolean_test(column: &Column) -> ValueTest {
+    match column.canonical {
+        T::Text { .. } => |cell| Conversion::WordToBoolean.apply(cell).is_some(),
+        _ => |cell| matches!(cell, b"0" | b"1"),
+    }
+}
+
+/// A dynamically typed source folds only ASCII letters, so other capitals may make two keys equal.
+fn has_only_ascii_capitals(cell: &[u8]) -> bool {
+    String::from_utf8_lossy(cell)
+        .chars()
+        .all(|it| it.is_ascii() || it.to_lowercase().eq([it]))
+}
+
+/// The tests of one range's columns.
+pub struct Evidence {
+    /// The position and name of each source column whose values have all passed its test.
+    watched: Vec<(usize, String, ValueTest)>,
+    opposed: Vec<String>,
+}
+
+impl Evidence {
+    pub fn new(plan: &Plan, table: &TablePlan) -> Evidence {
+        let mut watched = Vec::new();
+        let mut watch = |name: &str, test: ValueTest| {
+            let index = table.source.copied_columns().position(|it| it.name == name);
+            watched.extend(index.map(|index| (index, name.to_owned(), test)));
+        };
+        for column in lost_booleans(plan, table) {
+            watch(&column.source.name, boolean_test(column.source));
+        }
+        if plan.source.engine.facts().takes_any_value {
+            for lost in lost_columns(plan, table).iter().filter(|it| it.is_unique) {
+                watch(table.source_name(&lost.column), has_only_ascii_capitals);
+            }
+        }
+        Evidence {
+            watched,
+            opposed: Vec::new(),
+        }
+    }
+
+    /// Tests a source row in canonical form.
+    pub fn observe(&mut self, cells: &[Option<&[u8]>]) {
+        self.watched.retain(|(index, name, test)| {
+            let passes = cells[*index].is_none_or(*test);
+            if !passes {
+                self.opposed.push(name.clone());
+            }
+            passes
+        });
+    }
+
+    pub fn finish(self) -> Vec<ColumnProblems> {
+        let entry = |column| ColumnProblems {
+            column,
+            ..ColumnProblems::default()
+        };
+        self.opposed.into_iter().map(entry).collect()
+    }
+}

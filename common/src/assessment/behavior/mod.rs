@@ -1,0 +1,42 @@
+//! What an application would notice on the target although all values fit.
+//!
+//! Every function reads only a plan and the result of its scan, so that a job without a scan can
+//! warn of the same things.
+
+mod booleans;
+pub(super) mod columns;
+pub(super) mod definitions;
+pub(super) mod evidence;
+pub mod own_schema;
+mod values;
+
+use self::evidence::Scanned;
+use super::decision::Decision;
+use crate::plan::Plan;
+use crate::spec::job::JobSpec;
+
+/// Returns the differences that a job setting could remove, as far as the schemas show them.
+pub fn find_open_decisions(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
+    let mut decisions = column_decisions(spec, plan, &Scanned::new(), None);
+    decisions.retain(|it| !it.settings.is_empty());
+    decisions
+}
+
+/// `source_zone` is the time zone of the source server, if it is known.
+pub(super) fn column_decisions(
+    spec: &JobSpec,
+    plan: &Plan,
+    scanned: &Scanned,
+    source_zone: Option<&str>,
+) -> Vec<Decision> {
+    let decisions = [
+        values::time_zone(spec, plan, source_zone),
+        source_zone.and_then(|zone| values::session_time_zone(plan, zone)),
+        booleans::numbers(spec, plan, scanned),
+        booleans::words(spec, plan, scanned),
+        values::letter_case(spec, plan, scanned),
+        values::float_digits(plan),
+        values::precision(plan),
+    ];
+    decisions.into_iter().flatten().collect()
+}

@@ -1,0 +1,137 @@
+//! Finds the columns whose values mean something else, or compare differently, on the target.
+
+use super::columns::{ColumnPair, casts_by_type, column_names};
+use super::evidence::{Scanned, is_unopposed};
+use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::plan::Plan;
+use crate::plan::mapping::case_insensitive::{REMAINING_DIFFERENCES, lost_columns};
+use crate::plan::mapping::{find_origin, find_time_zone, needs_time_zone};
+use crate::row::conversion::Zone;
+use crate::schema::{CanonicalType as T, ColumnDefault};
+use crate::spec::cast::CastClause;
+use crate::spec::job::JobSpec;
+
+const UTC: &str = "UTC";
+
+/// Asks for the time zone of the values that have one on only one side.
+pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Option<Decision> {
+    let (from, to, mut names) = (plan.source.engine, plan.target.engine, Vec::new());
+    for table in &plan.tables {
+        let rows = table.unconverted_rows();
+        let origin = find_origin(spec, &rows);
+        for (row, target) in rows.copied_columns().zip(table.written()) {
+            if needs_time_zone((from, row), (to, target))
+                && find_time_zone(spec, &origin, row).is_none()
+            {
+                names.push(format!(
+                    "{}.{}",
+                    table.source.full_name(),
+                    table.source_name(&row.name)
+                ));
+            }
+        }
+    }
+    let guess = source_zone
+        .filter(|it| Zone::parse(it).is_ok())
+        .unwrap_or(UTC);
+    let mut advice = "the zone is a guess: state the one in which the application writes, such as \
+        Europe/Berlin (Django and Rails write UTC by default)"
+        .to_owned();
+    advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
+    let description =
+        "only one side stores a time zone, and the other side's times are taken as UTC";
+    let decision = Decision::new("time-zone", names, description)?;
+    Some(decision.with_choice(vec![JobSetting::TimeZone(guess.to_owned())], advice))
+}
+
+/// Names the columns that a server fills or displays in its own time zone, unless that is UTC.
+pub fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
+    if plan.source.engine == plan.target.engine || Zone::parse(zone).is_ok_and(|it| it.is_utc()) {
+        return None;
+    }
+    let names = column_names(plan, |it| {
+        matches!(
+            it.source.default,
+            Some(ColumnDefault::CurrentTimestamp { .. })
+        ) || matches!(it.source.canonical, T::Timestamp { .. })
+    });
+    let description = format!("the source server fills or displays these times in the zone {zone}");
+    let advice = "make sure that the application's sessions have the same time zone on the target";
+    Some(Decision::new("session-time-zone", names, description)?.with_choice(Vec::new(), advice))
+}
+
+/// Decides for the columns that ignore case only on the source. Those in unique keys are first.
+pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+    let (mut keys, mut others, mut opposed) = (Vec::new(), Vec::new(), Vec::new());
+    for table in &plan.tables {
+        for lost in lost_columns(plan, table) {
+            let column = table.source_name(&lost.column);
+            let name = format!("{}.{column}", table.source.full_name());
+            if !lost.is_unique {
+                others.push(name);
+                continue;
+            }
+            if plan.source.engine.facts().takes_any_value && !is_unopposed(scanned, table, column) {
+                opposed.push(name.clone());
+            }
+            keys.push(name);
+        }
+    }
+    let mut description = "lookups become case-sensitive".to_owned();
+    if !keys.is_empty() {
+        description += ", and unique keys accept values that differ only in case";
+    }
+    let decision = Decision::new("case-insensitive", [keys, others].concat(), description)?;
+    let to = plan.target.engine.dialect().case_insensitive_type();
+    let Some(to) = to.filter(|_| spec.makes_tables() && spec.case_insensitive_type().is_none())
+    else {
+        let advice = "if the application relies on this, give these target columns a case-insensitive type or collation";
+        return Some(decision.with_choice(Vec::new(), advice));
+    };
+    let settings = vec![JobSetting::CaseInsensitive(to.to_owned())];
+    let advice = format!("they become {to}; {REMAINING_DIFFERENCES}");
+    Some(if opposed.is_empty() {
+        decision.with_fix(settings, advice)
+    } else {
+        let names = list_names(&opposed);
+        decision.with_choice(settings, format!("{advice}; keys of {names} may become equal, so assess the job again with this setting"))
+    })
+}
+
+/// Decides for single-precision numbers that the target stores in double precision.
+pub fn float_digits(plan: &Plan) -> Option<Decision> {
+    let columns = Vec::from_iter(ColumnPair::in_plan(plan).filter(|it| {
+        (&it.source.canonical, &it.target.canonical) == (&T::Float32, &T::Float64)
+            && it.verdict().is_some_and(|it| !it.is_converted())
+    }));
+    let names = columns.iter().map(ColumnPair::name).collect();
+    let decision = Decision::new(
+        "float-digits",
+        names,
+        "the number 1.1 becomes 1.100000023841858",
+    )?;
+    let settings = casts_by_type(&columns, &CastClause::ShortestDecimal.to_string());
+    Some(decision.with_fix(settings, "each number keeps its shortest decimal form"))
+}
+
+/// Names the columns that keep fewer fractional digits on the target.
+pub fn precision(plan: &Plan) -> Option<Decision> {
+    let digits = |canonical: &T| match *canonical {
+        T::DateTime { fraction } | T::Timestamp { fraction } | T::Time { fraction } => {
+            Some(u16::from(fraction))
+        }
+        T::Decimal { scale, .. } => Some(scale),
+        T::Int { .. } => Some(0),
+        _ => None,
+    };
+    let names = column_names(plan, |it| {
+        let (from, to) = (&it.source.canonical, &it.target.canonical);
+        let has_fewer = digits(from)
+            .zip(digits(to))
+            .is_some_and(|(from, to)| to < from);
+        (from.rounds_to(to) && has_fewer) || (from, to) == (&T::Float64, &T::Float32)
+    });
+    let advice = "the target rounds what the application writes, and a source value with more digits is a number-range loss; widen the target columns to avoid both";
+    let decision = Decision::new("precision", names, "the target keeps fewer digits")?;
+    Some(decision.with_choice(Vec::new(), advice))
+}

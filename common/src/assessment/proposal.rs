@@ -1,0 +1,108 @@
+//! Makes the decisions of an assessment, and plans the job with each one to find its side effects.
+//!
+//! A setting that preserves behavior is active only if the job can be planned with it, omits no
+//! further definition, and keeps its failback.
+
+use std::collections::BTreeMap;
+
+use super::behavior::definitions::{self, failback_obstacles, omitted_definitions};
+use super::behavior::{column_decisions, own_schema};
+use super::decision::{Decision, JobSetting, list_names};
+use super::finding::Finding;
+use super::grouping::group_findings;
+use super::planning::{one_time_copy, remaining_catalog};
+use super::scan_result::Resolution;
+use crate::base::error_code::Failure;
+use crate::plan::{self, Plan};
+use crate::schema::Catalog;
+use crate::spec::job::JobSpec;
+use crate::verify::TableVerdict;
+
+/// A job with the settings chosen so far, and its plan, which includes the schema objects.
+struct Proposal {
+    spec: JobSpec,
+    plan: Plan,
+}
+
+impl Proposal {
+    fn new(catalog: &Catalog, spec: JobSpec) -> Result<Proposal, Failure> {
+        let plan = plan::build_plan(
+            remaining_catalog(catalog, &spec),
+            &one_time_copy(&spec),
+            0,
+            1,
+        )?;
+        Ok(Proposal { spec, plan })
+    }
+
+    /// Adds the side effects of `decision` to its advice. Returns the job with its settings, if that
+    /// can be planned, and whether it is free of side effects.
+    fn try_decision(&self, catalog: &Catalog, decision: &mut Decision) -> Option<(Proposal, bool)> {
+        let first = decision.settings.first()?.clone();
+        let mut spec = self.spec.clone();
+        decision.settings.iter().for_each(|it| it.apply(&mut spec));
+        let trial = match Proposal::new(catalog, spec) {
+            Ok(trial) => trial,
+            Err(failure) => {
+                decision.add_advice(&format!("the job is then refused: {}", failure.what));
+                return None;
+            }
+        };
+        let omitted =
+            Vec::from_iter(&omitted_definitions(&trial.plan) - &omitted_definitions(&self.plan));
+        if !omitted.is_empty() {
+            decision.add_advice(&format!("this omits {}", list_names(&omitted)));
+        }
+        // The scanned job already drops the columns that cannot be planned.
+        let drops = matches!(
+            first,
+            JobSetting::Resolution {
+                resolution: Resolution::Drop,
+                ..
+            }
+        );
+        let keeps_failback =
+            !drops && failback_obstacles(&trial.plan).is_subset(&failback_obstacles(&self.plan));
+        if !keeps_failback {
+            decision.prevents_failback = true;
+            decision.add_advice("this prevents failback");
+        }
+        Some((trial, keeps_failback && omitted.is_empty()))
+    }
+}
+
+/// Returns the decisions for the scanned job `spec` and its `plan`. A fix of `findings` that changes
+/// a type family becomes a choice. `source_zone` is the time zone of the source server.
+pub fn make_decisions(
+    catalog: &Catalog,
+    (spec, plan): (JobSpec, Plan),
+    findings: &mut [Finding],
+    scanned: &BTreeMap<String, TableVerdict>,
+    source_zone: Option<&str>,
+) -> Vec<Decision> {
+    let mut decisions = group_findings(&spec, &plan, findings);
+    // The check `omissions` reports why a job cannot be planned with its schema objects.
+    let mut job = Proposal::new(catalog, spec.clone()).unwrap_or(Proposal { spec, plan });
+    decisions.extend(definitions::unaccepted_omissions(&job.spec, &job.plan));
+    if job.spec.target.is_archive() {
+        return decisions;
+    }
+    for decision in &mut decisions {
+        if let Some((trial, _)) = job.try_decision(catalog, decision)
+            && decision.is_active
+        {
+            job = trial;
+        }
+    }
+    for mut decision in column_decisions(&job.spec, &job.plan, scanned, source_zone) {
+        match job.try_decision(catalog, &mut decision) {
+            Some((trial, true)) if decision.is_active => job = trial,
+            Some(_) => decision.is_active = false,
+            None => (decision.is_active, decision.settings) = (false, Vec::new()),
+        }
+        decisions.push(decision);
+    }
+    decisions.extend(definitions::remaining_differences(&job.spec, &job.plan));
+    decisions.extend(own_schema::advise(&job.spec, &job.plan));
+    decisions
+}
