@@ -118,6 +118,9 @@ async fn assess(
     findings.sort_by_key(|finding| finding.severity);
     let zone = assessment_input::source_time_zone(given, secrets).await;
     let mut decisions = make_decisions(catalog, planned, &mut findings, scanned, zone.as_deref());
+    for decision in &mut decisions {
+        Box::pin(assessment_input::try_on_target(decision, input, secrets)).await;
+    }
     if !input.loaded_tables.is_empty() {
         decisions.extend(idle_sequences(&input.spec, secrets).await);
     }

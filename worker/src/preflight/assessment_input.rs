@@ -1,10 +1,10 @@
 //! Inspects both databases for an assessment, and advises one where it is needed. Modifies nothing.
 
 use common::assessment::behavior::find_open_decisions;
-use common::assessment::decision::Decision;
+use common::assessment::decision::{Decision, JobSetting};
 use common::assessment::planning::one_time_copy;
 use common::base::error_code::Code;
-use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
 use connector_base::shared::connection::secrets::Secrets;
@@ -63,6 +63,38 @@ pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<AssessmentInpu
 pub async fn source_time_zone(spec: &JobSpec, secrets: &Secrets) -> Option<String> {
     let source = connector::open(&spec.source, secrets).ok()?;
     source.default_time_zone().await.ok()?
+}
+
+/// Turns a decision for a case-insensitive type into a choice if the target cannot provide the type.
+pub async fn try_on_target(decision: &mut Decision, input: &AssessmentInput, secrets: &Secrets) {
+    let Some(JobSetting::CaseInsensitive(to)) = decision.settings.first() else {
+        return;
+    };
+    let mut spec = one_time_copy(&input.spec);
+    spec.set_case_insensitive_type(to);
+    let Ok(target) = connector::open(&spec.target, secrets) else {
+        return;
+    };
+    let tables = Vec::from_iter(input.catalog.tables.iter().map(|it| it.schema.clone()));
+    let source = Some(input.catalog.source.clone());
+    let checks = target
+        .check(super::build_check_request(
+            &spec,
+            Role::Target,
+            &tables,
+            source,
+        ))
+        .await;
+    let is_refusal =
+        |it: &&Check| it.name == "case-insensitive" && it.grade == CheckOutcome::Failed;
+    if let Some(check) = checks.iter().find(is_refusal) {
+        decision.is_active = false;
+        decision.advice += &format!(
+            "; not available yet: {}; {}",
+            check.found,
+            check.fixes.join("; ")
+        );
+    }
 }
 
 /// Name of the check that advises an assessment.

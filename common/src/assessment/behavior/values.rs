@@ -38,6 +38,10 @@ pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Opti
         Europe/Berlin (Django and Rails write UTC by default)"
         .to_owned();
     advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
+    if from.facts().is_file {
+        advice +=
+            "; a column that CURRENT_TIMESTAMP fills holds UTC, and can have its own time_zone";
+    }
     let description =
         "only one side stores a time zone, and the other side's times are taken as UTC";
     let decision = Decision::new("time-zone", names, description)?;
@@ -83,8 +87,11 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
     }
     let decision = Decision::new("case-insensitive", [keys, others].concat(), description)?;
     let to = plan.target.engine.dialect().case_insensitive_type();
-    let Some(to) = to.filter(|_| spec.makes_tables() && spec.case_insensitive_type().is_none())
-    else {
+    let Some(to) = to.filter(|_| {
+        spec.makes_tables()
+            && plan.source.engine != plan.target.engine
+            && spec.case_insensitive_type().is_none()
+    }) else {
         let advice = "if the application relies on this, give these target columns a case-insensitive type or collation";
         return Some(decision.with_choice(Vec::new(), advice));
     };
