@@ -6,3 +6,4 @@ mod findings;
 mod fixture;
 mod generated_columns;
 mod job_files;
+mod time_zones;

@@ -17,7 +17,7 @@ use common::protocol::context_extension::JobContextExtension;
 use common::protocol::lease::TxnId;
 use common::protocol::messages::{Directives, JobContext, WorkerReport};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::row::conversion::Conversion;
+use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
@@ -38,6 +38,7 @@ fn serialized_formats_match_golden_files() {
         .json::<Code>("values/error_code")
         .json::<Loss>("values/loss_code")
         .json::<Conversion>("values/conversion")
+        .message_pack::<Converter>("values/converter")
         .json::<StoredForm>("values/stored_form")
         .json::<ColumnProblems>("values/column_problems")
         .json::<DroppedTablePolicy>("values/dropped_mode")

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::data_loss::ColumnVerdict;
+use super::data_loss::{ColumnVerdict, Loss};
 use super::{Plan, TablePlan};
 use crate::schema::{CanonicalType, CellForm, Column, Engine, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
@@ -108,7 +108,12 @@ impl TablePlan {
         let Some(verdict) = self.columns.get(index) else {
             return Some(cell.into());
         };
+        let is_rounded = verdict
+            .losses
+            .iter()
+            .any(|it| it.accepted && it.loss == Loss::NumberRange);
         let value = match verdict.converter() {
+            Some(conversion) if is_rounded && conversion.inexact_values().is_some() => return None,
             Some(conversion) => {
                 let source = self.source_column(self.rows().copied_columns().nth(index)?)?;
                 conversion.inverse(&source.canonical)?.apply(cell)?

@@ -120,3 +120,131 @@ proptest! {
         }
     }
 }
+
+fn from_local(zone: &str, then: Option<Conversion>) -> Converter {
+    let zone = Zone::parse(zone).expect("a zone");
+    Converter::TimeZone(ZoneShift {
+        zone,
+        reads_local: true,
+        writes_local: false,
+        then,
+    })
+}
+
+/// Returns the result, or nothing for a rejected value. `~` marks an inexact one.
+fn convert(converter: &Converter, value: &str) -> String {
+    let found = converter.apply(value.as_bytes()).unwrap_or_default();
+    let mark = if converter.is_exact(value.as_bytes()) {
+        ""
+    } else {
+        "~"
+    };
+    format!("{mark}{}", String::from_utf8_lossy(&found))
+}
+
+#[test]
+fn local_times_are_restored() {
+    for (zone, local, utc) in [
+        (
+            "Europe/Berlin",
+            "2024-07-01 00:00:00.120000",
+            "2024-06-30 22:00:00.120000",
+        ),
+        (
+            "Europe/Berlin",
+            "2024-10-27 02:30:00",
+            "2024-10-27 00:30:00",
+        ),
+        (
+            "Europe/Berlin",
+            "20000-07-01 12:00:00",
+            "20000-07-01 10:00:00",
+        ),
+        (
+            "Asia/Tokyo",
+            "0001-01-01 00:00:00",
+            "0001-12-31 14:41:01 BC",
+        ),
+        ("-03:30", "9999-12-31 23:59:59", "10000-01-01 03:29:59"),
+        ("+09:00", "0000-00-00 00:00:00", "0000-00-00 00:00:00"),
+        ("+09:00", "infinity", "infinity"),
+    ] {
+        let forward = from_local(zone, None);
+        assert_eq!(convert(&forward, local), utc);
+        assert_eq!(
+            convert(&forward.inverse(&TIMESTAMP).expect("reversible"), utc),
+            local
+        );
+        assert_eq!(Converter::unpack(&forward.clone().pack()), forward);
+    }
+    for (name, is_utc) in [
+        ("utc", true),
+        ("Etc/UTC", true),
+        ("+00:00", true),
+        ("Africa/Accra", false),
+    ] {
+        assert_eq!(
+            Zone::parse(name).map(|zone| zone.is_utc()),
+            Ok(is_utc),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn gaps_and_repeated_hours_are_inexact() {
+    let forward = from_local("Europe/Berlin", None);
+    assert_eq!(
+        convert(&forward, "2024-03-31 02:30:00"),
+        "~2024-03-31 01:30:00"
+    );
+    let back = forward.inverse(&TIMESTAMP).expect("reversible");
+    assert_eq!(
+        convert(&back, "2024-10-27 01:30:00"),
+        "~2024-10-27 02:30:00"
+    );
+}
+
+#[test]
+fn time_zone_combines_with_notations() {
+    let text = from_local("+09:00", Some(Conversion::Iso8601(TIMESTAMP)));
+    assert_eq!(convert(&text, "2024-03-01T10:00"), "2024-03-01 01:00:00");
+    assert_eq!(
+        convert(&text, "2024-03-01 10:00:00Z"),
+        "2024-03-01 10:00:00"
+    );
+    assert_eq!(convert(&text, "2024-03-01 10:00:60"), "");
+    let date = text.inverse(&CanonicalType::Date).expect("reversible");
+    assert_eq!(convert(&date, "2024-03-01 15:00:00"), "2024-03-02");
+    let count = from_local(
+        "+09:00",
+        Some(Conversion::TimestampToEpoch { unit_ns: SECOND }),
+    );
+    assert_eq!(convert(&count, "1970-01-01 09:00:01"), "1");
+    assert_eq!(
+        convert(&count.inverse(&TIMESTAMP).expect("reversible"), "1"),
+        "1970-01-01 09:00:01"
+    );
+}
+
+#[test]
+fn floats_and_addresses_are_restored() {
+    let shortest = Converter::ShortestDecimal(CanonicalType::Float64);
+    assert_eq!(convert(&shortest, "1.100000023841858"), "1.1");
+    assert_eq!(convert(&shortest, "-Infinity"), "-Infinity");
+    assert_eq!(
+        convert(&Converter::NearestFloat, "1.1"),
+        "1.100000023841858"
+    );
+    assert_eq!(
+        convert(&Converter::NearestFloat, "1.10000001"),
+        "~1.100000023841858"
+    );
+    assert_eq!(convert(&Converter::NumberToIpv4, "167772161"), "10.0.0.1");
+    assert_eq!(convert(&Converter::NumberToIpv4, "-1"), "");
+    assert_eq!(
+        convert(&Converter::Ipv4ToNumber, "10.0.0.1/32"),
+        "167772161"
+    );
+    assert_eq!(convert(&Converter::Ipv4ToNumber, "10.0.0.0/8"), "");
+}
