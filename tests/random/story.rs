@@ -74,6 +74,10 @@ pub enum Setup {
     MaskRule,
     /// A cast applies to one further table.
     CastRule,
+    /// One further table needs a time zone, `citext` and the other conversions between engines.
+    Conversions,
+    /// The target has a tied sequence and a materialized view.
+    OwnObjects,
 
     // The source's schema.
     KeylessTable,

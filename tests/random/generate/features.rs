@@ -59,6 +59,8 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::MultiStepMigration, 60, "add-column apply|restore !from-sqlite !to-sqlite !truncate"),
     (Setup::KeepEngine, 40, "deferred-table from-mariadb to-mariadb !truncate"),
     (Setup::LargeObjects, 25, "from-postgres same-engine !stock-source !standby-source !row-filter !rename-rule !mask-rule"),
+    (Setup::Conversions, 70, "from-mariadb to-postgres !restore !backup !random-tables"),
+    (Setup::OwnObjects, 60, "to-postgres !same-engine truncate|append"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

@@ -3,6 +3,7 @@
 
 pub mod application;
 pub mod application_model;
+pub mod behavior;
 pub mod bystanders;
 pub mod dumps;
 pub mod report_notes;

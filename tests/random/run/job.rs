@@ -11,7 +11,7 @@ use test_support::test_env::{Database, Kind};
 use test_support::wait::pause;
 
 use super::remedy_parser::{RemedyAction, parse_remedies};
-use crate::oracle::{Checked, Oracle, query};
+use crate::oracle::{Checked, Oracle, behavior, query};
 use crate::story::{Mode, Setup, Story};
 
 /// The time allowed for a command, or for the job to catch up. Either takes seconds.
@@ -125,14 +125,17 @@ impl<'a> Job<'a> {
         ];
         let drawn = options.into_iter().filter(|option| option.0);
         self.options = drawn.map(|option| option.1.to_owned()).collect();
-        if !story.has_rules() {
+        let keys = behavior::job_keys(story);
+        if !story.has_rules() && keys.is_empty() {
             return self;
         }
         let [source, target] = &self.endpoints;
         let mut file = format!(
-            "name = 'shop'\n[source]\nurl = '{source}'\n[target]\nurl = '{target}'\n\
-             [[table]]\nname = 'orders'\n"
+            "name = 'shop'\n{keys}[source]\nurl = '{source}'\n[target]\nurl = '{target}'\n"
         );
+        if story.has_rules() {
+            file.push_str("[[table]]\nname = 'orders'\n");
+        }
         let rules = [
             (Setup::RowFilter, "filter = 'tenant == 1'\n"),
             (

@@ -19,10 +19,10 @@ use test_support::test_env::{Database, Kind};
 use self::backup::Backups;
 use self::job::Job;
 use self::script_executor::ScriptExecutor;
-use crate::oracle::Checked;
 use crate::oracle::application::Application;
 use crate::oracle::application_model::{self, Shop};
 use crate::oracle::bystanders::{self, Bystander};
+use crate::oracle::{Checked, behavior};
 use crate::site::{Side, Site};
 use crate::story::{Event, Mode, Setup, Stage, Step, Story, label};
 
@@ -158,6 +158,7 @@ async fn create_tables(story: &Story, source: &Database, target: &Database) -> S
         }
         target.exec(&sql).await;
     }
+    Box::pin(behavior::create(story, source, target)).await;
     shop
 }
 
@@ -295,6 +296,9 @@ impl Run<'_> {
             if self.story.has(Setup::DeferredTable) {
                 let write = application_model::basket_write(self.bystander_writes);
                 self.sites.database(self.active).exec(&write).await;
+            }
+            if self.story.has(Setup::Conversions) {
+                behavior::write(self.sites.database(self.active), self.bystander_writes).await;
             }
             if self.story.has(Setup::DecimalCascade) {
                 let write = application_model::offer_write(self.bystander_writes);

@@ -9,7 +9,7 @@ use super::job::Job;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::{Dump, DumpDifferences};
 use crate::oracle::report_notes::{mentions_object, unmigrated_object_names};
-use crate::oracle::{Checked, Oracle, application_model, query};
+use crate::oracle::{Checked, Oracle, application_model, behavior, query};
 use crate::site::Side;
 use crate::story::{Event, Mode, Setup, Story};
 
@@ -44,7 +44,7 @@ impl Comparison {
     fn ignore_application(&mut self) {
         let tables = [
             &application_model::TABLES[..],
-            &["coupon", "dba_region", "price", "offer"],
+            &["coupon", "dba_region", "price", "offer", "booking"],
         ]
         .concat();
         self.found
@@ -122,6 +122,17 @@ impl Run<'_> {
         }
         self.check_application(may_be_behind).await?;
         self.check_bystanders().await?;
+        if story.has(Setup::Conversions) {
+            Box::pin(behavior::check_conversions(
+                self.sites.databases(),
+                may_be_behind,
+            ))
+            .await?;
+        }
+        if story.has(Setup::OwnObjects) {
+            let target = self.sites.database(Side::Target);
+            Box::pin(behavior::check_own_objects(target, self.has_switched())).await?;
+        }
         Box::pin(self.remove_expected_differences(output)).await?;
         let target = self.sites.database(Side::Target);
         let target = Dump::take(target, story.from, &self.dir.join("target.dump")).await;
