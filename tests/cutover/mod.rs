@@ -10,6 +10,7 @@ pub(crate) mod engine_pairs;
 pub(crate) mod fixture;
 mod migration_histories;
 mod new_partitions;
+mod own_objects;
 mod proxy_hooks;
 mod recovery;
 mod rehearsal;
