@@ -3,11 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use super::data_loss::ColumnVerdict;
 use super::mapping::{MappedTables, find_existing_table};
 use super::{Plan, TablePlan};
 use crate::base::error_code::{Code, Failure};
+use crate::row::conversion::Conversion;
 use crate::schema::table_index::TableIndex;
-use crate::schema::{Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema};
+use crate::schema::{
+    CanonicalType, Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema,
+};
 
 use crate::sql::translate::{Purpose, Server, Translator};
 use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
@@ -59,10 +63,8 @@ impl GeneratedColumns {
         for (table, expressions) in plan.tables.iter_mut().zip(self.0) {
             let name = table.source.full_name();
             let found = find_existing_table(&table.target, &existing, &plan.target);
-            for (column, source) in &expressions {
-                let mut rows = table.rows().columns.iter();
-                let Some(position) = rows.position(|it| table.source_name(&it.name) == column)
-                else {
+            for (column, source) in in_dependency_order(&translator, table, &expressions) {
+                let Some(position) = row_position(table, column) else {
                     continue;
                 };
                 let target_name = table.target.columns[position].name.clone();
@@ -119,6 +121,39 @@ impl GeneratedColumns {
     }
 }
 
+fn row_position(table: &TablePlan, source_name: &str) -> Option<usize> {
+    let mut rows = table.rows().columns.iter();
+    rows.position(|it| table.source_name(&it.name) == source_name)
+}
+
+/// Orders the expressions so that each follows those of the columns that it reads.
+fn in_dependency_order<'a>(
+    translator: &Translator<'_>,
+    table: &TablePlan,
+    expressions: &'a Expressions,
+) -> Vec<(&'a String, &'a GeneratedExpression)> {
+    let inputs = |column: &str, source: &GeneratedExpression| {
+        let purpose = Purpose::Generated(row_position(table, column)?);
+        let translated =
+            translator.expression(&source.expression, purpose, table.rows(), &table.target);
+        Some(translated.ok()?.columns)
+    };
+    let mut waiting = Vec::from_iter(
+        expressions
+            .iter()
+            .map(|it| (it, inputs(it.0, it.1).unwrap_or_default())),
+    );
+    let mut ordered = Vec::new();
+    while !waiting.is_empty() {
+        let is_waiting = |name: &String| waiting.iter().any(|((column, _), _)| *column == name);
+        let ready = waiting
+            .iter()
+            .position(|(_, inputs)| !inputs.iter().any(is_waiting));
+        ordered.push(waiting.remove(ready.unwrap_or(0)).0);
+    }
+    ordered
+}
+
 fn virtual_note(table: &str, column: &str, source: &GeneratedExpression) -> Option<String> {
     let note = "computed by the target; only `sterna verify` compares its values";
     (!source.stored).then(|| format!("{table}.{column}: {note}"))
@@ -155,11 +190,18 @@ fn translate(
         is_foreign_key(name) || target.column(name).is_some_and(|it| it.auto_increment)
     };
     let is_changed = |name: &String| {
-        table.rule.iter().any(|rule| rule.behind(name).is_some())
+        let rule = table.rule.as_ref().and_then(|rule| rule.behind(name));
+        rule.is_some_and(|it| it.rename.is_some() || it.stored_as.is_some() || it.changes_values())
             || table
                 .columns
                 .iter()
-                .any(|it| it.column == *name && it.is_converted())
+                .any(|it| it.column == *name && !it.keeps_meaning())
+    };
+    let is_uncomputed = |name: &String| {
+        generated.contains_key(name) && target.column(name).is_none_or(|it| it.generated.is_none())
+    };
+    let is_later = |name: &String| {
+        generated.contains_key(name) && target.columns[position..].iter().any(|it| it.name == *name)
     };
     let obstacles = [
         (
@@ -167,8 +209,12 @@ fn translate(
             "it is part of a key",
         ),
         (
-            inputs().any(|name| generated.contains_key(name)),
-            "it reads another generated column",
+            inputs().any(is_uncomputed),
+            "it reads a generated column that the target does not compute",
+        ),
+        (
+            is_restricted && inputs().any(is_later),
+            "it reads a later generated column",
         ),
         (
             inputs().chain([&column.name]).any(is_changed),
@@ -185,6 +231,22 @@ fn translate(
             expression: translated.sql,
             stored: true,
         }),
+    }
+}
+
+impl ColumnVerdict {
+    /// Returns whether translated expressions read the column's converted values as the source reads
+    /// the original ones.
+    pub(crate) fn keeps_meaning(&self) -> bool {
+        use Conversion as C;
+        self.encoding.is_none()
+            && self.converter().is_none_or(|it| {
+                it.clause().is_none()
+                    && matches!(
+                        it.standard(),
+                        Some(C::ZeroDateToInfinity | C::Reinterpret(CanonicalType::Bool))
+                    )
+            })
     }
 }
 

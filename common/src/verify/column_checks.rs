@@ -53,12 +53,18 @@ impl TablePlan {
     /// Returns the position of each counted source column in the written rows, or `None` if the job
     /// may create or remove its NULLs.
     fn null_preserving_columns(&self) -> impl Iterator<Item = Option<usize>> {
-        counted_columns(&self.source).map(|(at, column)| self.unchanged_position(at, column))
+        counted_columns(&self.source)
+            .map(|(at, column)| self.unchanged_position(at, column, ColumnVerdict::is_converted))
     }
 
     /// Returns the position in the written rows of the source's copied column `at`, unless the job
     /// drops it or may change its values.
-    fn unchanged_position(&self, mut at: usize, column: &Column) -> Option<usize> {
+    fn unchanged_position(
+        &self,
+        mut at: usize,
+        column: &Column,
+        is_converted: fn(&ColumnVerdict) -> bool,
+    ) -> Option<usize> {
         if let Some(rule) = &self.rule {
             let own = rule.of(&column.name);
             if own.is_some_and(|own| own.drop || own.changes_values()) {
@@ -71,13 +77,13 @@ impl TablePlan {
                 .position(|it| it.name == name)?;
         }
         let is_changed = self.columns.get(at).is_some_and(|verdict| {
-            verdict.unlike || verdict.is_converted() || verdict.losses.iter().any(|it| it.accepted)
+            verdict.unlike || is_converted(verdict) || verdict.losses.iter().any(|it| it.accepted)
         });
         (!is_changed).then_some(at)
     }
 
     /// Returns whether a generation expression may read a column whose values the job changes.
-    fn changes_generation_inputs(&self) -> bool {
+    fn changes_generation_inputs(&self, is_converted: fn(&ColumnVerdict) -> bool) -> bool {
         let generated = self
             .rows()
             .columns
@@ -92,7 +98,7 @@ impl TablePlan {
                     .any(|(at, column)| {
                         (expression.is_empty()
                             || mentions(&expression, &column.name.to_lowercase()))
-                            && self.unchanged_position(at, column).is_none()
+                            && self.unchanged_position(at, column, is_converted).is_none()
                     })
             })
     }
@@ -104,8 +110,14 @@ impl TablePlan {
             self.source.full_name(),
             self.source_name(&column.name)
         );
+        // Generated values are compared without conversion, so a zero date would differ.
+        let is_converted: fn(&ColumnVerdict) -> bool = if column.canonical.is_dated() {
+            ColumnVerdict::is_converted
+        } else {
+            |verdict| !verdict.keeps_meaning()
+        };
         accepts_generated_values(spec, &name)
-            || self.changes_generation_inputs()
+            || self.changes_generation_inputs(is_converted)
             || (spec.has_recovery_target() && self.has_several_inputs(column))
     }
 

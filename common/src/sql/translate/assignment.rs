@@ -7,10 +7,33 @@ use super::columns::fraction;
 use super::comparison::Usage;
 use super::context::Context;
 use super::conversion::no_conversion;
+use super::functions::call_arguments;
 use super::value::{Clock, Kind, Value};
 use super::{Purpose, Result, TranslatedExpression, refuse};
 use crate::engine::sql_dialect::{Operation, Storage, Typing, Zone};
 use crate::schema::{CanonicalType, Column};
+
+/// Returns whether an expression chooses only among the constants 0, 1 and NULL.
+fn is_flag(expr: &Expr) -> bool {
+    match expr {
+        Expr::Value(value) => ["0", "1", "NULL"].contains(&value.to_string().as_str()),
+        Expr::Nested(inner) => is_flag(inner),
+        Expr::Case {
+            conditions,
+            else_result,
+            ..
+        } => conditions
+            .iter()
+            .map(|it| &it.result)
+            .chain(else_result.as_deref())
+            .all(is_flag),
+        Expr::Function(call) => {
+            ["if", "iif"].contains(&call.name.to_string().to_lowercase().as_str())
+                && call_arguments(call).is_some_and(|all| all.into_iter().skip(1).all(is_flag))
+        }
+        _ => false,
+    }
+}
 
 impl<'a> Context<'a> {
     pub fn table_expression(
@@ -112,6 +135,10 @@ impl<'a> Context<'a> {
         match (&value.clock, Kind::from_canonical(&target.canonical)) {
             (Some(clock), Kind::DateTime | Kind::Timestamp) => {
                 self.assign_clock(clock, source, target)
+            }
+            (_, Kind::Boolean) if value.kind == Kind::Integer && is_flag(expr) => {
+                let flag = self.convert(&value, Kind::Boolean)?;
+                self.assign(&flag, source, target)
             }
             _ => self.assign(&value, source, target),
         }

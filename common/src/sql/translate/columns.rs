@@ -102,7 +102,22 @@ impl Context<'_> {
         if !self.columns_read.contains(&target.name) {
             self.columns_read.push(target.name.clone());
         }
-        self.table_column(tables, (source, target), self.quote(&target.name))
+        // A strictly typed target forbids reading another generated column. The cast rounds as storing does.
+        let is_inlined = matches!(self.purpose, Some(Purpose::Generated(_)))
+            && self.target.typing == Typing::Strict;
+        let sql = match target.generated.as_ref().filter(|_| is_inlined) {
+            Some(_) if target.collation.is_some() => {
+                return unsupported(format!(
+                    "reading the generated column {name} with its collation"
+                ));
+            }
+            Some(generated) => {
+                format!("CAST(({}) AS {})", generated.expression, target.native_type)
+            }
+            None => self.quote(&target.name),
+        };
+        self.charge(sql.len())?;
+        self.table_column(tables, (source, target), sql)
     }
 
     pub fn table_column(

@@ -14,7 +14,7 @@ use crate::engine::sql_dialect::{
 };
 
 /// Returns the arguments of a call. `count(*)` has none.
-fn call_arguments(call: &ast::Function) -> Option<Vec<&Expr>> {
+pub fn call_arguments(call: &ast::Function) -> Option<Vec<&Expr>> {
     if call.parameters != FunctionArguments::None
         || !call.within_group.is_empty()
         || call.null_treatment.is_some()
