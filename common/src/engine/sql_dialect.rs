@@ -33,6 +33,17 @@ pub trait SqlDialect: Sync {
 
     fn collation(&self, table: &TableSchema, column: &Column) -> Collation;
 
+    /// Returns the non-ASCII letters that LOWER or UPPER changes in a column and their replacements,
+    /// if they are known.
+    fn case_mapping(&self, _: &Column, _upper: bool) -> Option<(String, String)> {
+        None
+    }
+
+    /// Returns the value that a column without a declared default gets when an insert omits it.
+    fn implicit_default(&self, _: &Column) -> Option<String> {
+        None
+    }
+
     /// Returns the SQL for an operation, or `None` if this server version has none. `{0}` stands
     /// for the first operand, and `{, }` for all operands joined by the text between the braces.
     /// Operands and results never need further parentheses.
@@ -152,6 +163,7 @@ pub enum RandomValue {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DateField {
     Year,
+    Quarter,
     Month,
     Day,
     Hour,
@@ -180,6 +192,9 @@ pub enum Function {
     Number(NumberFunction),
     Text(TextFunction),
     Time(TimeFunction),
+    /// The whole units, which the first argument names, between two timestamps.
+    TimeDifference,
+    Json(JsonFunction),
     /// A window function that has no arguments and the same name in every engine.
     Ranking(&'static str),
     /// A window function that returns its argument from a neighboring row.
@@ -187,6 +202,18 @@ pub enum Function {
     RandomUuid,
     /// A call that always returns this JSON document.
     JsonConstant(&'static str),
+}
+
+/// What a function returns for a path in a JSON document.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JsonFunction {
+    Document,
+    /// The content of a string, or the JSON text of another value.
+    Text,
+    /// The text of a scalar, with 1 and 0 for Booleans.
+    Scalar,
+    /// Turns its argument from `Document` into `Text`.
+    Unquote,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -232,6 +259,8 @@ pub enum TextFunction {
     Right,
     Trim(Operation),
     Replace,
+    Pad(Operation),
+    SubstringIndex,
     Position { needle_first: bool },
 }
 
@@ -254,6 +283,7 @@ pub enum TimeFunction {
     Truncate,
     /// `AT TIME ZONE`, with the zone as first argument.
     InZone,
+    FromUnixTime,
 }
 
 impl Function {
@@ -280,6 +310,8 @@ impl Function {
             "octet_length" => Function::Text(TextFunction::ByteLength),
             "ltrim" => Function::Text(TextFunction::Trim(Operation::TrimStart)),
             "rtrim" => Function::Text(TextFunction::Trim(Operation::TrimEnd)),
+            "lpad" => Function::Text(TextFunction::Pad(Operation::PadStart)),
+            "rpad" => Function::Text(TextFunction::Pad(Operation::PadEnd)),
             "replace" => Function::Text(TextFunction::Replace),
             "date" => Function::Time(TimeFunction::Date),
             _ => return None,
@@ -312,7 +344,40 @@ pub enum Operation {
     RoundFloat,
     Floor,
     Ceiling,
+    /// Bit operations take and return signed 64-bit integers.
+    BitAnd,
+    BitOr,
+    BitXor,
+    /// The result of a shift is unspecified unless the count is between 0 and 63.
+    ShiftLeft,
+    /// Keeps the sign.
+    ShiftRight,
+    /// The number with which text starts, or 0.
+    LeadingNumber,
     Concat,
+    /// The operands are the text, a length that is not negative, and padding that is not empty.
+    PadStart,
+    PadEnd,
+    /// The operands are the text, a delimiter, and the number of fields from the start or, if it is
+    /// negative, from the end.
+    SubstringIndex,
+    /// The operands are the text, a delimiter and the position of a field. A missing field is empty.
+    FieldLength,
+    /// Replaces the characters of the second operand, none of which is ASCII, by those of the third.
+    MapNonAscii,
+    ToJson,
+    /// The member with a key, or the element at an index.
+    JsonMember,
+    /// The first element of an array, or any other value itself.
+    JsonFirst,
+    /// See [`JsonFunction::Scalar`].
+    JsonScalar,
+    /// JSON text with one space after each comma and colon, and no other white space.
+    JsonSpaced,
+    /// The content of a JSON string, or else the second operand.
+    JsonStringOr,
+    /// The text at a path such as `$."a"[0]`, for a target without `JsonMember`.
+    JsonTextAtPath,
     /// Gives text the collation [`Collation::BINARY`].
     CollateBinary,
     AsciiLower,
@@ -345,7 +410,23 @@ pub enum Operation {
     /// The second operand of this operation and the next is an integer literal.
     AddSeconds,
     AddMonths,
+    AddComputedSeconds,
+    AddComputedMonths,
     DaysBetween,
+    /// The time from the first operand to the second, both after `NormalizeDateTime`.
+    MicrosecondsBetween,
+    /// Like `MicrosecondsBetween`, in whole months.
+    MonthsBetween,
+    /// Gives a date and time in the session's zone.
+    FromUnixTime,
+    SessionToUtc,
+    /// Converts a local time to a point in time or back. The second operand is the zone.
+    AtTimeZone {
+        is_offset: bool,
+    },
+    /// The second operand if the first stands for a zero date, and otherwise the third.
+    IfZeroDate,
+    NullIfZeroDate,
     RandomUuid,
     /// 32 lower-case hexadecimal digits.
     RandomHex,

@@ -8,7 +8,7 @@ use crate::row::canonical_text::{
     canonical_uuid, decimal_digit_counts, expand_exponent, int_range, is_date, trim_fraction_zeros,
 };
 use crate::row::json_normalization;
-use crate::schema::{CanonicalType, Column, ColumnDefault, Omission, TableSchema};
+use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Omission, TableSchema};
 use crate::sql::translate::Purpose;
 
 /// Maps the defaults of a table whose columns have their target types.
@@ -19,7 +19,8 @@ pub fn map_defaults(
     mapping: &mut MappingDiagnostics,
 ) {
     for position in 0..table.columns.len() {
-        let Some(default) = table.columns[position].default.take() else {
+        let implicit = || implicit_default(source.columns.get(position)?, context.from);
+        let Some(default) = table.columns[position].default.take().or_else(implicit) else {
             continue;
         };
         let column = &table.columns[position];
@@ -57,6 +58,13 @@ pub fn map_defaults(
             }
         }
     }
+}
+
+/// Returns the default that a source column has without declaring one.
+pub(crate) fn implicit_default(column: &Column, from: Engine) -> Option<ColumnDefault> {
+    from.sql_dialect()
+        .implicit_default(column)
+        .map(ColumnDefault::Literal)
 }
 
 fn translate_default(

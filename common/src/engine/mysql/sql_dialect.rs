@@ -1,13 +1,15 @@
 //! The expression language of MySQL and MariaDB, for the SQL translator.
 
+use std::collections::BTreeMap;
+
 use sqlparser::dialect::MySqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::Token;
 
 use super::flavor::{is_mariadb, parse_version};
 use crate::engine::sql_dialect::{
-    Aggregate, CastType, Collation, Conditional, DateField, Function, Operation, Semantics,
-    SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
+    Aggregate, CastType, Collation, Conditional, DateField, Function, JsonFunction, Operation,
+    Semantics, SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
 };
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
@@ -54,7 +56,8 @@ impl SqlDialect for MysqlSql {
         &SEMANTICS
     }
 
-    /// MariaDB prints `%` as MOD and NOT as `!`. The latter binds as tightly as `~`.
+    /// MariaDB prints `%` as MOD and NOT as `!`. The latter binds as tightly as `~` and takes its
+    /// place, so `~` becomes `+~`.
     fn normalize_token(&self, token: Token, previous: &Token) -> Option<Vec<Token>> {
         let is_charset =
             |token: &Token| matches!(token, Token::Word(word) if word.keyword == Keyword::CHARSET);
@@ -70,7 +73,8 @@ impl SqlDialect for MysqlSql {
                 Vec::new()
             }
             Token::ExclamationMark => vec![Token::Tilde],
-            Token::Tilde | Token::StringConcat => return None,
+            Token::Tilde => vec![Token::Plus, Token::Tilde],
+            Token::StringConcat => return None,
             token => vec![token],
         })
     }
@@ -97,6 +101,7 @@ impl SqlDialect for MysqlSql {
             "length" => Function::Text(TextFunction::ByteLength),
             "left" => Function::Text(TextFunction::Left),
             "right" => Function::Text(TextFunction::Right),
+            "substring_index" => Function::Text(TextFunction::SubstringIndex),
             "locate" => Function::Text(TextFunction::Position { needle_first: true }),
             "now" | "current_timestamp" | "sysdate" => {
                 Function::Time(TimeFunction::Now(Zone::Session))
@@ -115,8 +120,15 @@ impl SqlDialect for MysqlSql {
             "date_format" => Function::Time(TimeFunction::Format {
                 format_first: false,
             }),
+            "quarter" => extract(DateField::Quarter),
+            "timestampdiff" => Function::TimeDifference,
+            "from_unixtime" => Function::Time(TimeFunction::FromUnixTime),
             "to_days" => Function::Time(TimeFunction::DayNumber),
             "uuid" => Function::RandomUuid,
+            "json_extract" => Function::Json(JsonFunction::Document),
+            "json_unquote" => Function::Json(JsonFunction::Unquote),
+            // MySQL prints a RETURNING clause, which is refused, so this is MariaDB's function.
+            "json_value" => Function::Json(JsonFunction::Scalar),
             "json_array" => Function::JsonConstant("[]"),
             "json_object" => Function::JsonConstant("{}"),
             _ => return Function::standard(name),
@@ -167,6 +179,42 @@ impl SqlDialect for MysqlSql {
             is_insensitive: !is_binary,
             ignores_trailing_spaces: pads,
             sorts_by_code_point: is_binary && !pads && self.storage(column) == Storage::Plain,
+        }
+    }
+
+    fn case_mapping(&self, column: &Column, upper: bool) -> Option<(String, String)> {
+        let (charset, name) = column.collation.as_deref()?.split_once('_')?;
+        let generation = match name.replace("nopad_", "").as_str() {
+            "swedish_ci" | "bin" if charset == "latin1" => "0",
+            _ if charset == "ascii" => "0",
+            _ if !charset.starts_with("utf8") => return None,
+            "general_ci" | "unicode_ci" | "bin" => "1",
+            "unicode_520_ci" => "2",
+            name if name.starts_with("0900_") => "3",
+            name if name.starts_with("uca1400_a") => "4",
+            _ => return None,
+        };
+        let mut mapping = BTreeMap::new();
+        for line in include_str!("letter_case.txt").lines() {
+            if let Some((since, pairs)) = line.split_once(if upper { " upper " } else { " lower " })
+                && since <= generation
+            {
+                mapping.extend(
+                    pairs
+                        .chars()
+                        .step_by(2)
+                        .zip(pairs.chars().skip(1).step_by(2)),
+                );
+            }
+        }
+        Some(mapping.into_iter().unzip())
+    }
+
+    /// Even in strict mode, an ENUM that is NOT NULL defaults to its first value.
+    fn implicit_default(&self, column: &Column) -> Option<String> {
+        match &column.canonical {
+            CanonicalType::Enum { values } if !column.nullable => values.first().cloned(),
+            _ => None,
         }
     }
 
@@ -230,7 +278,7 @@ impl SqlDialect for MysqlSql {
             O::Sort { nulls_first: true } => "{0} IS NOT NULL, {0}{1}",
             O::Sort { nulls_first: false } => "{0} IS NULL, {0}{1}",
             O::CrossJoin => "CROSS JOIN",
-            O::AsciiLower | O::AsciiUpper | O::Extract(_) | O::FullJoin => return None,
+            _ => return function_template(operation),
         })
     }
 
@@ -247,4 +295,30 @@ impl SqlDialect for MysqlSql {
     fn has_expression_indexes(&self, version: &str, is_long: bool) -> bool {
         !is_mariadb(version) && !predates_expressions(version) && !is_long
     }
+}
+
+/// Returns the templates for bits, padding, JSON and computed intervals.
+fn function_template(operation: Operation) -> Option<&'static str> {
+    use Operation as O;
+    Some(match operation {
+        O::BitAnd => "CAST({0} & {1} AS SIGNED)",
+        O::BitOr => "CAST({0} | {1} AS SIGNED)",
+        O::BitXor => "CAST({0} ^ {1} AS SIGNED)",
+        O::ShiftLeft => "CAST({0} << {1} AS SIGNED)",
+        O::ShiftRight => {
+            "if({0} < 0, -1 - CAST(~ {0} >> {1} AS SIGNED), CAST({0} >> {1} AS SIGNED))"
+        }
+        O::PadStart => "lpad({, })",
+        O::PadEnd => "rpad({, })",
+        O::SubstringIndex => "substring_index({, })",
+        O::JsonTextAtPath => {
+            "if(json_type(json_extract({, })) = 'NULL', NULL, json_unquote(json_extract({, })))"
+        }
+        O::Extract(DateField::Quarter) => "quarter({0})",
+        O::AddComputedSeconds => "({0} + INTERVAL {1} SECOND)",
+        O::AddComputedMonths => "({0} + INTERVAL {1} MONTH)",
+        O::MicrosecondsBetween => "timestampdiff(MICROSECOND, {0}, {1})",
+        O::MonthsBetween => "timestampdiff(MONTH, {0}, {1})",
+        _ => return None,
+    })
 }

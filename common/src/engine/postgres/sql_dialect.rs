@@ -37,6 +37,28 @@ const SEMANTICS: Semantics = Semantics {
     ],
 };
 
+const LEADING_NUMBER: &str = "CAST(coalesce(substring({0} FROM \
+    '^ *[-+]?(?:[0-9]+[.]?[0-9]*|[.][0-9]+)(?:[eE][-+]?[0-9][0-9]?)?'), left({0}, 0) || '0') AS numeric)";
+
+const SUBSTRING_INDEX: &str = "array_to_string(CASE \
+    WHEN {2} >= 0 THEN (string_to_array({0}, {1}))[:least({2}, length({0}) + 1)] \
+    WHEN {2} < 0 THEN (string_to_array({0}, {1}))\
+    [greatest(cardinality(string_to_array({0}, {1})) + {2} + 1, 1):] END, {1})";
+
+const JSON_SCALAR: &str = "(CASE WHEN json_typeof({0}) IN ('string', 'number') \
+    THEN {0} #>> ARRAY[]::text[] WHEN CAST({0} AS text) = 'true' THEN '1' \
+    WHEN CAST({0} AS text) = 'false' THEN '0' END)";
+
+/// Both patterns skip strings. The added comma lets the second one match up to the end.
+const JSON_SPACED: &str = concat!(
+    "left(regexp_replace(regexp_replace(CAST({0} AS text) || ',', ",
+    r#"'("(?:[^"\\]|\\.)*")|\s+', '\1', 'g'), "#,
+    r#"'(?:"(?:[^"\\]|\\.)*"|[^",:])*[,:]', '\& ', 'g'), -2)"#,
+);
+
+const MONTHS_BETWEEN: &str = "CAST(extract(year FROM age({1}, {0})) * 12 + \
+    extract(month FROM age({1}, {0})) AS integer)";
+
 impl SqlDialect for PostgresSql {
     fn grammar(&self) -> &'static dyn sqlparser::dialect::Dialect {
         &PostgreSqlDialect {}
@@ -190,7 +212,7 @@ impl SqlDialect for PostgresSql {
             O::Sort { nulls_first: false } => "{0}{1} NULLS LAST",
             O::CrossJoin => "CROSS JOIN",
             O::FullJoin => "FULL JOIN",
-            O::Extract(_) => return None,
+            _ => return function_template(operation),
         })
     }
 
@@ -204,4 +226,45 @@ impl SqlDialect for PostgresSql {
             .and_then(|rest| rest.strip_suffix("'::regclass)"));
         name.is_some_and(|name| !name.contains('\''))
     }
+}
+
+/// Returns the templates for bits, padding, JSON and computed intervals.
+fn function_template(operation: Operation) -> Option<&'static str> {
+    use Operation as O;
+    Some(match operation {
+        O::BitAnd => "({0} & {1})",
+        O::BitOr => "({0} | {1})",
+        O::BitXor => "({0} # {1})",
+        O::ShiftLeft => "(CAST({0} AS bigint) << CAST({1} AS integer))",
+        O::ShiftRight => "(CAST({0} AS bigint) >> CAST({1} AS integer))",
+        O::LeadingNumber => LEADING_NUMBER,
+        O::PadStart => "lpad({0}, CAST({1} AS integer), {2})",
+        O::PadEnd => "rpad({0}, CAST({1} AS integer), {2})",
+        O::SubstringIndex => SUBSTRING_INDEX,
+        O::FieldLength => "length(split_part({, }))",
+        O::MapNonAscii => {
+            "(CASE WHEN octet_length({0}) = length({0}) THEN {0} ELSE translate({, }) END)"
+        }
+        O::ToJson => "CAST({0} AS json)",
+        O::JsonMember => "({0} -> {1})",
+        O::JsonFirst => "(CASE json_typeof({0}) WHEN 'array' THEN {0} -> 0 ELSE {0} END)",
+        O::JsonScalar => JSON_SCALAR,
+        O::JsonSpaced => JSON_SPACED,
+        O::JsonStringOr => {
+            "(CASE json_typeof({0}) WHEN 'string' THEN {0} #>> ARRAY[]::text[] ELSE {1} END)"
+        }
+        O::Extract(DateField::Quarter) => "CAST(extract(quarter FROM {0}) AS integer)",
+        O::AddComputedSeconds => "({0} + {1} * INTERVAL '1 second')",
+        O::AddComputedMonths => "({0} + {1} * INTERVAL '1 month')",
+        O::MicrosecondsBetween => "CAST(extract(epoch FROM {1} - {0}) * 1000000 AS bigint)",
+        O::MonthsBetween => MONTHS_BETWEEN,
+        O::FromUnixTime => "CAST(to_timestamp({0}) AS timestamp)",
+        O::SessionToUtc => "(CAST({0} AS timestamptz) AT TIME ZONE 'UTC')",
+        O::AtTimeZone { is_offset: false } => "({0} AT TIME ZONE {1})",
+        // As a string, an offset would count westward.
+        O::AtTimeZone { is_offset: true } => "({0} AT TIME ZONE INTERVAL {1})",
+        O::IfZeroDate => "(CASE WHEN {0} = '-infinity' THEN {1} ELSE {2} END)",
+        O::NullIfZeroDate => "nullif({0}, '-infinity')",
+        _ => return None,
+    })
 }

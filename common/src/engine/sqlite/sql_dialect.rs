@@ -9,8 +9,8 @@ use sqlparser::tokenizer::Token;
 
 use super::random_defaults;
 use crate::engine::sql_dialect::{
-    Aggregate, CastType, Collation, Conditional, DateField, Function, Operation, RandomValue,
-    Semantics, SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
+    Aggregate, CastType, Collation, Conditional, DateField, Function, JsonFunction, Operation,
+    RandomValue, Semantics, SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
 };
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::sql::lexer::TokenKind;
@@ -141,6 +141,9 @@ impl SqlDialect for SqliteSql {
             "current_time" | "time" => Function::Time(TimeFunction::TimeOfDay(Zone::Utc)),
             "unixepoch" => Function::Time(TimeFunction::Extract(DateField::Epoch)),
             "strftime" => Function::Time(TimeFunction::Format { format_first: true }),
+            "json_extract" => Function::Json(JsonFunction::Text),
+            // Only an application can define these.
+            "lpad" | "rpad" => return None,
             "json_array" => Function::JsonConstant("[]"),
             "json_object" => Function::JsonConstant("{}"),
             _ => return Function::standard(name),
@@ -252,7 +255,43 @@ impl SqlDialect for SqliteSql {
             // CROSS JOIN would fix the join order.
             O::CrossJoin => "JOIN",
             O::FullJoin => "FULL JOIN",
-            O::AddMonths | O::Extract(_) | O::Join { .. } => return None,
+            _ => return function_template(operation),
         })
     }
+}
+
+/// Returns the templates for bits, padding, JSON and computed intervals.
+fn function_template(operation: Operation) -> Option<&'static str> {
+    use Operation as O;
+    Some(match operation {
+        O::BitAnd => "({0} & {1})",
+        O::BitOr => "({0} | {1})",
+        O::BitXor => "(({0} | {1}) & ~({0} & {1}))",
+        O::ShiftLeft => "({0} << {1})",
+        O::ShiftRight => "({0} >> {1})",
+        O::PadStart => {
+            "(substr(replace(hex(zeroblob({1})), '00', {2}), 1, max({1} - length({0}), 0)) \
+            || substr({0}, 1, {1}))"
+        }
+        O::PadEnd => "substr({0} || replace(hex(zeroblob({1})), '00', {2}), 1, {1})",
+        // This occurs only in views, whose functions are not resolved until they are read.
+        O::JsonTextAtPath => "CAST(json_extract({, }) AS TEXT)",
+        O::Extract(DateField::Quarter) => "((CAST(substr({0}, 6, 2) AS INTEGER) + 2) / 3)",
+        O::AddComputedSeconds => {
+            "(datetime(substr({0}, 1, 19), {1} || ' seconds') || substr({0}, 20))"
+        }
+        O::MicrosecondsBetween => {
+            "((strftime('%s', substr({1}, 1, 19)) - strftime('%s', substr({0}, 1, 19))) \
+            * 1000000 + substr({1}, 21) - substr({0}, 21))"
+        }
+        // The last term is NULL for a zero date.
+        O::MonthsBetween => {
+            "((substr({1}, 1, 4) - substr({0}, 1, 4)) * 12 + substr({1}, 6, 2) - substr({0}, 6, 2) \
+            - ({1} > {0} AND substr({1}, 9) < substr({0}, 9)) \
+            + ({1} < {0} AND substr({1}, 9) > substr({0}, 9)) + 0 * length(date(min({0}, {1}))))"
+        }
+        O::FromUnixTime => "datetime({0}, 'unixepoch')",
+        O::SessionToUtc => "{0}",
+        _ => return None,
+    })
 }

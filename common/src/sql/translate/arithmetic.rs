@@ -1,5 +1,5 @@
 //! Arithmetic and numeric functions. The target computes in at least the range of the source, and
-//! division by zero gives NULL.
+//! division by zero gives NULL. `zero_division` makes a CHECK constraint reject it.
 
 use sqlparser::ast::BinaryOperator;
 
@@ -99,10 +99,7 @@ impl Context<'_> {
             right = self.widen(&right)?;
         }
         let may_be_integer = left.may_be_integer && right.may_be_integer;
-        let is_nonzero = right
-            .literal
-            .as_ref()
-            .is_some_and(|text| text.parse() != Ok(0.0));
+        let is_nonzero = right.is_nonzero_constant();
         if matches!(operator, B::Divide | B::Modulo | B::MyIntegerDivide) && !is_nonzero {
             right = self.build("nullif({0}, 0)", &[&right], kind)?;
         }

@@ -3,7 +3,7 @@
 
 use sqlparser::ast::Expr;
 
-use super::columns::fraction;
+use super::columns::{fraction, split_time_zone};
 use super::comparison::Usage;
 use super::context::Context;
 use super::conversion::no_conversion;
@@ -61,6 +61,7 @@ impl<'a> Context<'a> {
             return refuse(caveat);
         }
         caveats.extend(self.add_exemptions(&mut value));
+        caveats.extend(self.json_caveat());
         let is_plain = |clock: &Clock| {
             clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
         };
@@ -87,6 +88,7 @@ impl<'a> Context<'a> {
     /// MySQL requires a predicate, and does not accept a Boolean column, function or CASE for one.
     fn constraint(&mut self, expr: &'a Expr) -> Result<Value> {
         let condition = self.condition(expr)?;
+        let condition = self.reject_zero_division(condition)?;
         let is_predicate = condition.sql.starts_with('(') && !condition.sql.starts_with("(CASE");
         if is_predicate || self.target.typing != Typing::Coercing {
             return Ok(condition);
@@ -132,6 +134,9 @@ impl<'a> Context<'a> {
             Some(random) => self.random(random)?,
             None => self.expr(expr)?,
         };
+        if let (Some(zone), _) = split_time_zone(source) {
+            return self.assign_in_zone(&value, zone, (source, target));
+        }
         match (&value.clock, Kind::from_canonical(&target.canonical)) {
             (Some(clock), Kind::DateTime | Kind::Timestamp) => {
                 self.assign_clock(clock, source, target)
@@ -142,6 +147,40 @@ impl<'a> Context<'a> {
             }
             _ => self.assign(&value, source, target),
         }
+    }
+
+    /// Stores a value in a column that the job converts to or from the local time of `zone`. The
+    /// application's sessions are taken to be in that zone.
+    fn assign_in_zone(
+        &mut self,
+        value: &Value,
+        zone: &str,
+        (source, target): (&Column, &Column),
+    ) -> Result<Value> {
+        let to = Kind::from_canonical(&target.canonical);
+        let operand = match (&value.clock, to) {
+            (Some(clock), Kind::Timestamp) if clock.zone != Zone::Utc => {
+                return self.assign_clock(clock, source, target);
+            }
+            (Some(clock), Kind::Timestamp) => Some(self.clock_sql(clock, Zone::Utc)?),
+            (Some(clock), Kind::DateTime) if self.target.has_zoned_timestamps => {
+                Some(self.clock_sql(clock, Zone::Aware)?)
+            }
+            (Some(clock), Kind::DateTime)
+                if clock.zone != Zone::Utc && !self.target_is_dynamic() =>
+            {
+                return self.assign_clock(clock, target, target);
+            }
+            _ => None,
+        };
+        if let Some(sql) = operand
+            && let Some(converted) = self.at_time_zone(&Value::new(sql, Kind::Opaque), zone, to)?
+        {
+            return Ok(converted);
+        }
+        refuse(format!(
+            "the target cannot convert its value in the time zone {zone} as the job does"
+        ))
     }
 
     /// Reads the clock in the time zone of the rows that are copied into the column.
@@ -195,6 +234,15 @@ impl<'a> Context<'a> {
             }
             (K::Text, K::Integer, K::Integer) if value.is_digits => self.cast_to_integer(value)?,
             (K::Boolean, K::Boolean | K::Integer, K::Boolean) => value.clone(),
+            (K::Text, K::Integer | K::Decimal(_), K::Integer | K::Decimal(_))
+                if value.is_json_text =>
+            {
+                let number = self.apply(Operation::LeadingNumber, &[value], K::Decimal(None))?;
+                self.round(&number, from.scale().unwrap_or_default())?
+            }
+            (K::Integer, K::Integer, K::Boolean) if value.is_truth_value => {
+                self.convert(value, to)?
+            }
             (K::Integer, K::Boolean, K::Boolean) => self.convert(value, to)?,
             (kind, _, K::Integer | K::Decimal(_))
                 if is_exact_number(kind) && is_exact_number(from) =>

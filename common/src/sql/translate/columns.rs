@@ -14,6 +14,24 @@ use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 /// The significant digits that a double holds without loss.
 pub const DOUBLE_DIGITS: u16 = 15;
 
+/// Starts the comment of a marked column. The zone, a NUL character and the comment follow.
+const TIME_ZONE_MARK: &str = "\0time zone ";
+
+/// Tells the translator that the job converts a source column in a time zone. [`Column`] is a stored
+/// format without a field for this, so only a temporary copy may be marked.
+pub fn mark_time_zone(column: &mut Column, zone: &str) {
+    column.comment = format!("{TIME_ZONE_MARK}{zone}\0{}", column.comment);
+}
+
+/// Returns the zone with which a column is marked, and its comment.
+pub fn split_time_zone(column: &Column) -> (Option<&str>, &str) {
+    let marked = column.comment.strip_prefix(TIME_ZONE_MARK);
+    match marked.and_then(|rest| rest.split_once('\0')) {
+        Some((zone, comment)) => (Some(zone), comment),
+        None => (None, &column.comment),
+    }
+}
+
 /// Returns the parts of a column name.
 pub fn column_name(expr: &Expr) -> Option<&[Ident]> {
     match expr {
@@ -131,6 +149,7 @@ impl Context<'_> {
             source: source.clone(),
             target: target.clone(),
             storage: from.storage(source),
+            time_zone: split_time_zone(source).0.map(str::to_owned),
             source_collation: Collation::BINARY,
             target_collation: Collation::BINARY,
             case_folding: None,
@@ -219,6 +238,7 @@ impl Context<'_> {
                 return self.adapt_exact_number(pair, stored);
             }
             _ if target_storage == Storage::Special => K::Opaque,
+            _ if pair.time_zone.is_some() => return self.adapt_zoned_column(pair, stored),
             (K::Integer, K::Boolean) if !self.source_is_strict() => K::Boolean,
             (_, K::Boolean)
                 if *source == (CanonicalType::Bit { width: 1 }) && !self.source_is_strict() =>
@@ -256,6 +276,24 @@ impl Context<'_> {
             _ => K::Opaque,
         };
         Ok(Value::new(&stored.sql, kind))
+    }
+
+    /// Restores the source's local time. In the other direction, a local time is ambiguous.
+    fn adapt_zoned_column(&mut self, pair: &ColumnPair, stored: &Value) -> Result<Value> {
+        use CanonicalType as T;
+        let local = match (
+            &pair.source.canonical,
+            &pair.target.canonical,
+            &pair.time_zone,
+        ) {
+            (T::DateTime { fraction: from }, T::Timestamp { fraction: to }, Some(zone))
+                if from <= to =>
+            {
+                self.at_time_zone(stored, zone, Kind::DateTime)?
+            }
+            _ => None,
+        };
+        Ok(local.unwrap_or_else(|| stored.clone()))
     }
 
     pub fn adapt_exact_number(&mut self, pair: &ColumnPair, stored: &Value) -> Result<Value> {
@@ -316,7 +354,7 @@ impl Context<'_> {
             *value = self.round_quotient(value)?;
             let like = |column: &Column| Column {
                 charset: column.charset.clone(),
-                comment: column.comment.clone(),
+                comment: split_time_zone(column).1.to_owned(),
                 stored_as: column.stored_as,
                 collation: column.collation.clone(),
                 ..Column::new(name, &column.native_type, column.canonical.clone())

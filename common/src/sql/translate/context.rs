@@ -8,6 +8,7 @@ use super::parse::{self, NESTING_MAX, too_complex};
 use super::relations::Relations;
 use super::scope::Scope;
 use super::value::{Fidelity, Kind, Output, Value};
+use super::zero_division::Evaluated;
 use super::{Purpose, Result, Server, Translator, refuse};
 use crate::engine::sql_dialect::{Collation, Operation, Semantics, Typing};
 use crate::schema::{TableRef, TableSchema};
@@ -53,6 +54,9 @@ pub struct Context<'a> {
     pub case_conversions: Vec<bool>,
     /// The conditions under which a CHECK constraint is not enforced.
     pub exemptions: BTreeSet<String>,
+    pub extracts_json: bool,
+    /// The operands of the incomplete nodes of a CHECK constraint.
+    pub evaluated: Vec<Evaluated>,
     depth: usize,
     work: usize,
 }
@@ -84,6 +88,8 @@ impl<'a> Context<'a> {
             caveats: BTreeSet::new(),
             case_conversions: Vec::new(),
             exemptions: BTreeSet::new(),
+            extracts_json: false,
+            evaluated: Vec::new(),
             depth: 0,
             work: 0,
         }
@@ -116,6 +122,13 @@ impl<'a> Context<'a> {
                 .insert("the engines convert the case of non-ASCII letters differently".to_owned());
         }
         caveats.into_iter().collect()
+    }
+
+    /// Returns the caveat about documents that ordinary JSON encoders rarely write. Every purpose
+    /// tolerates it.
+    pub fn json_caveat(&self) -> Option<String> {
+        const CAVEAT: &str = "JSON extraction can differ for a repeated or escaped key, and can fail for a NUL character";
+        self.extracts_json.then(|| CAVEAT.to_owned())
     }
 
     /// Refuses a construct whose result depends on more than the row, where the target forbids it.
@@ -197,7 +210,9 @@ impl<'a> Context<'a> {
         let missing = match operation {
             Operation::Join { .. } => "string aggregate with DISTINCT or ORDER BY",
             Operation::FullJoin => "FULL JOIN",
-            Operation::AddMonths => "addition of months that stops at the end of a month",
+            Operation::AddMonths | Operation::AddComputedMonths => {
+                "addition of months that stops at the end of a month"
+            }
             Operation::RandomHex => "function for random bytes",
             _ => "equivalent for one of its functions",
         };

@@ -6,7 +6,7 @@ use super::columns::DOUBLE_DIGITS;
 use super::context::Context;
 use super::value::{Fidelity, Kind, Value};
 use super::{Result, unsupported};
-use crate::engine::sql_dialect::{Operation, Typing};
+use crate::engine::sql_dialect::{JsonFunction, Operation, Typing};
 
 pub fn without_parentheses(mut expr: &Expr) -> &Expr {
     while let Expr::Nested(inner) = expr {
@@ -32,7 +32,9 @@ pub fn chain_operands<'a>(expr: &'a Expr, operator: &BinaryOperator) -> Vec<&'a 
 impl<'a> Context<'a> {
     pub fn expr(&mut self, expr: &'a Expr) -> Result<Value> {
         let ungrouped = self.scope.ungrouped.len();
-        let value = self.nested(|this| this.dispatch(without_parentheses(expr)))?;
+        let (expr, first_operand) = (without_parentheses(expr), self.evaluated.len());
+        let value = self.nested(|this| this.dispatch(expr))?;
+        self.track_zero_division(expr, &value, first_operand)?;
         self.charge(value.sql.len() + self.scope.group_keys.len())?;
         Ok(self.substitute_group_key(value, ungrouped))
     }
@@ -75,6 +77,7 @@ impl<'a> Context<'a> {
                 let value = self.expr(expr)?;
                 self.cast(&value, data_type)
             }
+            _ if self.is_bit_operation(expr) => self.bit_expression(expr),
             Expr::UnaryOp { op, expr } => self.unary(op, expr),
             Expr::BinaryOp { left, op, right } => self.binary(expr, left, op, right),
             Expr::Case {
@@ -192,6 +195,7 @@ impl<'a> Context<'a> {
                 let right = self.expr(right)?;
                 self.arithmetic(&left, operator, &right)
             }
+            B::LongArrow => self.json_call(JsonFunction::Text, &[left, right]),
             _ => self.binary_predicate(left, operator, right),
         }
     }
@@ -233,6 +237,14 @@ impl<'a> Context<'a> {
                 None => format!("ELSE {}", branch.sql),
             };
         }
-        self.build("(CASE { } END)", &Vec::from_iter(&branches), kind)
+        let is_truth_value = results.iter().all(|result| {
+            result.is_truth_value
+                || matches!(result.kind, Kind::Null | Kind::Boolean)
+                || matches!(result.as_integer(), Some(0 | 1))
+        });
+        Ok(Value {
+            is_truth_value,
+            ..self.build("(CASE { } END)", &Vec::from_iter(&branches), kind)?
+        })
     }
 }

@@ -28,9 +28,11 @@ mod select;
 mod temporal;
 mod text;
 mod value;
+mod zero_division;
 
 use std::collections::BTreeSet;
 
+pub(crate) use self::columns::mark_time_zone;
 use self::context::Context;
 pub use self::relations::Relations;
 use self::value::Output;
@@ -167,7 +169,12 @@ impl<'a> Translator<'a> {
                 .map(|output| output.value.comparison())
                 .collect(),
             volatile: context.volatile,
-            caveats: context.all_caveats(),
+            caveats: Vec::from_iter(
+                context
+                    .all_caveats()
+                    .into_iter()
+                    .chain(context.json_caveat()),
+            ),
             reads: context.reads,
             outputs: body.outputs,
         })

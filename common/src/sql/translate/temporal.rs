@@ -7,12 +7,11 @@ use sqlparser::ast::{DateTimeField, Expr};
 use super::columns::fraction;
 use super::context::Context;
 use super::conversion::no_conversion;
-use super::expression::without_parentheses;
 use super::value::{Clock, Kind, Value};
-use super::{Purpose, Result, refuse, unsupported};
-use crate::engine::sql_dialect::{CastType, DateField, Operation, TimeFunction, Zone};
+use super::{Purpose, Result, unsupported};
+use crate::engine::sql_dialect::{DateField, Operation, TimeFunction, Typing, Zone};
 
-const SECONDS_PER_DAY: i64 = 86_400;
+pub const SECONDS_PER_DAY: i64 = 86_400;
 /// The notation of a timestamp, in which `0` stands for any digit.
 const NOTATION: &str = "0000-00-00 00:00:00.000000";
 const DATE_LENGTH: usize = 10;
@@ -40,7 +39,7 @@ fn is_canonical(text: &str) -> bool {
 }
 
 /// Parses an interval of one unit, such as `-3 days`, or of the form `01:30:00`.
-fn parse_interval(text: &str) -> Option<(Operation, i64)> {
+pub fn parse_interval(text: &str) -> Option<(Operation, i64)> {
     if let [hours, minutes, seconds] = text
         .split(':')
         .map(str::parse::<u16>)
@@ -60,6 +59,8 @@ fn parse_interval(text: &str) -> Option<(Operation, i64)> {
         "minute" => (Operation::AddSeconds, 60),
         "hour" => (Operation::AddSeconds, 3_600),
         "day" => (Operation::AddSeconds, SECONDS_PER_DAY),
+        "week" => (Operation::AddSeconds, 7 * SECONDS_PER_DAY),
+        "quarter" => (Operation::AddMonths, 3),
         "mon" | "month" => (Operation::AddMonths, 1),
         "year" => (Operation::AddMonths, 12),
         _ => return None,
@@ -67,9 +68,30 @@ fn parse_interval(text: &str) -> Option<(Operation, i64)> {
     Some((operation, i64::from(count.parse::<i32>().ok()?) * factor))
 }
 
+fn format_zero_date(fields: &[(&str, DateField)], suffix: &str) -> String {
+    let parts = fields.iter().flat_map(|(before, field)| {
+        [
+            *before,
+            if *field == DateField::Year {
+                "0000"
+            } else {
+                "00"
+            },
+        ]
+    });
+    String::from_iter(parts) + suffix
+}
+
+/// Whether a format has all fields of a timestamp, in their usual order.
+fn is_complete(fields: &[(&str, DateField)]) -> bool {
+    let mut pairs = fields.iter().zip(&ISO_FORMAT[..5]);
+    fields.len() == ISO_FORMAT.len() && pairs.all(|(found, wanted)| found.1 == wanted.1)
+}
+
 fn named_field(name: &str) -> Result<DateField> {
     Ok(match name.to_ascii_lowercase().as_str() {
         "year" => DateField::Year,
+        "quarter" => DateField::Quarter,
         "month" => DateField::Month,
         "day" => DateField::Day,
         "hour" => DateField::Hour,
@@ -130,6 +152,51 @@ impl<'a> Context<'a> {
 
     fn time_zone_caveat(&mut self) {
         self.caveat("it uses the session's time zone on the source, but UTC on the target");
+    }
+
+    pub fn require_session_zone(&mut self) -> Result<()> {
+        if !self.target.has_zoned_timestamps {
+            self.time_zone_caveat();
+        }
+        self.require_mutable("the session's time zone")
+    }
+
+    /// Converts between a local time and a point in time, if the target can.
+    pub fn at_time_zone(&mut self, value: &Value, zone: &str, kind: Kind) -> Result<Option<Value>> {
+        let is_offset = zone.starts_with(['+', '-']);
+        // The target would read a name such as CET as an abbreviation, which has a fixed offset.
+        match self.template(Operation::AtTimeZone { is_offset }) {
+            Ok(template) if is_offset || zone.contains('/') => self
+                .build(template, &[value, &self.string(zone)?], kind)
+                .map(Some),
+            _ => Ok(None),
+        }
+    }
+
+    /// Whether the value may be a zero date that the target holds as `-infinity`.
+    fn may_be_zero_date(&self, value: &Value) -> bool {
+        self.source.typing == Typing::Coercing
+            && self.template(Operation::IfZeroDate).is_ok()
+            && value.literal.is_none()
+            && value.clock.is_none()
+    }
+
+    /// Returns `zero` if `date` is the zero date, and `usual` otherwise.
+    fn if_zero_date(&mut self, date: &Value, zero: &Value, usual: Value) -> Result<Value> {
+        if self.may_be_zero_date(date) {
+            self.apply(Operation::IfZeroDate, &[date, zero, &usual], usual.kind)
+        } else {
+            Ok(usual)
+        }
+    }
+
+    /// Replaces the zero date by NULL, which is what the source computes from it.
+    pub fn without_zero_date(&mut self, date: &Value) -> Result<Value> {
+        if self.may_be_zero_date(date) {
+            self.apply(Operation::NullIfZeroDate, &[date], date.kind)
+        } else {
+            Ok(date.clone())
+        }
     }
 
     pub fn text_date_caveat(&mut self) {
@@ -216,10 +283,7 @@ impl<'a> Context<'a> {
                     ..clock.clone()
                 }),
             (Kind::Timestamp, Kind::DateTime, None) => {
-                self.require_mutable("the session's time zone")?;
-                if !self.target.has_zoned_timestamps {
-                    self.time_zone_caveat();
-                }
+                self.require_session_zone()?;
                 self.apply(Operation::ToDateTime, &[value], kind)
             }
             (Kind::Date, Kind::DateTime, _) => match &value.literal {
@@ -306,6 +370,7 @@ impl<'a> Context<'a> {
             }
             (F::DayNumber, [value]) => {
                 let date = self.time_function(F::Date, std::slice::from_ref(value))?;
+                let date = self.without_zero_date(&date)?;
                 let epoch = self.temporal_literal("1970-01-01", Kind::Date)?;
                 let days = self.apply(Operation::DaysBetween, &[&date, &epoch], Kind::Integer)?;
                 self.build("({0} + 719528)", &[&days], Kind::Integer)
@@ -318,6 +383,7 @@ impl<'a> Context<'a> {
             (F::Truncate, [field, value]) => {
                 self.truncate(named_field(field.as_text().unwrap_or_default())?, value)
             }
+            (F::FromUnixTime, [seconds]) => self.local_time(seconds),
             (F::InZone, [zone, value]) => self.in_zone(zone, value),
             _ => unsupported("a date or time function with these arguments"),
         }
@@ -356,7 +422,7 @@ impl<'a> Context<'a> {
     }
 
     /// Evaluates the time that a function receives, with any modifiers after it. It defaults to now.
-    fn time_argument(&mut self, arguments: &[Value]) -> Result<Value> {
+    pub fn time_argument(&mut self, arguments: &[Value]) -> Result<Value> {
         let Some((first, modifiers)) = arguments.split_first() else {
             return self.now(Zone::Utc, 0);
         };
@@ -387,66 +453,18 @@ impl<'a> Context<'a> {
         Ok(value)
     }
 
-    fn shift(&mut self, value: &Value, (operation, count): (Operation, i64)) -> Result<Value> {
+    pub fn shift(&mut self, value: &Value, (operation, count): (Operation, i64)) -> Result<Value> {
         if let Some(mut clock) = value.clock.clone() {
             clock.shifts.push((operation, count));
             return self.read_clock(clock);
         }
         let local = self.convert(value, Kind::DateTime)?;
+        let local = self.without_zero_date(&local)?;
         let shifted = self.apply(operation, &[&local, &Value::integer(count)], Kind::DateTime)?;
         if value.kind == Kind::Timestamp && self.source.has_zoned_timestamps {
             return self.convert(&shifted, Kind::Timestamp);
         }
         Ok(shifted)
-    }
-
-    pub fn date_arithmetic(
-        &mut self,
-        left: &Value,
-        subtracts: bool,
-        right: &'a Expr,
-    ) -> Result<Value> {
-        let (text, keeps_date) = match without_parentheses(right) {
-            Expr::Interval(interval) if interval.last_field.is_none() => {
-                let count = self.expr(&interval.value)?.literal.unwrap_or_default();
-                let unit = interval
-                    .leading_field
-                    .as_ref()
-                    .unwrap_or(&DateTimeField::NoDateTime);
-                (
-                    format!("{count} {unit}"),
-                    matches!(
-                        unit,
-                        DateTimeField::Day | DateTimeField::Month | DateTimeField::Year
-                    ),
-                )
-            }
-            Expr::Cast {
-                expr, data_type, ..
-            } if self.cast_type(data_type) == Some(CastType::Interval) => {
-                (self.expr(expr)?.literal.unwrap_or_default(), false)
-            }
-            _ if left.kind == Kind::Date && self.source_is_strict() => match self.expr(right)? {
-                date if date.kind == Kind::Date && subtracts => {
-                    return self.apply(Operation::DaysBetween, &[left, &date], Kind::Integer);
-                }
-                days => (format!("{} days", days.sql), true),
-            },
-            _ => {
-                return refuse(format!(
-                    "it computes with {left}, which the engines do differently"
-                ));
-            }
-        };
-        let Some((operation, count)) = parse_interval(&text) else {
-            return unsupported(format!("the interval {right}"));
-        };
-        let shifted = self.shift(left, (operation, if subtracts { -count } else { count }))?;
-        if keeps_date && left.kind == Kind::Date {
-            self.convert(&shifted, Kind::Date)
-        } else {
-            Ok(shifted)
-        }
     }
 
     pub fn extract_clause(&mut self, field: &DateTimeField, operand: &'a Expr) -> Result<Value> {
@@ -463,7 +481,8 @@ impl<'a> Context<'a> {
     fn extract(&mut self, field: DateField, value: &Value) -> Result<Value> {
         if field != DateField::Epoch {
             let local = self.convert(value, Kind::DateTime)?;
-            return self.apply(Operation::Extract(field), &[&local], Kind::Integer);
+            let number = self.apply(Operation::Extract(field), &[&local], Kind::Integer)?;
+            return self.if_zero_date(value, &Value::integer(0), number);
         }
         // The engines disagree on the zone of any time but the clock's own.
         let Some(clock) = value
@@ -471,7 +490,7 @@ impl<'a> Context<'a> {
             .as_ref()
             .filter(|clock| clock.zone != Zone::Session)
         else {
-            return unsupported("the Unix time of a stored or local timestamp");
+            return self.unix_time(value);
         };
         let utc = Value::new(self.clock_sql(clock, Zone::Utc)?, Kind::DateTime);
         let seconds = self.apply(Operation::Extract(field), &[&utc], Kind::Integer)?;
@@ -577,13 +596,13 @@ impl<'a> Context<'a> {
         } else {
             self.concat(&parts, false)?
         };
-        let is_complete = fields.len() == ISO_FORMAT.len()
-            && fields
-                .iter()
-                .zip(&ISO_FORMAT[..5])
-                .all(|(found, wanted)| found.1 == wanted.1);
+        let text = self.if_zero_date(
+            value,
+            &self.string(&format_zero_date(fields, suffix))?,
+            text,
+        )?;
         Ok(Value {
-            clock: local.clock.filter(|_| is_complete),
+            clock: local.clock.filter(|_| is_complete(fields)),
             ..text
         })
     }

@@ -24,6 +24,12 @@ impl Context<'_> {
                 let text = self.text_argument(text)?;
                 self.apply(Operation::Right, &[&text, length], Kind::Text)
             }
+            (F::Pad(operation), [text, length, padding @ ..]) => {
+                self.pad(operation, text, length, padding.first())
+            }
+            (F::SubstringIndex, [text, delimiter, count]) if count.kind == Kind::Integer => {
+                self.substring_index(text, delimiter, count)
+            }
             (F::Trim(operation), [text]) => {
                 let text = self.text_argument(text)?;
                 self.apply(operation, &[&text], Kind::Text)
@@ -126,12 +132,127 @@ impl Context<'_> {
         {
             return self.build(template, &[&text], Kind::Text);
         }
+        if let Some((from, to)) = self.exact_case_mapping(upper) {
+            let folded = self.apply(ascii, &[&text], Kind::Text)?;
+            let (from, to) = (self.string(&from)?, self.string(&to)?);
+            return self.apply(Operation::MapNonAscii, &[&folded, &from, &to], Kind::Text);
+        }
         let mut converted = self.build(native, &[&text], Kind::Text)?;
         if !self.is_same_engine() {
             converted.case_conversion = Some(self.case_conversions.len());
             self.case_conversions.push(true);
         }
         Ok(converted)
+    }
+
+    /// Returns the source's non-ASCII letters and their counterparts for a generated column, whose
+    /// values must not depend on the target's locale. All text that it reads must agree on them.
+    fn exact_case_mapping(&self, upper: bool) -> Option<(String, String)> {
+        let (Some(Purpose::Generated(_)), Some((source, target))) = (self.purpose, self.table)
+        else {
+            return None;
+        };
+        self.template(Operation::MapNonAscii).ok()?;
+        let mut mappings = source
+            .columns
+            .iter()
+            .zip(&target.columns)
+            .filter(|(from, to)| from.collation.is_some() && self.columns_read.contains(&to.name))
+            .map(|(from, _)| self.from.engine.sql_dialect().case_mapping(from, upper));
+        let first = mappings.next()??;
+        mappings
+            .all(|other| other.as_ref() == Some(&first))
+            .then_some(first)
+    }
+
+    fn pad(
+        &mut self,
+        operation: Operation,
+        text: &Value,
+        length: &Value,
+        padding: Option<&Value>,
+    ) -> Result<Value> {
+        /// The length that fits in an index entry on every engine.
+        const INDEXED_CHARS_MAX: i64 = 255;
+        let padding = padding
+            .map_or(Some(" "), Value::as_text)
+            .unwrap_or_default();
+        if padding.is_empty() || length.kind != Kind::Integer {
+            return unsupported(
+                "padding with an empty or variable string, or to a length that is not an integer",
+            );
+        }
+        let mut length = length.clone();
+        if !length
+            .as_integer()
+            .is_some_and(|it| (0..=INDEXED_CHARS_MAX).contains(&it))
+        {
+            self.require_mutable("padding to a variable or large length")?;
+            self.caveat("padding to more than a million characters is NULL on the target");
+            let negative = if self.source_is_strict() {
+                Value::integer(0)
+            } else {
+                Value::null()
+            };
+            length = self.build(
+                "(CASE WHEN {0} < 0 THEN {1} WHEN {0} <= 1000000 THEN {0} END)",
+                &[&length, &negative],
+                Kind::Integer,
+            )?;
+        }
+        let text = self.text_argument(text)?;
+        self.apply(
+            operation,
+            &[&text, &length, &self.string(padding)?],
+            Kind::Text,
+        )
+    }
+
+    fn substring_index(&mut self, text: &Value, delimiter: &Value, count: &Value) -> Result<Value> {
+        const FIELDS_MAX: u64 = 16;
+        let marker = delimiter.as_text().unwrap_or_default();
+        // Occurrences of `::` in `:::` depend on the direction of the search, which varies with the character set.
+        let overlaps = marker
+            .char_indices()
+            .skip(1)
+            .any(|(at, _)| marker.starts_with(&marker[at..]));
+        if marker.is_empty() {
+            return unsupported("substring_index with an empty or variable delimiter");
+        }
+        if overlaps && !count.is_not_negative {
+            self.caveat("the engines find overlapping delimiters differently");
+        }
+        let text = self.text_argument(text)?;
+        let constant = count
+            .as_integer()
+            .filter(|it| (1..=FIELDS_MAX).contains(&it.unsigned_abs()));
+        let (Some(count), Ok(template)) = (constant, self.template(Operation::FieldLength)) else {
+            self.require_mutable("substring_index, which is not immutable on every target")?;
+            return self.apply(
+                Operation::SubstringIndex,
+                &[&text, delimiter, count],
+                Kind::Text,
+            );
+        };
+        let (direction, cut) = if count < 0 {
+            ("reverse({0})", "right({, })")
+        } else {
+            ("{0}", "left({, })")
+        };
+        let searched = self.build(direction, &[&text], Kind::Text)?;
+        let sought = self.build(direction, &[delimiter], Kind::Text)?;
+        let mut lengths = vec![Value::integer(
+            (count.abs() - 1) * marker.chars().count() as i64,
+        )];
+        for field in 1..=count.abs() {
+            lengths.push(self.build(
+                template,
+                &[&searched, &sought, &Value::integer(field)],
+                Kind::Integer,
+            )?);
+        }
+        let length = self.build("({ + })", &Vec::from_iter(&lengths), Kind::Integer)?;
+        self.build(cut, &[&text, &length], Kind::Text)
     }
 
     fn length(&mut self, value: &Value, in_bytes: bool) -> Result<Value> {

@@ -143,6 +143,8 @@ pub struct ColumnPair {
     pub source: Column,
     pub target: Column,
     pub storage: Storage,
+    /// The time zone in which the job interprets the side that has none, unless it is UTC.
+    pub time_zone: Option<String>,
     pub source_collation: Collation,
     pub target_collation: Collation,
     /// How the source ignores case, if the target is another engine.
@@ -179,6 +181,10 @@ pub struct Value {
     pub is_quotient: bool,
     /// Whether text consists of the digits of an integer.
     pub is_digits: bool,
+    /// Whether an integer can only be 0, 1 or NULL.
+    pub is_truth_value: bool,
+    /// Whether text was extracted from JSON by a source that converts it to a number when needed.
+    pub is_json_text: bool,
     /// Whether an integer has 64 bits on the source.
     pub is_bigint: bool,
     /// Whether a dynamically typed source may hold the number as an integer.
@@ -233,6 +239,12 @@ impl Value {
             .filter(|_| self.kind == Kind::Integer)?
             .parse()
             .ok()
+    }
+
+    pub fn is_nonzero_constant(&self) -> bool {
+        self.literal
+            .as_ref()
+            .is_some_and(|text| text.parse() != Ok(0.0))
     }
 
     pub fn as_text(&self) -> Option<&str> {

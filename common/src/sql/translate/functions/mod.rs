@@ -1,5 +1,9 @@
 //! Resolves function calls, and translates the conditional and random functions.
 
+mod bits;
+mod intervals;
+mod json;
+
 use sqlparser::ast::{
     self, CeilFloorKind, DateTimeField, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
     TrimWhereField,
@@ -63,6 +67,8 @@ impl<'a> Context<'a> {
             Some(_) if has_clauses || call.over.is_some() || call.filter.is_some() => {
                 unsupported(call)
             }
+            Some(Function::Json(function)) => self.json_call(function, &arguments),
+            Some(Function::TimeDifference) => self.time_difference(&arguments),
             Some(function) => self.scalar_call(function, arguments),
         }
     }
