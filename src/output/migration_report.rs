@@ -50,7 +50,9 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
         "source    {}",
         describe_source_consistency(status.source_proof)
     ));
-    lines.extend(retired_side(status).map(|side| format!("retired   {}", describe_retired(side))));
+    lines.extend(
+        retired_side(status, states).map(|side| format!("retired   {}", describe_retired(side))),
+    );
     lines.extend(objects_summary(status).map(|summary| format!("objects   {summary}")));
     let recoveries = cdc_status::recovery_fields(status).into_iter();
     lines.extend(recoveries.map(|(label, text)| format!("{label:<10}{text}")));
@@ -70,13 +72,13 @@ pub fn render_text(status: &JobStatus, states: &JobStatusExtension, verify: Veri
 }
 
 /// Returns the inactive side of a job that was cut over, even if it has failed back since.
-fn retired_side(status: &JobStatus) -> Option<Side> {
+fn retired_side(status: &JobStatus, states: &JobStatusExtension) -> Option<Side> {
     let active = status.authority?;
     let has_failed_back = status.cutover.as_deref().is_some_and(|cutover| {
         let attempt = cutover.last.as_deref().unwrap_or(cutover);
         attempt.to == Side::Source
     });
-    (active == Side::Target || has_failed_back).then(|| active.other())
+    (active == Side::Target || has_failed_back || states.has_failed_back).then(|| active.other())
 }
 
 /// States what completion leaves on the inactive side. Only a switch stops the application's writes,
@@ -203,7 +205,7 @@ pub fn render_json(
         "complete": states.inventory.omitted().next().is_none(),
         "source_proof": status.source_proof,
         "position": cdc_status::final_position(status),
-        "retired_side": retired_side(status),
+        "retired_side": retired_side(status, states),
         "losses_accepted": accepted_loss_lines(status),
         "notes": status.notes,
     });

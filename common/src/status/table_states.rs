@@ -22,6 +22,9 @@ pub struct JobStatusExtension {
     pub table_changes: TableChangeCounts,
     #[serde(default, skip_serializing_if = "Inventory::is_empty")]
     pub inventory: Inventory,
+    /// Whether the source is the active side again, after a failback with replication to the target.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed_back: bool,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -80,6 +83,7 @@ impl JobStatusExtension {
         JobStatusExtension {
             inventory,
             table_changes,
+            has_failed_back: job.authority.is_source() && job.stream.is_some(),
             table_states: entries.collect(),
         }
     }
