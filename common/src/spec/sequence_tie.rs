@@ -52,9 +52,4 @@ impl JobSpec {
         });
         ties.collect()
     }
-
-    /// Returns [`JobSpec::casts`] without the carriers of ties.
-    pub fn type_casts(&self) -> impl Iterator<Item = &TypeCast> {
-        self.casts.iter().filter(|cast| !cast.is_sequence_tie())
-    }
 }

@@ -160,7 +160,7 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
     ]
 }
 
-fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 20] {
+fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 21] {
     let connection = |left: &Endpoint, right: &Endpoint| {
         left.url != right.url && names_same_database(&left.url, &right.url)
     };
@@ -211,6 +211,11 @@ fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison
             "follow.auto_resync",
             "--auto-resync",
             left.auto_resync != right.auto_resync,
+        ),
+        (
+            "sequences",
+            "",
+            left.sequence_ties() != right.sequence_ties(),
         ),
         ("notify", "", left.notify != right.notify),
         (THROTTLE_KEY, "--set", left.throttle != right.throttle),

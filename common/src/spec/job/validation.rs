@@ -34,7 +34,8 @@ impl JobSpec {
             .clone()
             .filter_map(|rule| Some(("table", rule.cast.as_ref()?)));
         let mut has_clause = false;
-        for (key, text) in own.chain(self.casts.iter().map(|cast| ("casts", &cast.to))) {
+        let casts = self.casts.iter().filter(|cast| !cast.is_sequence_tie());
+        for (key, text) in own.chain(casts.map(|cast| ("casts", &cast.to))) {
             match Cast::parse(text) {
                 Ok(cast) => has_clause |= cast.clause.is_some(),
                 Err(why) => problems.push((key, why)),

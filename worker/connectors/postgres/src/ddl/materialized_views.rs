@@ -34,8 +34,13 @@ struct MaterializedView {
 }
 
 /// The catalog does not record what a function reads, so a view in the schema of a table counts as
-/// reading it if the view calls a user-defined function.
+/// reading it if the view calls a user-defined function. Such views come last.
 fn views_query(tables: &str) -> String {
+    let calls_function = format!(
+        "EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend f ON f.classid = 'pg_rewrite'::regclass AND f.objid = \
+         r.oid WHERE r.ev_class = c.oid AND f.refclassid = 'pg_proc'::regclass AND f.refobjid >= 16384 AND {})",
+        not_in_extension("pg_proc", "f.refobjid")
+    );
     format!(
         "WITH RECURSIVE t AS MATERIALIZED (SELECT c.oid, c.relnamespace FROM unnest({tables}) name JOIN pg_class c \
          ON c.oid = to_regclass(name)), \
@@ -51,10 +56,7 @@ fn views_query(tables: &str) -> String {
          coalesce(array_agg(c.oid::regclass::text) FILTER (WHERE c.relkind = 'm' AND c.oid <> v.oid), '{{}}') AS inputs \
          FROM reads JOIN pg_class v ON v.oid = reads.view JOIN pg_class c ON c.oid = reads.oid \
          GROUP BY v.oid, v.relispopulated HAVING bool_or(c.oid IN (TABLE loaded) OR (c.relnamespace IN \
-         (SELECT relnamespace FROM t) AND EXISTS (SELECT FROM pg_rewrite r JOIN pg_depend f ON f.classid = \
-         'pg_rewrite'::regclass AND f.objid = r.oid WHERE r.ev_class = c.oid AND f.refclassid = 'pg_proc'::regclass \
-         AND f.refobjid >= 16384 AND {}))) ORDER BY max(reads.depth), v.oid",
-        not_in_extension("pg_proc", "f.refobjid")
+         (SELECT relnamespace FROM t) AND {calls_function})) ORDER BY bool_or({calls_function}), max(reads.depth), v.oid"
     )
 }
 
