@@ -1,5 +1,6 @@
 //! `sterna check --data`, the job files that it writes, and the built-in conversions.
 
+mod constraints;
 mod conversions;
 mod decisions;
 mod findings;

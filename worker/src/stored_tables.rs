@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::plan::{TablePlan, naming};
 use common::schema::{Column, TableSchema};
 use common::spec::job::JobSpec;
-use connector_base::{Connector, Result};
+use connector_base::{Connector, Inspection, Result, Role};
 
 /// Returns the tables of the other databases into which the job maps schemas.
 pub async fn mapped_definitions(
@@ -27,6 +27,14 @@ pub async fn all_definitions(target: &dyn Connector, spec: &JobSpec) -> Result<V
     let mut tables = target.writable()?.definitions().await?;
     tables.extend(mapped_definitions(target, spec).await?);
     Ok(tables)
+}
+
+/// Inspects the target like a source, including [`mapped_definitions`].
+pub async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Result<Inspection> {
+    let mapped = mapped_definitions(target, spec).await?;
+    let mut full = target.inspect(Role::Source, spec).await?;
+    full.tables.extend(mapped);
+    Ok(full)
 }
 
 /// The tables that exist on the job's target.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::constraint_findings::constraint_findings;
 use super::finding::{Finding, Severity};
 use super::planning::{ScannableJob, plan_remaining};
 use super::scan_result::{ColumnProblems, ProblemCount, Resolution, ValueProblem};
@@ -109,6 +110,7 @@ fn table_findings(
                 .map(|entry| column.finding(entry, resolution.clone())),
         );
     }
+    findings.extend(constraint_findings(spec, &name, problems));
     findings
 }
 

@@ -119,21 +119,21 @@ impl ColumnLimits {
 }
 
 /// The path of a table's values from the source to the target.
-struct Pipeline {
+pub(super) struct Pipeline {
     /// One decoder per source column, or none if cells are already canonical.
     decoders: Vec<CellDecoder>,
-    transform: Transform,
+    pub transform: Transform,
     limits: Vec<ColumnLimits>,
 }
 
 /// A row in canonical form, with the loss at which a reader would stop in each cell.
-struct DecodedRow<'a> {
-    cells: &'a [Option<&'a [u8]>],
+pub(super) struct DecodedRow<'a> {
+    pub cells: &'a [Option<&'a [u8]>],
     losses: &'a [Option<Loss>],
 }
 
 impl Pipeline {
-    fn new(
+    pub fn new(
         context: ScanContext<'_>,
         salts: &BTreeMap<String, Vec<u8>>,
     ) -> Result<Pipeline, Failure> {
@@ -165,7 +165,7 @@ impl Pipeline {
         })
     }
 
-    fn with_decoded<R>(
+    pub fn with_decoded<R>(
         &self,
         row: &[Option<&[u8]>],
         visit: impl FnOnce(&DecodedRow<'_>) -> R,
@@ -188,7 +188,7 @@ impl Pipeline {
     }
 
     /// Returns the problems of the output column `no`.
-    fn problems(&self, no: usize, row: &DecodedRow<'_>) -> Vec<ValueProblem> {
+    pub fn problems(&self, no: usize, row: &DecodedRow<'_>) -> Vec<ValueProblem> {
         let unread = self
             .transform
             .source_index(no)

@@ -214,13 +214,7 @@ fn compare_constraints(name: &str, source: &TableSchema, target: &TableSchema) -
         .difference(&ours)
         .cloned()
         .chain(checks.map(|check| check.clause(str::to_owned)));
-    let added = added.map(|it| {
-        difference(
-            "constraint-not-on-source",
-            (name, ""),
-            format!("{it}; the rows were not checked against it"),
-        )
-    });
+    let added = added.map(|it| difference("constraint-not-on-source", (name, ""), it));
     let missing = ours
         .difference(&theirs)
         .map(|it| difference("constraint-not-on-target", (name, ""), it));

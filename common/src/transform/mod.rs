@@ -12,7 +12,7 @@ mod target_value_checks;
 mod tests;
 mod trim_nullif_and_mask;
 pub mod uuid_format;
-mod value_errors;
+pub(crate) mod value_errors;
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

@@ -7,11 +7,12 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
+use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::{Result, Role};
 
 use super::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
+use crate::stored_tables::inspect_target_fully;
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::inspect::source_and_target::inspect_both;
 
@@ -42,7 +43,7 @@ pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<AssessmentInpu
         if spec.target_mode == TargetMode::RequireEmpty {
             spec.target_mode = TargetMode::Truncate;
         }
-        target_tables = target.inspect(Role::Source, &spec).await?.tables;
+        target_tables = inspect_target_fully(&*target, &spec).await?.tables;
     }
     // The scan samples the keys itself.
     let unsplit = JobSpec {

@@ -22,6 +22,8 @@ use common::cutover::CutoverOperation;
 use common::plan::Plan;
 use common::protocol::messages::{Directive, WorkOrder, WorkUnitOutcome};
 use common::protocol::task::{TaskKind, TaskResult};
+use common::schema::WriteCounters;
+use common::spec::job::JobPurpose;
 use common::spec::job::SecretRef;
 use common::throttle::{self, ThrottleClass};
 use connector_base::shared::commit_and_stop_signals::wait_for_stop;
@@ -43,6 +45,7 @@ use self::schema::{
     create_foreign_keys, create_indexes, create_objects, create_tables, extension_data,
     replicate_drop_table,
 };
+use self::verify::assessment::constraint_scan;
 use self::verify::compare_views::run as compare_views;
 use self::verify::missing_parents::with_schema_check;
 use self::verify::{
@@ -302,7 +305,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
             let part = table_digest::DigestScope::new(written, cut, spec, expected.rows);
             table_digest::run(ctx, table, at_source, part).boxed().await
         }
-        TaskKind::Catalogue { mark } => with_schema_check(ctx, mark).boxed().await,
+        TaskKind::Catalogue { mark } => check_catalog(ctx, mark).boxed().await,
         TaskKind::Compare {
             table,
             at,
@@ -385,6 +388,13 @@ async fn with_altered_tables(
     Ok(Arc::new(
         job.with_altered(&checkpoint.unwrap_or_default().altered),
     ))
+}
+
+async fn check_catalog(ctx: &TaskContext, mark: Option<WriteCounters>) -> Result<TaskResult> {
+    match ctx.job.spec.purpose {
+        JobPurpose::Assess => constraint_scan::run(ctx).boxed().await,
+        _ => with_schema_check(ctx, mark).boxed().await,
+    }
 }
 
 /// Returns whether the task works on tables that may have been altered or added during CDC.

@@ -65,6 +65,9 @@ impl Job {
                 self.record_ported_objects(kind, statuses)
             }
             (TaskKind::Catalogue { .. }, TaskResult::Done) if self.only_reads() => {}
+            (TaskKind::Catalogue { .. }, TaskResult::Batch(tables)) if self.only_reads() => {
+                self.record_constraint_scan(tables)
+            }
             (TaskKind::Drop { table }, TaskResult::Done) => {
                 self.record_table_event(*table, TableEvent::DroppedOnTarget)
             }

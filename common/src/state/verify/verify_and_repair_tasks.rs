@@ -8,7 +8,7 @@ use crate::base::id::{JobId, PartitionNo, TableNo};
 use crate::base::limits::DIFFERENCES_PER_JOB;
 use crate::cdc::StaleCause;
 use crate::protocol::recovery_task::RewrittenRows;
-use crate::protocol::task::TaskKind;
+use crate::protocol::task::{TaskKind, TaskResult};
 use crate::spec::job::JobPurpose;
 use crate::state::{Job, Phase, State, Task, TaskStage};
 use crate::verify::{DifferingRange, RangeResult, RepairResult, TableRange, TableVerdict};
@@ -60,26 +60,42 @@ impl Job {
         self.batched(Job::add_row_counts) || self.add_key_validation()
     }
 
-    /// Adds the task that validates the target's foreign keys once a full verification has found all
-    /// rows equal. A CDC job validates its own keys. Returns whether the task was added.
+    /// Adds the violations of the target's constraints, one result per table, to an assessment.
+    pub(crate) fn record_constraint_scan(&mut self, tables: Vec<TaskResult>) {
+        for (verdict, result) in self.verdicts.iter_mut().zip(tables) {
+            if let TaskResult::Examined(found) = result {
+                verdict.problems.extend(found.problems);
+            }
+        }
+    }
+
+    /// Adds the task that evaluates the target's constraints in an assessment, or its foreign keys once
+    /// a full verification has found all rows equal. Returns whether the task was added.
     fn add_key_validation(&mut self) -> bool {
-        let (JobPurpose::Verify(options), Some(plan)) = (&self.spec.purpose, &self.plan) else {
+        // The Raft logs of older versions have no such task.
+        let Some(plan) = self.plan.as_ref().filter(|it| it.strategy.lists_omissions) else {
             return false;
         };
-        // The Raft logs of older versions have no such task.
-        let is_due = plan.strategy.lists_omissions
-            && options.following.is_none()
-            && options.sample_permille.is_none()
-            && options.columns.is_empty()
+        let is_wanted = match &self.spec.purpose {
+            JobPurpose::Assess => true,
+            // A CDC job validates its own keys.
+            JobPurpose::Verify(options) => {
+                options.following.is_none()
+                    && options.sample_permille.is_none()
+                    && options.columns.is_empty()
+                    && plan
+                        .tables
+                        .iter()
+                        .any(|it| !it.target.foreign_keys.is_empty())
+                    && self
+                        .verdicts
+                        .iter()
+                        .all(|it| it.counts.differing() + it.counts.in_flight == 0)
+            }
+            JobPurpose::Migrate | JobPurpose::Repair(_) => false,
+        };
+        let is_due = is_wanted
             && plan.target.archive.is_none()
-            && plan
-                .tables
-                .iter()
-                .any(|it| !it.target.foreign_keys.is_empty())
-            && self
-                .verdicts
-                .iter()
-                .all(|it| it.counts.differing() + it.counts.in_flight == 0)
             && !self
                 .live_tasks()
                 .any(|task| matches!(task.kind, TaskKind::Catalogue { .. }));

@@ -46,6 +46,7 @@ use connector_base::api::applier_tables::ApplierTables;
 use connector_base::api::foreign_keys::ParentTable;
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::ObjectEditor;
+use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -185,6 +186,10 @@ impl Connector for MysqlConnector {
             &self.host, baseline, tables,
         ))
         .await
+    }
+
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        preflight::row_evaluator::open(&self.host).await
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {

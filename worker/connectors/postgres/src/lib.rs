@@ -47,6 +47,7 @@ use connector_base::api::large_objects::{
 };
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::{ObjectEditor, ObjectObstacle, ViewRefresh};
+use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
@@ -151,6 +152,10 @@ impl Connector for Postgres {
     async fn mark(&self) -> Result<Option<WriteCounters>> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
         Ok(source_write_detection::read_write_marker(&mut session).await?)
+    }
+
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        preflight::row_evaluator::open(&self.host).await
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {

@@ -41,6 +41,7 @@ use common::schema::{
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::native_value_conversion::{ArchiveSupport, DynamicTyping};
 use connector_base::api::object_editor::ObjectEditor;
+use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
 use connector_base::shared::fault_injection;
 use connector_base::shared::read::null_count::ServerCounts;
@@ -360,6 +361,10 @@ impl Connector for SqliteConnector {
         source_write_detection::change_marker(&self.path)
             .await
             .map(Some)
+    }
+
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        Ok(Box::new(preflight::row_evaluator::SqliteEvaluator))
     }
 
     async fn count(&self, table: &TableRef, limit: u64) -> Result<u64> {

@@ -33,7 +33,7 @@ use super::table_selection;
 use super::{added_tables, backup_base, inventory, lineage, restricted_objects};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
-use crate::stored_tables::mapped_definitions;
+use crate::stored_tables::{inspect_target_fully, mapped_definitions};
 use crate::task::copy::transforming_reader;
 use crate::task::schema::{extension_data, named_sequences};
 use crate::task::verify::repair::cdc_route;
@@ -331,13 +331,6 @@ async fn existing_target_tables(
         table.native_ddl = None;
     }
     Ok(Some((own, Vec::new())))
-}
-
-async fn inspect_target_fully(target: &dyn Connector, spec: &JobSpec) -> Result<Inspection> {
-    let mapped = mapped_definitions(target, spec).await?;
-    let mut full = target.inspect(Role::Source, spec).await?;
-    full.tables.extend(mapped);
-    Ok(full)
 }
 
 fn is_read_only(spec: &JobSpec) -> bool {

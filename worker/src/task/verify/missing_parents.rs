@@ -143,6 +143,22 @@ pub async fn check(ctx: &TaskContext, side: CheckScope) -> Result<Option<Check>>
     Ok(Some(check))
 }
 
+/// Returns whether a violation of an existing key between two tables of the job is an error.
+pub async fn fails_job(
+    ctx: &TaskContext,
+    key: &ForeignKey,
+    (child, parent): (TableNo, TableNo),
+) -> Result<bool> {
+    let key = TargetKey {
+        table: &ctx.plan()?.table(child).target,
+        key,
+        child: Some(child),
+        parent: Some(parent),
+        is_pending: false,
+    };
+    Box::pin(key.must_hold(ctx)).await
+}
+
 fn may_have_bypassed_keys(plan: &Plan, spec: &JobSpec) -> bool {
     let own = ParentSet::of(plan.tables.iter().map(|it| &it.target));
     let mut keys = plan.tables.iter().flat_map(|it| &it.target.foreign_keys);

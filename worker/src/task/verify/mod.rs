@@ -1,6 +1,7 @@
 //! Tasks that verify the target against the source (digests, row comparison, row counts, schema and
 //! ledger) and repair differences, and the scan of an assessment.
 
+pub(super) mod assessment;
 pub(super) mod compare_after_cdc;
 pub(super) mod compare_views;
 mod generated_values;
@@ -22,4 +23,3 @@ pub(super) mod schema_check;
 pub(super) mod table_digest;
 mod table_split;
 mod throttled_range_reader;
-mod value_scan;

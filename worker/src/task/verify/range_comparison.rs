@@ -19,11 +19,12 @@ use common::verify::RangeResult;
 use common::verify::checksum::{BUCKETS_MAX, RangeChecksums, RowHashes};
 use connector_base::{Error, Result};
 
+use super::assessment::value_scan;
 use super::hash_spool::HashSpool;
 use super::mismatch_list::MismatchList;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
-use super::{range_coverage, recheck, table_split, value_scan};
+use super::{range_coverage, recheck, table_split};
 use crate::runtime::work_unit_context::TaskContext;
 
 pub async fn run(

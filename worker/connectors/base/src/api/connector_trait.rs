@@ -30,6 +30,7 @@ pub use super::inspection::Inspection;
 use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
 use super::object_editor::ViewRefresh;
+use super::row_evaluator::RowEvaluator;
 use super::row_reader::{ReadRequest, SourceReader};
 use super::snapshot::{Snapshot, SnapshotRequest};
 use super::target::TargetConnector;
@@ -318,6 +319,14 @@ pub trait Connector: Send + Sync {
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
         let _ = (tables, to);
         Vec::new()
+    }
+
+    /// Opens a session that evaluates this target's constraints without storing rows.
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this target has no constraints",
+        ))
     }
 
     /// Makes every later connection confirm that it reached the pinned server. Files and archives have no server.

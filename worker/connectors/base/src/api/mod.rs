@@ -17,6 +17,7 @@ pub mod large_objects;
 pub mod load_probe;
 pub mod native_value_conversion;
 pub mod object_editor;
+pub mod row_evaluator;
 pub(crate) mod row_reader;
 pub mod snapshot;
 pub mod table_alteration;

@@ -8,6 +8,7 @@ mod binlog_checks;
 mod check_context;
 pub(crate) mod constraint_violations;
 pub(crate) mod object_privileges;
+pub(crate) mod row_evaluator;
 pub(crate) mod same_database;
 mod server;
 mod source;

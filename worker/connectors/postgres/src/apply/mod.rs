@@ -4,5 +4,5 @@ mod alter_table;
 pub(crate) mod change_applier;
 mod foreign_key_row_lookup;
 mod reload_table_swap;
-mod row_conditions;
+pub(crate) mod row_conditions;
 mod table_applier;

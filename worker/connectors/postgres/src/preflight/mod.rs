@@ -11,6 +11,7 @@ mod failback;
 mod failover;
 mod leftover_slots;
 mod logical_replication;
+pub(crate) mod row_evaluator;
 pub(crate) mod same_database;
 pub(crate) mod schema_objects;
 mod schema_privileges;

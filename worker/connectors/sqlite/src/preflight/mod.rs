@@ -3,6 +3,7 @@
 //! released.
 
 pub(crate) mod index_key_size;
+pub(crate) mod row_evaluator;
 
 use std::path::Path;
 

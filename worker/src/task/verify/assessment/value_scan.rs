@@ -8,11 +8,11 @@ use common::throttle::MonitoredSide;
 use common::verify::RangeResult;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result};
 
-use super::throttled_range_reader::RangeScan;
 use crate::connector;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::read_ahead;
 use crate::task::copy::transforming_reader::resolve_salts;
+use crate::task::verify::throttled_range_reader::RangeScan;
 
 pub async fn run(ctx: &TaskContext, table: &TablePlan, range: PartitionSpec) -> Result<TaskResult> {
     let (spec, plan, source) = (&ctx.job.spec, ctx.plan()?, ctx.source()?);

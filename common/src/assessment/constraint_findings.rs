@@ -1,0 +1,122 @@
+//! The violations of the target's constraints, as workers report them and as findings.
+
+use serde::{Deserialize, Serialize};
+
+use super::finding::{Finding, Severity};
+use super::scan_result::{ColumnProblems, Example, ValueProblem};
+use crate::spec::job::JobSpec;
+
+/// [`ColumnProblems`] is a released type, so a violation travels in place of a column's name, after a
+/// character that no name contains.
+const PREFIX: char = '\0';
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ConstraintKind {
+    Unique,
+    Check,
+    /// The column's type, which is violated only if the server raises an error.
+    Type,
+    ForeignKey,
+}
+
+/// The way in which rows conflict with a constraint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Violation {
+    Duplicate,
+    /// A duplicate that arises only through a loss that the job has not accepted.
+    DuplicateIfAccepted,
+    /// A duplicate of a row that the target keeps.
+    Occupied,
+    Check,
+    /// The server raises an error. The evaluation ends after a few such rows.
+    Rejected,
+    MissingParent,
+    /// A missing parent of a key that holds on the source, which fails the final verification.
+    LostParent,
+    Unchecked,
+}
+
+impl Violation {
+    /// Returns the scan result for `count` rows that violate the constraint with this title.
+    pub fn to_problems(self, title: &str, count: u64, examples: Vec<Example>) -> ColumnProblems {
+        let label = serde_json::to_string(&(self, title)).expect("a label is serializable");
+        let mut problems = ColumnProblems {
+            column: format!("{PREFIX}{label}"),
+            ..ColumnProblems::default()
+        };
+        problems.add(ValueProblem::RuleFailed, count, examples);
+        problems
+    }
+
+    fn describe(self) -> (&'static str, Severity, &'static str) {
+        use Severity::{Blocking, Warning};
+        match self {
+            Self::Duplicate => (
+                "duplicate-key",
+                Blocking,
+                "rows that are equal in the target's",
+            ),
+            Self::DuplicateIfAccepted => (
+                "duplicate-key",
+                Warning,
+                "rows that accepting their loss would make equal in the target's",
+            ),
+            Self::Occupied => (
+                "duplicate-key",
+                Blocking,
+                "rows that equal an existing row in the target's",
+            ),
+            Self::Check => ("check-violated", Blocking, "rows that violate the target's"),
+            Self::Rejected => (
+                "value-rejected",
+                Blocking,
+                "these and possibly more rows raise an error in the target's",
+            ),
+            Self::MissingParent => (
+                "missing-parent",
+                Warning,
+                "rows without a parent for the target's",
+            ),
+            Self::LostParent => (
+                "missing-parent",
+                Blocking,
+                "rows that have a parent only on the source, for the",
+            ),
+            Self::Unchecked => (
+                "constraint-not-checked",
+                Warning,
+                "the rows were not checked against the target's",
+            ),
+        }
+    }
+}
+
+/// Returns the findings for the violations among a table's scan results.
+pub(super) fn constraint_findings(
+    spec: &JobSpec,
+    table: &str,
+    scanned: &[ColumnProblems],
+) -> Vec<Finding> {
+    let finding = |found: &ColumnProblems| {
+        let label = found.column.strip_prefix(PREFIX)?;
+        let (violation, title): (Violation, String) = serde_json::from_str(label).ok()?;
+        let (code, severity, text) = violation.describe();
+        let mut finding = Finding::new(code, severity, (table, ""), format!("{text} {title}"));
+        match violation {
+            // Such a job expects its rows on the target.
+            Violation::Occupied if spec.has_rows() => None,
+            Violation::Unchecked => Some(finding),
+            _ => {
+                let entry = found.problems.first()?;
+                (finding.count, finding.examples) = (Some(entry.count), entry.examples.clone());
+                let advice = "correct these rows on the source, change the target's definition, or \
+                              skip them with a `filter`";
+                Some(finding.with_choice(None, advice))
+            }
+        }
+    };
+    scanned.iter().filter_map(finding).collect()
+}

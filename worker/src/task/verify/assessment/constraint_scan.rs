@@ -1,0 +1,396 @@
+//! Evaluates the target's constraints on the rows that a migration would write, and writes nothing.
+//!
+//! The constrained columns of each table are read once. The target evaluates its own expressions and
+//! collations on batches of converted values, and the [`KeyLog`] compares the results across rows.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use common::assessment::constraint_findings::{ConstraintKind, Violation};
+use common::assessment::constraint_plan::{Constraint, ConstraintPlan, Probe, plan_constraints};
+use common::assessment::converted_rows::{ConvertedRow, Fit, RowConverter};
+use common::assessment::scanner::ScanContext;
+use common::base::error_code::ErrorClass;
+use common::plan::TablePlan;
+use common::protocol::task::TaskResult;
+use common::row::row_hash::RowHash;
+use common::schema::{CellForm, KeyRange, KeySample, TableSchema};
+use common::throttle::{MonitoredSide, ThrottleClass};
+use common::verify::RangeResult;
+use connector_base::api::row_evaluator::RowEvaluator;
+use connector_base::{Error, MemoryReservation, ReadRequest, Result, TargetTableState};
+
+use super::key_log::{Entry, KeyLog};
+use crate::connector;
+use crate::runtime::progress_meter::WaitOn;
+use crate::runtime::work_unit_context::TaskContext;
+use crate::stored_tables::inspect_target_fully;
+use crate::task::copy::read_ahead;
+use crate::task::copy::transforming_reader::resolve_salts;
+use crate::task::verify::missing_parents;
+use crate::task::verify::throttled_range_reader::RangeScan;
+use crate::throttle::rate_limiter::UnitThrottle;
+
+/// Number of rejected rows that ends a constraint's evaluation. Each takes a bisection to find.
+const REJECTED_ROWS_MAX: u32 = 3;
+/// Size of the values in one query, unless a single row is larger.
+const QUERY_BYTES_MAX: usize = 512 << 10;
+const RANGES_MAX: u64 = 4_096;
+
+/// Returns one result for each table of the job.
+pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
+    let (plan, spec, target) = (ctx.plan()?, &ctx.job.spec, ctx.target()?);
+    let mut existing = Box::pin(existing_tables(ctx)).await?;
+    let mut evaluator = target.row_evaluator().await?;
+    for (place, check) in evaluator.unvalidated_checks().await? {
+        if let Some(table) = existing.iter_mut().find(|it| it.place() == place) {
+            table.checks.push(check);
+        }
+    }
+    let ConstraintPlan {
+        constraints,
+        copied,
+        stored,
+        unchecked,
+        ..
+    } = plan_constraints(plan, spec, &existing);
+    let mut scan = ConstraintScan {
+        ctx,
+        constraints,
+        evaluator,
+        log: KeyLog::new()?,
+        unchecked,
+        rejected: BTreeMap::new(),
+    };
+    for (no, probes) in &copied {
+        Box::pin(scan.scan_table(Rows::Copied(plan.table(*no)), probes)).await?;
+    }
+    for table in &existing {
+        let Some(probes) = stored.get(&table.place()) else {
+            continue;
+        };
+        // The account may be unable to read a table outside the job.
+        if let Err(error) = Box::pin(scan.scan_table(Rows::Stored(table), probes)).await {
+            scan.give_up(probes, error)?;
+        }
+    }
+    Box::pin(scan.finish()).await
+}
+
+/// Returns all tables of the target, if the job loads some of them.
+async fn existing_tables(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
+    let (spec, target) = (&ctx.job.spec, ctx.target()?);
+    if spec.makes_tables() {
+        return Ok(Vec::new());
+    }
+    let names = Vec::from_iter(ctx.plan()?.tables.iter().map(|it| it.target.place()));
+    let states = target.writable()?.occupied(&names).await?;
+    if states.iter().all(|it| *it == TargetTableState::Absent) {
+        return Ok(Vec::new());
+    }
+    Ok(inspect_target_fully(&*target, spec).await?.tables)
+}
+
+#[derive(Clone, Copy)]
+enum Rows<'a> {
+    Copied(&'a TablePlan),
+    /// The rows that a target table has and keeps.
+    Stored(&'a TableSchema),
+}
+
+impl Rows<'_> {
+    /// Splits a large table, so that no read holds its snapshot for long.
+    async fn requests(self, ctx: &TaskContext) -> Result<Vec<ReadRequest>> {
+        let whole = match self {
+            Rows::Copied(table) => ReadRequest::source(table, Vec::new(), Vec::new()),
+            Rows::Stored(table) => ReadRequest::all_rows(table),
+        };
+        let table = whole.table.clone();
+        let parts =
+            (table.bytes_estimate / ctx.job.spec.partition_bytes.max(1)).min(RANGES_MAX) as u32;
+        let split = match self {
+            _ if parts < 2 => KeySample::default(),
+            Rows::Copied(_) => ctx.source()?.sample_living(table, parts).await?.key,
+            Rows::Stored(_) => ctx.target()?.sample_target(table, parts).await?,
+        };
+        // Each hash class would scan the whole table.
+        if split.bounds.is_empty() || RowHash::from_key(&split.columns).is_some() {
+            return Ok(vec![whole]);
+        }
+        let request = |range: KeyRange| ReadRequest {
+            key: split.columns.clone(),
+            ranges: vec![range],
+            ..whole.clone()
+        };
+        Ok(Vec::from_iter(
+            (0..=split.bounds.len()).map(|at| request(split.bounds.range(at))),
+        ))
+    }
+}
+
+/// Limits a request to the copied columns at `positions`.
+fn project(request: &mut ReadRequest, positions: &BTreeSet<usize>) {
+    if positions.len() < request.table.copied_columns().count() {
+        let columns = request.table.copied_columns().enumerate();
+        let kept = columns.filter(|(at, _)| positions.contains(at));
+        request.table.columns = kept.map(|(_, column)| column.clone()).collect();
+        request.canonical.clone_from(&request.table);
+        request.losses = positions
+            .iter()
+            .filter_map(|at| request.losses.get(*at).cloned())
+            .collect();
+    }
+}
+
+struct ConstraintScan<'a> {
+    ctx: &'a TaskContext,
+    constraints: Vec<Constraint>,
+    evaluator: Box<dyn RowEvaluator>,
+    log: KeyLog,
+    /// The reason for each constraint that cannot be evaluated.
+    unchecked: BTreeMap<usize, String>,
+    /// The number of rejected rows of each constraint.
+    rejected: BTreeMap<usize, u32>,
+}
+
+impl ConstraintScan<'_> {
+    /// Records that the probes cannot be evaluated, unless the error calls for a retry.
+    fn give_up(&mut self, probes: &[Probe], error: Error) -> Result<()> {
+        if error.class != ErrorClass::Permanent {
+            return Err(error);
+        }
+        for probe in probes {
+            self.unchecked
+                .insert(probe.constraint, error.failure.what.clone());
+        }
+        Ok(())
+    }
+
+    async fn scan_table(&mut self, rows: Rows<'_>, probes: &[Probe]) -> Result<()> {
+        let (task, limiter) = (
+            self.ctx,
+            self.ctx.shared.throttles.for_job(self.ctx.lease.job),
+        );
+        let between_reads = UnitThrottle::without_pause_limit(Arc::clone(&limiter));
+        for request in Box::pin(rows.requests(task)).await? {
+            // A long pause ends only the current read, because the task would have to start over.
+            loop {
+                between_reads
+                    .wait(
+                        &task.shared.lease_validity,
+                        Duration::ZERO,
+                        &MonitoredSide::ALL,
+                        (0, 0),
+                    )
+                    .await;
+                let ctx = TaskContext {
+                    throttle: Arc::new(UnitThrottle::new(
+                        Arc::clone(&limiter),
+                        ThrottleClass::AsWork,
+                    )),
+                    ..task.clone()
+                };
+                let rejected = self.rejected.clone();
+                let is_complete = tokio::select! {
+                    () = ctx.throttle.pause_expired() => false,
+                    read = Box::pin(self.scan_range(&ctx, rows, request.clone(), probes)) => read.map(|()| true)?,
+                };
+                self.log.end_read(is_complete);
+                if is_complete {
+                    break;
+                }
+                self.rejected = rejected;
+            }
+        }
+        Ok(())
+    }
+
+    async fn scan_range(
+        &mut self,
+        ctx: &TaskContext,
+        rows: Rows<'_>,
+        mut request: ReadRequest,
+        probes: &[Probe],
+    ) -> Result<()> {
+        let mut positions = BTreeSet::from_iter(probes.iter().flat_map(|it| it.cells.clone()));
+        let (database, side, converter) = match rows {
+            Rows::Copied(table) => {
+                let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+                let decoders = connector::cell_decoders(plan.source.engine);
+                let salts = table
+                    .rule
+                    .as_ref()
+                    .map(|rule| resolve_salts(rule, &ctx.shared));
+                let salts = salts.transpose()?.unwrap_or_default();
+                let context = ScanContext {
+                    spec,
+                    plan,
+                    table,
+                    decoders,
+                };
+                let converter = RowConverter::new(context, &salts, &positions, &request.key)
+                    .map_err(Error::refused)?;
+                request.form = decoders.map_or(table.form, |_| CellForm::Native);
+                project(&mut request, converter.inputs());
+                (ctx.source()?, MonitoredSide::Source, Some(converter))
+            }
+            Rows::Stored(table) => {
+                for (at, column) in table.copied_columns().enumerate() {
+                    if request.key.contains(&column.name)
+                        || table.primary_key.contains(&column.name)
+                    {
+                        positions.insert(at);
+                    }
+                }
+                project(&mut request, &positions);
+                (ctx.target()?, MonitoredSide::Target, None)
+            }
+        };
+        let reservation = MemoryReservation::for_rows_of(&request.table);
+        (request.portion, request.room) = (read_ahead::batch_size(ctx), reservation.clone());
+        let mut scan = RangeScan::open(ctx, side, None, database.read(request)).await?;
+        while let Some(batch) = scan.next_batch().await? {
+            let converted = match &converter {
+                Some(converter) => converter.convert(&batch),
+                None => ConvertedRow::from_stored(&batch, &positions),
+            };
+            for probe in probes {
+                self.evaluate(probe, &converted).await?;
+                // A fast source always has the next batch ready, and heartbeats share this thread.
+                tokio::task::yield_now().await;
+            }
+            let (count, bytes) = (batch.rows() as u64, batch.bytes() as u64);
+            scan.record(count, bytes).await?;
+            scan.throttle(count, bytes).await;
+        }
+        Ok(())
+    }
+
+    async fn evaluate(&mut self, probe: &Probe, rows: &[ConvertedRow]) -> Result<()> {
+        let (no, ctx) = (probe.constraint, self.ctx);
+        let has_keys = probe.is_reference || self.constraints[no].kind == ConstraintKind::Unique;
+        let worst = if has_keys {
+            Fit::IfAccepted
+        } else {
+            Fit::Written
+        };
+        let rows = Vec::from_iter(rows.iter().filter(|it| it.fit(&probe.cells) <= worst));
+        let values = Vec::from_iter(rows.iter().map(|it| it.values(&probe.cells)));
+        if probe.is_local {
+            return rows
+                .iter()
+                .zip(&values)
+                .try_for_each(|(row, key)| self.log_key(probe, row, key));
+        }
+        let mut pending = vec![(0_usize, rows.len())];
+        while let Some((start, end)) = pending
+            .pop()
+            .filter(|_| self.is_open(no) && !rows.is_empty())
+        {
+            let bytes: usize = values[start..end]
+                .iter()
+                .flatten()
+                .flatten()
+                .map(|it| it.len())
+                .sum();
+            let halves = [(start.midpoint(end), end), (start, start.midpoint(end))];
+            if bytes > QUERY_BYTES_MAX && end - start > 1 {
+                pending.extend(halves);
+                continue;
+            }
+            let selecting = self.evaluator.select(&probe.query, &values[start..end]);
+            match ctx.meter.timed(WaitOn::Target, selecting).await {
+                Ok(selected) => {
+                    for cells in &selected {
+                        let at = cells[0].as_deref().and_then(|it| it.parse::<usize>().ok());
+                        let key = Vec::from_iter(
+                            cells[1..].iter().map(|it| it.as_deref().map(str::as_bytes)),
+                        );
+                        self.log_key(probe, rows[start + at.unwrap_or_default()], &key)?;
+                    }
+                }
+                Err(error) if error.class != ErrorClass::Permanent => return Err(error),
+                Err(_) if end - start > 1 => pending.extend(halves),
+                Err(_) => self.reject(probe, rows[start]).await?,
+            }
+        }
+        Ok(())
+    }
+
+    fn is_open(&self, constraint: usize) -> bool {
+        !self.unchecked.contains_key(&constraint)
+            && self.rejected.get(&constraint) < Some(&REJECTED_ROWS_MAX)
+    }
+
+    /// Records a row on which the query fails, unless it also fails without rows.
+    async fn reject(&mut self, probe: &Probe, row: &ConvertedRow) -> Result<()> {
+        if let Err(error) = self.evaluator.select(&probe.query, &[]).await {
+            return self.give_up(std::slice::from_ref(probe), error);
+        }
+        let no = probe.constraint;
+        *self.rejected.entry(no).or_default() += 1;
+        self.log
+            .push((no, no), &[], Entry::Rejected, || row.example(&probe.cells))
+    }
+
+    fn log_key(&mut self, probe: &Probe, row: &ConvertedRow, key: &[Option<&[u8]>]) -> Result<()> {
+        let constraint = &self.constraints[probe.constraint];
+        let is_exempt = match (constraint.kind, constraint.compares_nulls) {
+            (ConstraintKind::Type, _) => true,
+            (ConstraintKind::Unique, true) => false,
+            (_, true) if !probe.is_reference => key.iter().all(Option::is_none),
+            _ => key.contains(&None),
+        };
+        let entry = match row.fit(&probe.cells) {
+            _ if is_exempt => return Ok(()),
+            _ if probe.is_reference => Entry::Reference,
+            Fit::Written => Entry::Row,
+            _ => Entry::ConditionalRow,
+        };
+        self.log
+            .push((probe.constraint, constraint.key_set), key, entry, || {
+                row.example(&probe.cells)
+            })
+    }
+
+    async fn finish(mut self) -> Result<TaskResult> {
+        let ctx = self.ctx;
+        let mut results = vec![RangeResult::default(); ctx.plan()?.tables.len()];
+        for no in 0..self.constraints.len() {
+            let constraint = &self.constraints[no];
+            if constraint.kind == ConstraintKind::ForeignKey && !self.is_open(constraint.key_set) {
+                let why = "the keys of its parent could not be evaluated";
+                self.unchecked.entry(no).or_insert_with(|| why.to_owned());
+            }
+            if let Some(why) = self.unchecked.get(&no) {
+                let title = format!("{}: {why}", constraint.title);
+                results[constraint.table.0 as usize]
+                    .problems
+                    .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
+            }
+        }
+        for mut found in self.log.into_violations(&self.constraints).await? {
+            let constraint = &self.constraints[found.constraint];
+            if found.violation == Violation::MissingParent {
+                if self.unchecked.contains_key(&found.constraint) {
+                    continue;
+                }
+                if let Some((key, parent)) = &constraint.reference
+                    && missing_parents::fails_job(ctx, key, (constraint.table, *parent)).await?
+                {
+                    found.violation = Violation::LostParent;
+                }
+            }
+            let problems =
+                found
+                    .violation
+                    .to_problems(&constraint.title, found.rows, found.examples);
+            results[constraint.table.0 as usize].problems.push(problems);
+        }
+        let examined = |result| TaskResult::Examined(Box::new(result));
+        Ok(TaskResult::Batch(
+            results.into_iter().map(examined).collect(),
+        ))
+    }
+}
