@@ -306,8 +306,8 @@ async fn aborted_cutover_changes_nothing() {
     Box::pin(check_aborted_cutovers()).await;
 }
 
-/// Checks that a value that the source's column cannot store stops reverse replication with an
-/// error that names the value, without affecting applications.
+/// Checks that a value that the source's column cannot store prevents failback with a
+/// warning that names the value, without affecting applications.
 async fn check_unrepresentable_value() {
     let dir = TestDir::new();
     let engines = [Engine::Mariadb, Engine::PostgresPrepared];
@@ -318,14 +318,16 @@ async fn check_unrepresentable_value() {
     let infinity = "UPDATE bill SET at = 'infinity' WHERE id = 2";
     target.exec(&[infinity]).await;
     for _ in 0..2 {
-        let status = fixture.until("reverse replication to stop", |status| {
-            !status["cutover"]["reverse"]["closed_since_ms"].is_null()
+        let reported = fixture.until("the value to be reported", |status| {
+            let why = status["cutover"]["reverse"]["warnings"].to_string();
+            why.contains("bill") && why.contains("infinity")
         });
-        let status = status.await;
-        let why = status["cutover"]["reverse"]["failure"].to_string();
-        assert!(why.contains("bill") && why.contains("infinity"), "{why}");
+        reported.await;
         let refused = fixture.run(&["reverse", "--yes"]).await;
-        assert!(refused.stderr.contains("with a new job"), "{refused}");
+        assert!(
+            refused.code != 0 && refused.stderr.contains("table bill"),
+            "{refused}"
+        );
         // `resume` must not make failback available again.
         fixture.run(&["resume"]).await.expect_ok();
     }

@@ -14,6 +14,7 @@ mod own_objects;
 mod proxy_hooks;
 mod recovery;
 mod rehearsal;
+mod reverse_values;
 mod schema_mirroring;
 mod tenant_move;
 mod unchanged_definitions;

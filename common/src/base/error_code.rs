@@ -444,6 +444,12 @@ impl Failure {
         self
     }
 
+    /// Takes over the database error of the failure that this one explains.
+    pub fn with_cause_of(mut self, other: &Failure) -> Failure {
+        self.details.server_error = other.server_error().cloned();
+        self
+    }
+
     /// The database error that caused this failure, if any.
     pub fn server_error(&self) -> Option<&ServerError> {
         self.details.server_error.as_ref()

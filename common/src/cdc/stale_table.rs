@@ -34,11 +34,13 @@ pub enum StaleCause {
     LostPosition,
     /// A schema change may have changed rows without logging them.
     SchemaChange,
+    /// After a cutover, one side cannot store a value of the other, or has stored it rounded.
+    UnfitValue,
 }
 
 impl StaleCause {
     /// Checkpoints store these names.
-    const NAMES: [(StaleCause, &'static str); 12] = [
+    const NAMES: [(StaleCause, &'static str); 13] = [
         (StaleCause::Requested, "requested"),
         (StaleCause::Mismatch, "mismatch"),
         (StaleCause::MissedCascade, "missed_cascade"),
@@ -51,6 +53,7 @@ impl StaleCause {
         (StaleCause::Unlogged, "unlogged"),
         (StaleCause::LostPosition, "lost_position"),
         (StaleCause::SchemaChange, "schema_change"),
+        (StaleCause::UnfitValue, "unfit_value"),
     ];
 
     pub fn name(self) -> &'static str {

@@ -17,6 +17,11 @@ use crate::throttle::{SchedulingLimits, ThrottleClass, throttle_class};
 /// slots.
 pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Command> {
     let mut commands = worker_health_commands(state, view);
+    commands.extend(
+        state
+            .leases_before_retries(view.now)
+            .map(|lease| Command::Release { lease }),
+    );
     if !commands.is_empty() {
         // A lost worker's units become available only after its loss is in the Raft log.
         return commands;

@@ -42,6 +42,11 @@ pub trait ValueStorage {
         None
     }
 
+    /// Returns whether a server of this version rounds excess fractional seconds, or truncates them.
+    fn rounds_times(&self, _version: &str) -> bool {
+        true
+    }
+
     /// Returns whether the engine stores the date `-infinity`.
     fn has_infinite_dates(&self) -> bool {
         false

@@ -5,8 +5,10 @@
 
 use serde::Serialize;
 
+use super::mapping::flavors_differ;
 use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::cdc::foreign_key_cascade::Cascades;
 use crate::cutover::reverse_replication_plan::{can_mirror_schema, check_reversibility};
@@ -152,8 +154,8 @@ impl Plan {
 
     /// Returns whether the job can sync the table in place and then continue to replicate it.
     pub(crate) fn can_sync(&self, spec: &JobSpec, table: &TablePlan) -> bool {
-        // Rewriting a column that cannot be compared would overwrite all of its original values.
-        (spec.reverse.is_none() || !table.has_incomparable_column())
+        // An older worker would overwrite all original values of a column that it cannot compare.
+        (spec.reverse.is_none() || self.strategy.syncs_tables || !table.has_incomparable_column())
             && self.follow != FollowMode::Off
             && !spec.source.is_archive()
             && !spec.target.is_archive()
@@ -167,6 +169,15 @@ impl Plan {
             && spec.reload.is_none()
             && self.can_sync(spec, table)
             && !self.scope(spec, table).target.is_unknown()
+    }
+
+    /// Returns whether reverse replication outlasts this failure to write a row of the table, because
+    /// the sides accept different rows. The table is stale until the row is corrected.
+    pub fn awaits_correction(&self, spec: &JobSpec, table: &TablePlan, failure: &Failure) -> bool {
+        let is_rejection = matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch);
+        let is_converted =
+            table.form == CellForm::Canonical || flavors_differ(&self.source, &self.target);
+        spec.reverse.is_some() && (failure.names_a_value() || (is_rejection && is_converted))
     }
 
     /// Returns whether the job uses CDC but cannot replicate the table's changes. Such a table is

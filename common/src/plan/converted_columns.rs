@@ -20,11 +20,30 @@ impl Plan {
         }
         for table in &mut self.tables {
             table.apply_conversions(self.source.engine);
+            if self.target.engine.facts().takes_any_value
+                && spec.reverse.iter().any(|it| it.feeds.is_source())
+            {
+                table.keep_time_notation();
+            }
         }
     }
 }
 
 impl TablePlan {
+    /// Marks the target's times as the application's text, whose notation the connector continues.
+    fn keep_time_notation(&mut self) {
+        use CanonicalType as T;
+        for column in &mut self.target.columns {
+            let is_time = matches!(
+                column.canonical,
+                T::Time { .. } | T::DateTime { .. } | T::Timestamp { .. }
+            );
+            if is_time && self.form == CellForm::Canonical && column.generated.is_none() {
+                column.stored_as = Some(StoredForm::Iso8601Local);
+            }
+        }
+    }
+
     /// Gives the rows the types of their converted values, which are written and verified.
     pub(super) fn apply_conversions(&mut self, from: Engine) {
         self.target

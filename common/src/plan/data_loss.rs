@@ -175,7 +175,7 @@ impl FromStr for Loss {
         found.copied().ok_or_else(|| {
             let mut known: Vec<&str> = Loss::ALL.iter().map(|loss| loss.code()).collect();
             known.extend(OMISSION_CODES.map(|it| it.0));
-            known.push(GENERATED_VALUES);
+            known.extend([GENERATED_VALUES, REVERSE_ROUNDING]);
             let hint = match closest_match(text, &known) {
                 Some(near) => format!("did you mean {near}? "),
                 None => String::new(),
@@ -202,6 +202,9 @@ const OMISSION_LOSS: Loss = Loss::RowIdentity;
 /// The code that exempts a generated column from verification. It is stored like an omission.
 const GENERATED_VALUES: &str = "generated-values";
 
+/// The code that accepts [`Loss::NumberRange`] only in reverse replication. It is stored like an omission.
+const REVERSE_ROUNDING: &str = "reverse-rounding";
+
 fn split_omission(text: &str) -> Option<(Consequence, &str)> {
     let (code, name) = text.split_once(':').unwrap_or((text, ""));
     let (_, consequence) = OMISSION_CODES.into_iter().find(|it| it.0 == code)?;
@@ -226,13 +229,44 @@ impl LossAcceptance {
 
     /// Returns the pattern of the columns whose generated values may differ, if that is accepted.
     pub fn generated_columns(&self) -> Option<&str> {
-        let (code, pattern) = self.column.split_once(':')?;
-        (self.loss == OMISSION_LOSS && code == GENERATED_VALUES).then_some(pattern)
+        self.pattern_of(GENERATED_VALUES)
+    }
+
+    /// Returns the pattern of the columns that reverse replication may round, if that is accepted.
+    pub fn reverse_rounded_columns(&self) -> Option<&str> {
+        self.pattern_of(REVERSE_ROUNDING)
+    }
+
+    fn pattern_of(&self, code: &str) -> Option<&str> {
+        let (stored, pattern) = self.column.split_once(':')?;
+        (self.loss == OMISSION_LOSS && stored == code).then_some(pattern)
+    }
+
+    /// Lets reverse replication round the values of every column as the source's engine would.
+    pub fn reverse_rounding() -> LossAcceptance {
+        LossAcceptance {
+            loss: OMISSION_LOSS,
+            column: format!("{REVERSE_ROUNDING}:*"),
+        }
+    }
+
+    /// Marks the acceptances of reverse replication, which its verifications inherit.
+    pub(crate) fn reverse_marker() -> LossAcceptance {
+        LossAcceptance {
+            loss: OMISSION_LOSS,
+            column: format!("{REVERSE_ROUNDING}:{IMPLIED_PATTERN}"),
+        }
+    }
+
+    pub(crate) fn is_reverse_marker(&self) -> bool {
+        self.reverse_rounded_columns() == Some(IMPLIED_PATTERN)
     }
 
     /// Returns whether [`LossAcceptance::loss`] itself is accepted.
     pub(crate) fn is_conversion(&self) -> bool {
-        self.omission().is_none() && self.generated_columns().is_none()
+        self.omission().is_none()
+            && self.generated_columns().is_none()
+            && self.reverse_rounded_columns().is_none()
     }
 
     /// Accepts a loss in every column on Sterna's behalf, as a comparison does. Unlike a user's
@@ -259,7 +293,7 @@ impl FromStr for LossAcceptance {
     /// Parses `CODE:table.column`, or `CODE:name` for an omission.
     fn from_str(text: &str) -> Result<LossAcceptance, String> {
         let (code, column) = text.split_once(':').unwrap_or((text, ""));
-        if split_omission(text).is_some() || code == GENERATED_VALUES {
+        if split_omission(text).is_some() || [GENERATED_VALUES, REVERSE_ROUNDING].contains(&code) {
             if column.is_empty() {
                 return Err(format!("a name is required: use {code}:NAME or {code}:*"));
             }

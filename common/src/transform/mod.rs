@@ -6,6 +6,7 @@
 
 pub mod expression;
 pub(crate) mod loss_detection;
+mod original_values;
 pub mod table_schema;
 mod target_value_checks;
 #[cfg(test)]
@@ -21,9 +22,10 @@ use cel::Value;
 
 pub use self::expression::Expression;
 use self::expression::computed_column;
+pub use self::original_values::OriginalValues;
 use self::target_value_checks::{ValueCheck, ValueFit};
 use self::trim_nullif_and_mask::ValueRule;
-pub use self::value_errors::NotNullRemedy;
+pub use self::value_errors::{NotNullRemedy, quote_truncated};
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits;
 use crate::cdc::net_changes::OwnedRow;
@@ -150,6 +152,13 @@ impl Transform {
         Transform {
             null_remedy: freed,
             ..self
+        }
+    }
+
+    /// Rounds the fractional seconds that the target cannot store, instead of truncating them.
+    pub fn round_times(&mut self) {
+        for check in self.outputs.iter_mut().flat_map(|it| &mut it.value_checks) {
+            check.rounds_times = true;
         }
     }
 

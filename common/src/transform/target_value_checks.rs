@@ -9,6 +9,7 @@ use crate::row::canonical_text::{
     canonical_uuid, date_parts, decimal_digit_counts, expand_exponent, int_range, is_zero_date,
     split_decimal,
 };
+use crate::row::conversion::temporal::next_time;
 use crate::row::conversion::{Converter, is_all_zero_date};
 use crate::schema::{CanonicalType, Column};
 
@@ -34,6 +35,8 @@ pub enum ValueFit<'a> {
 pub struct ValueCheck {
     pub loss: Loss,
     pub accepted: bool,
+    /// Whether excess fractional seconds are rounded instead of truncated.
+    pub rounds_times: bool,
     source_type: CanonicalType,
     target_type: CanonicalType,
     /// The column's conversion. The check for [`Loss::InvalidValue`] applies it.
@@ -108,6 +111,7 @@ impl ValueCheck {
         Some(ValueCheck {
             loss,
             accepted,
+            rounds_times: false,
             source_type: row.canonical.clone(),
             target_type: target.canonical.clone(),
             conversion: None,
@@ -116,6 +120,28 @@ impl ValueCheck {
     }
 
     pub fn look<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
+        use CanonicalType as T;
+        let fit = self.check(cell);
+        if self.rounds_times
+            && !self.precedes_conversion
+            && self.loss == Loss::NumberRange
+            && let T::Time { fraction } | T::DateTime { fraction } | T::Timestamp { fraction } =
+                self.target_type
+            && let ValueFit::Becomes(Some(truncated)) = &fit
+            && let Some(point) = cell.iter().position(|byte| *byte == b'.')
+            && cell.get(point + 1 + usize::from(fraction)) >= Some(&b'5')
+        {
+            let next = std::str::from_utf8(truncated)
+                .ok()
+                .and_then(|it| next_time(it, fraction));
+            return next.map_or(ValueFit::Never, |it| {
+                ValueFit::Becomes(Some(it.into_bytes().into()))
+            });
+        }
+        fit
+    }
+
+    fn check<'a>(&self, cell: &'a [u8]) -> ValueFit<'a> {
         match self.loss {
             _ if self.precedes_conversion => match &self.conversion {
                 Some(converter) if !converter.is_exact(cell) => {

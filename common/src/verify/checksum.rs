@@ -6,6 +6,7 @@
 //! digests, so that one bug cannot both corrupt a row and hide it.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
@@ -13,6 +14,7 @@ use crate::row::batch::{DigestColumn, RowBatch, StoredAs};
 pub use crate::row::cell_encoding::CellEncoding;
 use crate::row::digest::Digest;
 use crate::schema::{CanonicalType, CellForm, Engine, TableSchema};
+use crate::transform::OriginalValues;
 
 /// Maximum number of hash buckets per key range.
 pub const BUCKETS_MAX: u64 = 4_096;
@@ -72,6 +74,7 @@ pub struct RowChecksummer {
     json_columns: Vec<usize>,
     /// Indexes of the columns in which NULL counts as a value.
     ignored: Vec<usize>,
+    originals: Option<Arc<OriginalValues>>,
     row: Vec<u8>,
     key_buffer: Vec<u8>,
     raw: Vec<u8>,
@@ -117,6 +120,7 @@ impl RowChecksummer {
             encoding,
             json_columns,
             ignored: Vec::new(),
+            originals: None,
             row: Vec::new(),
             key_buffer: Vec::new(),
             raw: Vec::new(),
@@ -141,6 +145,11 @@ impl RowChecksummer {
         self
     }
 
+    /// Hashes the original values of an inactive side like their copies.
+    pub fn with_originals(self, originals: Option<Arc<OriginalValues>>) -> RowChecksummer {
+        RowChecksummer { originals, ..self }
+    }
+
     /// Returns the number of columns in a row.
     pub fn width(&self) -> usize {
         self.columns.len()
@@ -154,7 +163,11 @@ impl RowChecksummer {
         for _ in 0..batch.rows() {
             row.clear();
             row.extend(cells.by_ref().take(batch.columns()));
-            let hashes = self.hash_row(&row[..self.columns.len().min(row.len())]);
+            let hashed = &row[..self.columns.len().min(row.len())];
+            let hashes = match self.originals.as_ref().map(|it| it.as_copied(hashed)) {
+                Some(copied) => self.hash_row(&Vec::from_iter(copied.iter().map(Option::as_deref))),
+                None => self.hash_row(hashed),
+            };
             visit(hashes, &row);
         }
     }

@@ -8,7 +8,7 @@ use super::{SchemaDifference, VerifyOptions, schema_diff};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 use crate::base::limits::VERIFY_PARTS_MAX;
-use crate::plan::data_loss::LossAcceptance;
+use crate::plan::data_loss::{Loss, LossAcceptance};
 use crate::plan::partitioner::TableSplit;
 use crate::plan::{self, Plan, TablePlan, mapping, naming};
 use crate::schema::inventory::HIDDEN_KIND;
@@ -41,12 +41,13 @@ pub fn plan_verification(
     let mut migration = equivalent_migration(spec);
     let is_same_flavor =
         engines.0 == engines.1 && !mapping::flavors_differ(&catalog.source, &catalog.target);
-    if options.rows_only && !is_same_flavor && archive.is_none() {
+    let is_mapped = !is_same_flavor && archive.is_none();
+    let mut plan = if is_mapped && (options.rows_only || options.rows_alone) {
         migration.accept = applicable_acceptances(spec, &sources);
-        migration.target_mode = TargetMode::Truncate;
-        catalog.there = Some(existing.clone());
-    }
-    let mut plan = plan::build_plan(catalog, &migration, seed, slots)?;
+        plan_onto_existing(catalog, &existing, migration, &options, (seed, slots))?
+    } else {
+        plan::build_plan(catalog, &migration, seed, slots)?
+    };
     // A verification takes the ownership of rows from its migration.
     plan.strategy.shared_tables.clear();
     // An archive is planned like a database, so that it is compared as stored rather than as it
@@ -90,6 +91,29 @@ pub fn plan_verification(
     plan.tables = tables;
     plan::objects::select_views_to_verify(&mut plan, spec, &existing);
     Ok(plan)
+}
+
+/// Plans with the types of the target's tables, for which the values were converted and rounded.
+fn plan_onto_existing(
+    mut catalog: Catalog,
+    existing: &ExistingObjects,
+    mut migration: JobSpec,
+    options: &VerifyOptions,
+    (seed, slots): (u64, u32),
+) -> Result<Plan, Failure> {
+    // After a cutover, a table that has stopped fitting must not prevent the comparison of the others.
+    let fallback = (!options.rows_only).then(|| (catalog.clone(), migration.accepting_all()));
+    if options.rows_alone {
+        migration
+            .accept
+            .push(LossAcceptance::implied(Loss::TypeCast));
+    }
+    migration.target_mode = TargetMode::Truncate;
+    catalog.there = Some(Box::new(existing.clone()));
+    match (plan::build_plan(catalog, &migration, seed, slots), fallback) {
+        (Err(_), Some((catalog, lenient))) => plan::build_plan(catalog, &lenient, seed, slots),
+        (planned, _) => planned,
+    }
 }
 
 /// Returns the options with which a verification or repair job compares rows.

@@ -148,10 +148,12 @@ fn find_unused_accepts(plan: Option<&Plan>, spec: &JobSpec) -> Vec<String> {
             })
         })
     };
-    let idle = spec
-        .accept
-        .iter()
-        .filter(|it| it.generated_columns().is_none() && !is_needed(it));
+    let idle = spec.accept.iter().filter(|it| {
+        it.generated_columns()
+            .or(it.reverse_rounded_columns())
+            .is_none()
+            && !is_needed(it)
+    });
     idle.map(|accepted| {
         let noun = accepted.omission().map_or("column", |_| "item");
         format!("{accepted} is accepted, but no {noun} in the plan needs it")

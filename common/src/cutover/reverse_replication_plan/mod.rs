@@ -2,8 +2,12 @@
 //! keeps its column types, and replicated values are checked against them. Renames and row
 //! filters are inverted; rules and casts that cannot be inverted are reported.
 
+mod losses;
+
 use std::collections::BTreeSet;
 
+pub(crate) use self::losses::may_change_values;
+pub use self::losses::{check_reverse_plan, rounded_in_reverse};
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};
@@ -28,16 +32,6 @@ use crate::spec::transform_rules::{ColumnRule, TableRule};
 const SHOWN_MAX: usize = 10;
 const DISABLE_REVERSE_REMEDY: &str = "to cut over without reverse replication or failback, add --no-reverse, or set \
      `reverse = false` under [cutover] in the job file";
-/// Losses that affect only rare values. The check lists them without raising a warning.
-const RARE_LOSSES: [Loss; 7] = [
-    Loss::ZeroDate,
-    Loss::DateRange,
-    Loss::NulInText,
-    Loss::NotANumber,
-    Loss::NegativeZero,
-    Loss::StorageClass,
-    Loss::InvalidText,
-];
 
 /// Returns whether rows are converted during the copy, because of a different engine, rules or
 /// casts.
@@ -87,12 +81,28 @@ fn is_same_engine(plan: &Plan) -> bool {
 /// Returns a failed check that lists the rules and casts that cannot be inverted, or `None` if
 /// there are none.
 pub fn check_irreversible(plan: &Plan) -> Option<Check> {
-    let changes: Vec<String> = plan
+    let changes = plan
         .tables
         .iter()
-        .flat_map(|table| irreversible_changes(table, plan))
-        .collect();
-    let found = abbreviate_list(&changes)?;
+        .flat_map(|table| irreversible_changes(table, plan));
+    check_obstacles(&Vec::from_iter(changes))
+}
+
+/// Describes the rules, casts and conversions that prevent failback. A table that was excluded after
+/// planning has none.
+pub fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    for table in &plan.tables {
+        let changes = irreversible_changes(table, plan);
+        if !changes.is_empty() && !spec.excludes(&table.source.full_name()) {
+            obstacles.extend(changes);
+        }
+    }
+    obstacles
+}
+
+fn check_obstacles(obstacles: &[String]) -> Option<Check> {
+    let found = abbreviate_list(obstacles)?;
     let impact = "data that the job omits or changes cannot be replicated back to the source";
     Some(
         Check::failed("way-back", CheckScope::Both, Code::CutoverRefused, found)
@@ -104,7 +114,7 @@ pub fn check_irreversible(plan: &Plan) -> Option<Check> {
 /// Like [`check_irreversible`], but also fails for target tables in which the job's rows cannot be
 /// told from others.
 pub fn check_reversibility(spec: &JobSpec, plan: &Plan) -> Option<Check> {
-    let irreversible = check_irreversible(plan);
+    let irreversible = check_obstacles(&failback_obstacles(spec, plan));
     if irreversible.is_some() || !spec.shares_tables() || !plan.strategy.scopes_write_blocks {
         return irreversible;
     }
@@ -302,10 +312,9 @@ fn confine_casts(stream: &mut JobSpec, tables: &[&TablePlan]) {
 
 fn invert_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     let clauses = ReverseClauses::new(stream, plan, tables);
+    stream.accept = losses::reverse_acceptances(stream, plan, tables);
     stream.exchange_ends();
-    // Accepted losses and casts apply only to the forward direction; the source keeps its own
-    // types.
-    stream.accept.retain(|it| it.generated_columns().is_some());
+    // Casts apply only to the forward direction; the source keeps its own types.
     stream.casts.clear();
     stream.source_encoding = None;
     let names = tables
@@ -495,6 +504,10 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
     if let Some(closed) = check_reversibility(spec, plan) {
         return closed;
     }
+    check_reverse_plan(predict_reverse_plan(spec, plan))
+}
+
+fn predict_reverse_plan(spec: &JobSpec, plan: &Plan) -> Result<Plan, Failure> {
     let reverse = ReverseReplication::new(JobId(0), 1, Side::Source);
     let stream = replication_job_spec(spec, plan, |_| true, reverse);
     let inspected = plan.tables.iter().map(|table| InspectedTable {
@@ -516,7 +529,7 @@ pub fn predict_reverse_check(spec: &JobSpec, plan: &Plan) -> Check {
         notes: Vec::new(),
         servers: None,
     };
-    check_reverse_plan(plan::build_plan(catalog, &stream, 0, 1))
+    plan::build_plan(catalog, &stream, 0, 1)
 }
 
 /// Returns the target table as the target's catalog will describe it once it is created.
@@ -536,294 +549,5 @@ fn expected_target_table(table: &TablePlan, plan: &Plan) -> TableSchema {
     expected
 }
 
-/// Builds the `way-back` check from the reverse replication plan. It lists the target values that
-/// the source could not store.
-pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
-    let (name, scope) = ("way-back", CheckScope::Both);
-    let plan = match planned {
-        Ok(plan) => plan,
-        Err(failure) => {
-            return Check::failed(name, scope, failure.code, failure.what)
-                .means("writes to the target could not be replicated back to the source")
-                .fix(DISABLE_REVERSE_REMEDY);
-        }
-    };
-    let mut kinds = Vec::new();
-    let mut is_usual = false;
-    for loss in Loss::ALL {
-        let columns = matching_columns(&plan, |column| {
-            let mut losses = column.verdict.losses.iter();
-            losses.any(|possible| possible.loss == *loss)
-        });
-        if let Some(columns) = abbreviate_list(&columns) {
-            is_usual |= !RARE_LOSSES.contains(loss);
-            kinds.push(format!("{loss} ({columns})"));
-        }
-    }
-    let nulls = matching_columns(&plan, |column| {
-        column.row.nullable && !column.target.nullable && column.verdict.unlike
-    });
-    if let Some(columns) = abbreviate_list(&nulls) {
-        is_usual = true;
-        kinds.push(format!("NULL ({columns})"));
-    }
-    if kinds.is_empty() {
-        return Check::passed(
-            name,
-            scope,
-            "the source can store every value that the target accepts",
-        );
-    }
-    let found = format!(
-        "the target accepts values that the source columns cannot store: {}",
-        kinds.join(", ")
-    );
-    let impact = "writing such a value to the target stops reverse replication with an error; \
-         applications keep running";
-    if is_usual {
-        Check::warning(name, scope, Code::NotRepresentable, found).means(impact)
-    } else {
-        Check::passed(name, scope, found).means(impact)
-    }
-}
-
-struct MappedColumn<'a> {
-    row: &'a Column,
-    target: &'a Column,
-    verdict: &'a crate::plan::data_loss::ColumnVerdict,
-}
-
-/// Returns the qualified names, on the original target, of the columns that match the predicate.
-fn matching_columns(plan: &Plan, predicate: impl Fn(&MappedColumn<'_>) -> bool) -> Vec<String> {
-    let mut names = Vec::new();
-    for table in &plan.tables {
-        let pairs = { table.rows().copied_columns() }.zip(table.target.copied_columns());
-        for ((row, target), verdict) in pairs.zip(&table.columns) {
-            let mapped = MappedColumn {
-                row,
-                target,
-                verdict,
-            };
-            if predicate(&mapped) {
-                let origin = { table.rule.as_ref() }.and_then(|rule| rule.behind(&row.name));
-                let name = origin.map_or(&row.name, |rule| &rule.column);
-                names.push(format!("{}.{name}", table.source.full_name()));
-            }
-        }
-    }
-    names
-}
-
 #[cfg(test)]
-pub(super) mod tests {
-    use super::*;
-    use crate::engine::mapping::documented_type_list;
-    use crate::plan::preflight_result::CheckOutcome;
-    use crate::schema::{CanonicalType, Engine};
-    use crate::spec::job::Endpoint;
-
-    /// Returns a job that renames a table and its auto-increment column.
-    pub fn renaming_job(from: Engine, to: Engine) -> JobSpec {
-        let mut spec = plain_job(from, to);
-        spec.rules = vec![TableRule {
-            table: "customer".to_owned(),
-            rename: Some("client".to_owned()),
-            columns: vec![ColumnRule {
-                column: "id".to_owned(),
-                rename: Some("no".to_owned()),
-                ..ColumnRule::default()
-            }],
-            ..TableRule::default()
-        }];
-        spec
-    }
-
-    fn plain_job(from: Engine, to: Engine) -> JobSpec {
-        let end = |engine: Engine| Endpoint::new(engine.facts().page.2);
-        let mut spec = JobSpec::new("shop", end(from), end(to));
-        spec.follow = FollowMode::Live;
-        spec
-    }
-
-    fn column(name: &str, native: &str, canonical: CanonicalType) -> Column {
-        Column {
-            always_has_fraction: false,
-            name: name.to_owned(),
-            native_type: native.to_owned(),
-            canonical,
-            nullable: true,
-            default: None,
-            auto_increment: false,
-            charset: None,
-            collation: None,
-            updates_itself: false,
-            stored_as: None,
-            generated: None,
-            comment: String::new(),
-        }
-    }
-
-    /// Plans a table `customer` with an auto-increment key, a name column and the columns in `more`.
-    fn plan_with_columns(spec: &JobSpec, more: Vec<Column>) -> Plan {
-        let engines =
-            [&spec.source, &spec.target].map(|endpoint| endpoint.engine().expect("a database"));
-        let facts = engines.map(|engine| EndpointFacts {
-            engine,
-            version: engine.facts().flavours[0].version.to_owned(),
-            durable_prepare: true,
-            writers_max: 1,
-            has_unknown_encoding: false,
-            folds_names: false,
-            archive: None,
-            schema: None,
-        });
-        let int = CanonicalType::Int {
-            bits: 32,
-            unsigned: false,
-        };
-        let name = CanonicalType::Text {
-            max_chars: Some(20),
-        };
-        let mut columns = vec![
-            column("id", "int", int),
-            column("name", "varchar(20)", name),
-        ];
-        (columns[0].nullable, columns[0].auto_increment) = (false, true);
-        columns.extend(more);
-        let schema = TableSchema {
-            name: "customer".to_owned(),
-            schema: None,
-            member: None,
-            columns,
-            primary_key: vec!["id".to_owned()],
-            indexes: Vec::new(),
-            foreign_keys: Vec::new(),
-            auto_increment: Some(5),
-            native_options: String::new(),
-            native_ddl: None,
-            native_key: None,
-            non_transactional: false,
-            checks: Vec::new(),
-            comment: String::new(),
-            rows_estimate: 0,
-            bytes_estimate: 0,
-        };
-        let key = KeySample::default();
-        let [source, target] = facts;
-        let catalog = Catalog {
-            source,
-            target,
-            tables: vec![InspectedTable { schema, key }],
-            objects: Vec::new(),
-            mark: None,
-            log: Some(CdcAvailability::Usable),
-            there: None,
-            notes: Vec::new(),
-            servers: None,
-        };
-        plan::build_plan(catalog, spec, 0, 1).expect("planning succeeds")
-    }
-
-    pub fn customer_plan(spec: &JobSpec) -> Plan {
-        plan_with_columns(spec, Vec::new())
-    }
-
-    #[test]
-    fn renames_are_inverted() {
-        for (from, to) in [
-            (Engine::Mysql, Engine::Postgres),
-            (Engine::Postgres, Engine::Mysql),
-            (Engine::Sqlite, Engine::Postgres),
-            (Engine::Mysql, Engine::Mysql),
-        ] {
-            let spec = renaming_job(from, to);
-            let plan = customer_plan(&spec);
-            let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
-            let back = replication_job_spec(&spec, &plan, |_| true, reverse);
-            assert_eq!(back.include, ["client"]);
-            assert_eq!(back.source.url, spec.target.url);
-            let [rule] = back.rules.as_slice() else {
-                panic!("{:?}", back.rules);
-            };
-            assert_eq!(
-                (&*rule.table, rule.rename.as_deref()),
-                ("client", Some("customer"))
-            );
-            let [column] = rule.columns.as_slice() else {
-                panic!("{rule:?}");
-            };
-            assert_eq!(
-                (&*column.column, column.rename.as_deref()),
-                ("no", Some("id"))
-            );
-            let check = predict_reverse_check(&spec, &plan);
-            assert_ne!(check.grade, CheckOutcome::Failed, "{check:?}");
-        }
-    }
-
-    #[test]
-    fn irreversible_rules_are_reported() {
-        let (from, to) = (Engine::Mysql, Engine::Postgres);
-        let closed_by = |change: fn(&mut TableRule)| {
-            let mut spec = renaming_job(from, to);
-            change(&mut spec.rules[0]);
-            check_irreversible(&customer_plan(&spec)).map(|check| check.found)
-        };
-        assert_eq!(closed_by(|_| {}), None);
-        let found = closed_by(|rule| rule.filter = Some("id > 1".to_owned()));
-        assert_eq!(found.as_deref(), None);
-        let found = closed_by(|rule| rule.filter = Some("id + id > 1".to_owned()));
-        assert!(found.is_some_and(|found| found.contains("customer has a row filter")));
-        let found = closed_by(|rule| {
-            rule.columns.push(ColumnRule {
-                column: "name".to_owned(),
-                drop: true,
-                ..ColumnRule::default()
-            });
-        });
-        assert_eq!(found.as_deref(), Some("customer.name is not copied"));
-    }
-
-    /// The source keeps the original values of columns with accepted losses, which must not be reported
-    /// as differences.
-    #[test]
-    fn accepted_losses_are_not_compared() {
-        let mut spec = plain_job(Engine::Mysql, Engine::Postgres);
-        spec.accept = vec!["zero-date:customer.born".parse().expect("valid")];
-        let mut born = column("born", "date", CanonicalType::Date);
-        born.nullable = false;
-        let plan = plan_with_columns(&spec, vec![born]);
-        let reverse = ReverseReplication::new(JobId(1), 1, Side::Source);
-        let back = replication_job_spec(&spec, &plan, |_| true, reverse);
-        let unlike = back.reverse.as_ref().map(|reverse| reverse.unlike.clone());
-        assert_eq!(
-            unlike,
-            Some(vec![("customer".to_owned(), "born".to_owned())])
-        );
-        assert!(verification_spec(back).rules[0].columns[0].drop);
-        let check = predict_reverse_check(&spec, &plan);
-        assert!(check.found.contains("NULL (customer.born)"), "{check:?}");
-    }
-
-    #[test]
-    fn every_type_supports_reverse_replication() {
-        let mut lost = std::collections::BTreeSet::new();
-        for from in Engine::ALL {
-            for to in Engine::ALL.into_iter().filter(|to| *to != from) {
-                for entry in documented_type_list::engine_types(from) {
-                    if entry.canonical == CanonicalType::Any {
-                        // This type cannot be mapped to another engine without a cast.
-                        continue;
-                    }
-                    let spec = plain_job(from, to);
-                    let plan =
-                        plan_with_columns(&spec, vec![column("c", entry.native, entry.canonical)]);
-                    if predict_reverse_check(&spec, &plan).grade == CheckOutcome::Failed {
-                        lost.insert(entry.native);
-                    }
-                }
-            }
-        }
-        assert!(lost.is_empty(), "{lost:?}");
-    }
-}
+pub(super) mod tests;

@@ -5,6 +5,10 @@ use crate::engine::value_storage::{SpecialType, StorageLimits, ValueStorage};
 use crate::schema::{CanonicalType, Column};
 
 impl ValueStorage for MysqlDialect {
+    fn rounds_times(&self, version: &str) -> bool {
+        !super::flavor::is_mariadb(version)
+    }
+
     fn special_type(&self, column: &Column) -> Option<SpecialType> {
         let native = column.native_type.to_ascii_lowercase();
         match (native.trim_start_matches("multi"), &column.canonical) {

@@ -69,6 +69,16 @@ pub(super) fn format_timestamp(epoch_ns: i128) -> Option<String> {
     to_datetime(epoch_ns).map(|at| format!("{} {}", at.date(), at.time()))
 }
 
+/// Adds one to the last of the `digits` fractional digits of a timestamp or duration.
+pub(crate) fn next_time(text: &str, digits: u8) -> Option<String> {
+    let step_ns = SECOND_NS / 10_i128.pow(digits.into());
+    match parse_iso8601(text) {
+        Some(at) => format_timestamp(at.epoch_ns + step_ns),
+        None if text.starts_with('-') => format_duration(parse_duration(text)? - step_ns),
+        None => format_duration(parse_duration(text)? + step_ns),
+    }
+}
+
 /// Formats a timestamp as type `to`. Only midnight can become a date.
 fn format_as(epoch_ns: i128, to: &CanonicalType) -> Option<String> {
     let text = format_timestamp(epoch_ns)?;

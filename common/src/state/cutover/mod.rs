@@ -126,6 +126,11 @@ impl State {
             ));
         }
         let job = &self.jobs[&self.running_replication_job(id)?];
+        if let Some(unfit) = job.describe_unfit_tables().next() {
+            return Err(wrong_state(format!(
+                "{unfit}; correct or delete the row on the active side"
+            )));
+        }
         if job.is_resyncing() {
             let tables = self
                 .describe_unsynced_tables(stream)

@@ -212,6 +212,7 @@ impl State {
             start.position = position;
         }
         stream.waits = false;
+        self.sync_rounded_tables(old, new);
         self.advance(new);
     }
 }

@@ -79,7 +79,9 @@ impl State {
                 let retries = members.into_iter().map(TaskKind::into_retry);
                 retries.for_each(|kind| job.add_task(kind))
             }
-            kind if job.is_optional(&kind) || job.defer_rejected_part(&kind, failure) => {}
+            kind if job.is_optional(&kind)
+                || job.defer_rejected_part(&kind, failure)
+                || job.await_correction(&kind, failure, self.now) => {}
             _ => return false,
         }
         job.set_task_stage(no, TaskStage::Dropped);

@@ -92,7 +92,7 @@ impl State {
             Intent::Run if failed => self.resume(id),
             Intent::Cancel => self.end_job(id, Ending::Cancelled),
             Intent::Pause => self.revoke_cdc_leases(id, None),
-            Intent::Run => {}
+            Intent::Run => self.existing_job(id).retry_unfit_tables(),
         }
         Ok(Applied::Done)
     }

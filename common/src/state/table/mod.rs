@@ -15,6 +15,7 @@ mod sync;
 mod sync_parts;
 mod sync_queue;
 pub(super) mod transition;
+mod unfit_values;
 mod unverified_tables;
 
 use crate::base::id::{JobId, TableNo};

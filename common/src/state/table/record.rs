@@ -6,7 +6,7 @@ use std::ops::Not;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::{JobId, TableNo};
+use crate::base::id::{JobId, Millis, TableNo};
 use crate::cdc::StaleCause;
 use crate::protocol::recovery_task::RewrittenRows;
 use crate::protocol::table_sync::SyncMode;
@@ -43,6 +43,12 @@ pub(crate) struct TableRecord {
     /// Set until a verification that was submitted after this job finds the table equal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unverified_after: Option<JobId>,
+    /// The number of syncs in a row that have found a value that the target cannot store.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failed_syncs: Option<u32>,
+    /// The time until which no sync covers such a table.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retry_at: Option<Millis>,
 }
 
 /// What a sync has done with one table, or with all.
@@ -72,6 +78,9 @@ pub(crate) enum SyncEvent {
     /// The table needs a sync that the job cannot do. See [`TableRecord::unverified_after`].
     Unverified(JobId),
     Verified,
+    /// The target cannot store a row, so the table is left to a sync at this time.
+    Unfit(Millis),
+    RetryDue,
     Ended,
 }
 

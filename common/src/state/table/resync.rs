@@ -175,7 +175,10 @@ impl Job {
             "the job does not use CDC"
         } else if self.spec.reload.is_some() {
             "this is an internal reload job"
-        } else if self.spec.reverse.is_some() && tables.any(TablePlan::has_incomparable_column) {
+        } else if self.spec.reverse.is_some()
+            && !self.syncs_tables()
+            && tables.any(TablePlan::has_incomparable_column)
+        {
             "the inactive side has columns that cannot be compared, and a resync would overwrite \
              all of their original values"
         } else if self.phase == Phase::CutOver || !self.authority.is_source() {

@@ -98,6 +98,7 @@ impl State {
 
     /// Ends the continuous CDC of the jobs that need a sync. Runs after every command.
     pub(crate) fn interrupt_cdc_for_syncs(&mut self) {
+        self.end_retry_delays();
         let due = self.active_jobs().filter(|(id, job)| {
             let mut open = job.leased_tasks().chain(job.waiting_tasks());
             self.due_sync(*id).is_some() && open.any(|(_, task)| task.kind.is_endless())
@@ -192,7 +193,10 @@ impl Job {
                 *cause != StaleCause::Requested && !suspended.contains_key(no)
             })
             .chain(reported)
-            .filter(move |(no, _)| self.can_sync(*no) && !self.tables.get(*no).is_postponed)
+            .filter(move |(no, _)| {
+                let record = self.tables.get(*no);
+                self.can_sync(*no) && !record.is_postponed && record.retry_at.is_none()
+            })
     }
 
     pub(crate) fn needs_sync(&self) -> bool {

@@ -77,6 +77,12 @@ fn next_suspension(
 
 fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
     let request = record.queued.filter(|it| *it == StaleCause::Requested);
+    if matches!(
+        event,
+        SyncEvent::Queued(_) | SyncEvent::Requested | SyncEvent::Began(SyncMode::NewPosition)
+    ) {
+        record.retry_at = None;
+    }
     match event {
         SyncEvent::Queued(cause) => record.queued = Some(cause.added_to(record.queued)),
         SyncEvent::RequestReplaced => {
@@ -86,7 +92,9 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
         SyncEvent::Requested => record.queued = record.queued.or(Some(StaleCause::Requested)),
         SyncEvent::Began(mode) => {
             record.is_postponed &= mode == SyncMode::KeptPosition;
-            record.queued = record.queued.filter(|_| record.is_postponed);
+            record.queued = record
+                .queued
+                .filter(|_| record.is_postponed || record.retry_at.is_some());
             record.syncing = request.filter(|_| mode == SyncMode::KeptPosition);
         }
         SyncEvent::Covered(cause) => record.syncing = Some(cause),
@@ -108,7 +116,14 @@ fn next_record(mut record: TableRecord, event: SyncEvent) -> TableRecord {
         SyncEvent::Altered => record.awaits_alteration = false,
         SyncEvent::Unverified(after) => record.unverified_after = Some(after),
         SyncEvent::Verified => record.unverified_after = None,
+        SyncEvent::Unfit(retry_at) => {
+            (record.syncing, record.equal_parts) = (None, None);
+            record.failed_syncs = Some(record.failed_syncs.unwrap_or(0) + 1);
+            record.retry_at = Some(retry_at);
+        }
+        SyncEvent::RetryDue => record.retry_at = None,
         SyncEvent::Ended => {
+            record.failed_syncs = record.failed_syncs.filter(|_| record.queued.is_some());
             record.awaits_alteration &= record.is_postponed;
             (record.syncing, record.equal_parts, record.is_postponed) = (None, None, false);
         }

@@ -29,7 +29,19 @@ pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<
         FollowMode::Off => NotNullRemedy::Anew,
         _ => NotNullRemedy::Alone,
     };
-    let transform = Transform::compile(table, &salts).map_err(Error::refused)?;
+    let mut transform = Transform::compile(table, &salts).map_err(Error::refused)?;
+    // A former source gets what it would have stored if the application had written to it.
+    let target = &ctx.plan()?.target;
+    if let Some(transform) = &mut transform
+        && ctx.job.spec.has_reverse_losses()
+        && target
+            .engine
+            .dialect()
+            .values()
+            .rounds_times(&target.version)
+    {
+        transform.round_times();
+    }
     Ok(transform.map(|transform| transform.freed(freed)))
 }
 

@@ -12,6 +12,7 @@ use common::row::digest::{Digest, RowHasher};
 use common::schema::{CanonicalType, CellForm, Column, Engine, KeyBound, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
+use common::transform::OriginalValues;
 use common::verify::checksum::{CellEncoding, RowChecksummer, RowHashes, cell_encoding};
 use common::verify::row_diff::RowMismatch;
 use common::verify::{DifferenceKind, split};
@@ -69,6 +70,8 @@ pub(crate) struct RangeReader<'a> {
     /// Receives the digest of each source read, as the copy computes it.
     pub source_digests: Option<Arc<Mutex<Vec<Digest>>>>,
     pub target_hashing: TargetHashing,
+    /// Set while reverse replication syncs a table that was copied with an accepted loss.
+    pub originals: Option<Arc<OriginalValues>>,
     /// Further columns to read from the target, which follow the compared ones in each row.
     pub target_only_columns: Vec<Column>,
 }
@@ -96,6 +99,7 @@ impl<'a> RangeReader<'a> {
             snapshot_parts: Vec::new(),
             source_digests: None,
             target_hashing: TargetHashing::Normalized,
+            originals: None,
             target_only_columns: Vec::new(),
         })
     }
@@ -264,7 +268,11 @@ impl<'a> RangeReader<'a> {
         end: MonitoredSide,
         mut visit: impl FnMut(RowHashes, &[Option<&[u8]>]),
     ) -> Result<Option<String>> {
-        let mut hasher = self.hasher();
+        let originals = self
+            .originals
+            .clone()
+            .filter(|_| end == MonitoredSide::Target);
+        let mut hasher = self.hasher().with_originals(originals);
         let mut exact = RowHasher::default();
         let mut visit = |mut hashes: RowHashes, cells: &[Option<&[u8]>]| {
             match (end, &self.target_hashing) {

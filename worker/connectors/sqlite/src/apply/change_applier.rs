@@ -31,11 +31,14 @@ use super::{alter_table, foreign_key_row_lookup, reload_table_swap};
 use crate::connection::session::{OpenMode, SqliteSession, args};
 use crate::cutover::write_block_and_sequences;
 use crate::ddl::schema_tasks::create_table_sql;
-use crate::load::{metadata_tables, trigger_suppression};
+use crate::load::{metadata_tables, time_notation, trigger_suppression};
 
 /// Opens an applier session without modifying the database.
-pub async fn open_applier(path: &Path, work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
-    let session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
+pub async fn open_applier(path: &Path, mut work: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+    let mut session = SqliteSession::open(path, Role::Target, OpenMode::Write, 2).await?;
+    for table in &mut work.tables {
+        time_notation::sample(&mut session, table).await?;
+    }
     let shapes = work.tables.iter().map(SqliteTableApplier::new).collect();
     Ok(Box::new(SqliteApplier {
         path: path.to_owned(),

@@ -25,7 +25,7 @@ pub async fn lookup_rows(
         SearchCondition::Values(values) => {
             let insert = BatchInserter::new(plan);
             for (cell, location) in values.cells().zip(search.by.iter().cycle()) {
-                arguments.push(insert.decode_cell(*location, cell)?.to_value());
+                arguments.push(insert.decode_value(*location, cell)?);
             }
             let names = columns
                 .iter()

@@ -140,7 +140,7 @@ impl SqliteTableApplier {
     fn decode_cells(&self, positions: &[usize], cells: &[Option<&[u8]>]) -> Result<SqliteParams> {
         let cells = positions.iter().zip(cells);
         cells
-            .map(|(at, cell)| Ok(self.insert.decode_cell(*at, *cell)?.to_value()))
+            .map(|(at, cell)| self.insert.decode_value(*at, *cell))
             .collect()
     }
 
@@ -465,10 +465,10 @@ impl SqliteTableApplier {
         let mut arguments = SqliteParams::default();
         let mut terms = Vec::new();
         for (index, cell) in &patch.cells {
-            let value = self.insert.decode_cell(*index as usize, cell.as_deref())?;
+            let value = self.insert.decode_value(*index as usize, cell.as_deref())?;
             let name = quote(&self.column_names[*index as usize]);
             terms.push(format!("{name} = ?"));
-            arguments.push(value.to_value());
+            arguments.push(value);
         }
         let key = self.decode_key(&patch.key)?;
         let sql = format!(
@@ -499,14 +499,14 @@ impl SqliteTableApplier {
     fn decode_key(&self, key: &KeyCells) -> Result<Vec<SqliteValue>> {
         let cells = self.key.iter().zip(key);
         cells
-            .map(|(index, cell)| Ok(self.insert.decode_cell(*index, Some(cell))?.to_value()))
+            .map(|(index, cell)| self.insert.decode_value(*index, Some(cell)))
             .collect()
     }
 
     fn decode_keys(&self, keys: &RowBatch) -> Result<Vec<SqliteValue>> {
         let cells = keys.cells().zip(self.key.iter().cycle());
         cells
-            .map(|(cell, index)| Ok(self.insert.decode_cell(*index, cell)?.to_value()))
+            .map(|(cell, index)| self.insert.decode_value(*index, cell))
             .collect()
     }
 

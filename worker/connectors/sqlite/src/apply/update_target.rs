@@ -229,10 +229,12 @@ async fn insert_rows(
                     .await?;
                 let keys = applier.extract_keys(&rows)?;
                 return match applier.find_key(session, &keys, true).await? {
-                    Some(key) => Err(applier.mismatch_error(
-                        &key,
-                        "cannot be inserted because it already exists on the target",
-                    )),
+                    Some(key) => {
+                        let why = "cannot be inserted because it already exists on the target";
+                        let mut mismatch = applier.mismatch_error(&key, why);
+                        mismatch.failure = mismatch.failure.with_cause_of(&error.failure);
+                        Err(mismatch)
+                    }
                     None => Err(name_rejected_row(applier, session, &rows, &keys, error).await),
                 };
             }

@@ -10,6 +10,7 @@ use common::schema::{CanonicalType, CellForm};
 use connector_base::{Error, Result};
 use rusqlite::Connection;
 
+use super::time_notation::TimeNotation;
 use crate::catalog::type_mapping::Affinity;
 use crate::catalog::value_conversion::{excerpt_value, read_canonical, read_tagged};
 use crate::connection::session::{SqliteErrorContext, SqliteSession, quote};
@@ -24,6 +25,7 @@ struct InsertColumn {
     /// Canonical type of the incoming cells.
     canonical: CanonicalType,
     affinity: Affinity,
+    notation: Option<TimeNotation>,
     form: CellForm,
 }
 
@@ -57,12 +59,15 @@ impl BatchInserter {
                 name: column.name.clone(),
                 canonical: row.canonical.clone(),
                 affinity: Affinity::from_declared(&column.native_type),
+                notation: TimeNotation::from_column(column)
+                    .filter(|_| table.form == CellForm::Canonical),
                 form: table.form,
             })
             .chain(target_only.iter().map(|name| InsertColumn {
                 name: name.clone(),
                 canonical: CanonicalType::Any,
                 affinity: Affinity::from_declared(""),
+                notation: None,
                 form: CellForm::Native,
             }))
             .collect();
@@ -96,16 +101,22 @@ impl BatchInserter {
     pub fn decode_batch(&self, batch: &RowBatch) -> Result<Vec<SqliteValue>> {
         let cells = batch.cells().zip((0..self.columns.len()).cycle());
         cells
-            .map(|(cell, index)| Ok(self.decode_cell(index, cell)?.to_value()))
+            .map(|(cell, index)| self.decode_value(index, cell))
             .collect()
     }
 
     /// Converts a cell of the copied column at the given index to a SQLite value.
-    pub fn decode_cell<'c>(
-        &self,
-        index: usize,
-        cell: Option<&'c [u8]>,
-    ) -> Result<SqliteValueRef<'c>> {
+    pub fn decode_value(&self, index: usize, cell: Option<&[u8]>) -> Result<SqliteValue> {
+        let mut value = self.decode_cell(index, cell)?.to_value();
+        if let (Some(notation), SqliteValue::Text(time)) =
+            (self.columns[index].notation, &mut value)
+        {
+            notation.pad(time);
+        }
+        Ok(value)
+    }
+
+    fn decode_cell<'c>(&self, index: usize, cell: Option<&'c [u8]>) -> Result<SqliteValueRef<'c>> {
         let column = &self.columns[index];
         let value = match (cell, column.form) {
             (None, _) => Ok(SqliteValueRef::Null),
@@ -171,8 +182,12 @@ impl BatchInserter {
             // narrow rows.
             while left >= rows {
                 for (at, cell) in cells.by_ref().take(rows * width).enumerate() {
-                    let value = self.decode_cell(at % width, cell)?;
-                    let bound = statement.raw_bind_parameter(at + 1, value);
+                    let index = at % width;
+                    let bound = if self.columns[index].notation.is_some() {
+                        statement.raw_bind_parameter(at + 1, self.decode_value(index, cell)?)
+                    } else {
+                        statement.raw_bind_parameter(at + 1, self.decode_cell(index, cell)?)
+                    };
                     bound.map_err(failed)?;
                 }
                 inserted += statement.raw_execute().map_err(|error| {

@@ -5,4 +5,5 @@ pub(crate) mod discard_partitions;
 pub(crate) mod job_cleanup;
 pub(crate) mod metadata_tables;
 pub(crate) mod partition_writer;
+pub(crate) mod time_notation;
 pub(crate) mod trigger_suppression;

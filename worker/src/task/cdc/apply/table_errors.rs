@@ -33,7 +33,7 @@ pub fn with_table_context(job: &JobSpec, plan: &TablePlan, mut error: Error) -> 
     let table = plan.source.full_name();
     let is_mismatch = error.failure.code == Code::ReplayMismatch;
     if job.reverse.is_some() && !job.mirrors_schema() && !is_mismatch {
-        error.failure.table = (!error.failure.names_a_value()).then_some(table);
+        error.failure.table = Some(table);
         return error;
     }
     if job.shares_tables()

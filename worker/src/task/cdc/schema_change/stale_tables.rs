@@ -1,7 +1,7 @@
 //! Recovers from the errors of one table. A schema change may explain the error. Otherwise the table
 //! may become stale: CDC then skips it, and the job syncs it in place.
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::cdc::foreign_key_cascade::cascading_clause;
 use common::cdc::{DriftMode, Position, StaleCause, TableSuspension, refresh_planned_objects};
@@ -167,6 +167,14 @@ impl CdcTask<'_> {
                 StaleCause::SchemaChange
             }
             _ if is_older => StaleCause::SchemaChange,
+            // A missing row shows another writer.
+            Code::ReplayMismatch if !is_conflict => return Err(error),
+            _ if ctx
+                .plan()?
+                .awaits_correction(&ctx.job.spec, &table, failure) =>
+            {
+                StaleCause::UnfitValue
+            }
             _ => return Err(error),
         };
         if cause == StaleCause::FailedReread && is_altered(ctx, &table).await {
@@ -179,19 +187,19 @@ impl CdcTask<'_> {
         if cause == StaleCause::UntracedCascade {
             Box::pin(drop_violated_keys(ctx, buffer, &table)).await?;
         }
-        let detail = match failure.fixes.first() {
-            Some(fix) if cause == StaleCause::UnusableEvent => format!("{}; {fix}", failure.what),
-            _ if cause == StaleCause::CascadeConflict => format!("{}; {DEFERRAL}", failure.what),
-            _ => failure.what.clone(),
-        };
+        let detail = stale_detail(cause, failure);
         tracing::warn!(lease = %ctx.lease, table = %table.source.full_name(), cause = cause.name(), detail, "a table is stale and will be synced");
-        buffer
-            .checkpoints
-            .pending
-            .apart
-            .aside
-            .insert(no, TableSuspension::stale(cause, &detail));
+        let suspended = &mut buffer.checkpoints.pending.apart.aside;
+        suspended.insert(no, TableSuspension::stale(cause, &detail));
         buffer.table_editor().commit().await
+    }
+}
+
+fn stale_detail(cause: StaleCause, failure: &Failure) -> String {
+    match failure.fixes.first() {
+        Some(fix) if cause == StaleCause::UnusableEvent => format!("{}; {fix}", failure.what),
+        _ if cause == StaleCause::CascadeConflict => format!("{}; {DEFERRAL}", failure.what),
+        _ => failure.what.clone(),
     }
 }
 

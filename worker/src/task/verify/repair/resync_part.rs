@@ -17,6 +17,7 @@ use common::row::digest::Digest;
 use common::schema::{CellForm, KeyRange};
 use common::spec::job::JobPurpose;
 use common::throttle::MonitoredSide;
+use common::transform::OriginalValues;
 use common::verify::DifferenceKind;
 use common::verify::checksum::RowHashes;
 use common::verify::deletion_limit::{self, PlannedChanges};
@@ -46,6 +47,10 @@ pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     };
     let mut range = RangeReader::new(ctx, table, columns, ranges, None)?;
     range.pinned = Box::pin(needs_snapshot(&range, &part)).await?;
+    if ctx.job.spec.reverse.is_some() && range.table.has_incomparable_column() {
+        let originals = OriginalValues::take(&mut range.table, &ctx.job.spec, &ctx.plan()?.source);
+        range.originals = Some(originals.into());
+    }
     if rewrites_all_rows(&range) {
         range.target_hashing = TargetHashing::Distrusted;
     }
@@ -245,7 +250,9 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
             .and_then(|sync| sync.cause(part.table));
         let is_partial = !selection(range, part).is_all()
             || (cause == Some(StaleCause::Requested) && part.range.is_some());
-        writer = writer.for_changing_source(part.displaces, keeps_rows || is_partial);
+        // The new version of a row may not fit.
+        let keeps_rows = keeps_rows || is_partial || cause == Some(StaleCause::UnfitValue);
+        writer = writer.for_changing_source(part.displaces, keeps_rows);
     }
     // An earlier owner may still be writing, so it is fenced even if nothing differs.
     if !part.is_new || ctx.lease.epoch != Epoch(1) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::id::TableNo;
 use common::base::limits::REPAIR_ROWS;
 use common::cdc::net_changes::TableChanges;
@@ -12,6 +12,7 @@ use common::protocol::lease::WorkUnit;
 use common::row::batch::RowBatch;
 use common::schema::log_gap::LogGap;
 use common::throttle::MonitoredSide;
+use common::transform::quote_truncated;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use super::staged_rows::{RowFile, next_batch};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::DisplacingApplier;
-use crate::task::verify::hash_spool::HashSpool;
+use crate::task::verify::hash_spool::{HashSpool, Record};
 use crate::task::verify::range_hashing::RangeReader;
 
 /// The operation that a repair applies to rows.
@@ -145,13 +146,69 @@ impl<'a> RepairWriter<'a> {
     ) -> Result<()> {
         let mut locations = locations.cursor();
         while let Some(batch) = next_batch(&mut locations).await? {
-            self.write(operation, rows.read(&batch)?).await?;
+            if let Err(error) = self.write(operation, rows.read(&batch)?).await {
+                return Err(Box::pin(self.name_unfit_row(operation, rows, &batch, error)).await?);
+            }
         }
         Ok(())
     }
 
+    /// Adds to the `error` of a batch the key of the row that a user must correct, since servers do not
+    /// name it. The row ends the shortest prefix of the batch that fails.
+    pub async fn name_unfit_row(
+        &mut self,
+        operation: RepairOperation,
+        rows: &mut RowFile,
+        batch: &[Record],
+        mut error: Error,
+    ) -> Result<Error> {
+        let ctx = self.ctx;
+        if error.class != ErrorClass::Permanent
+            || !matches!(operation, RepairOperation::Insert | RepairOperation::Update)
+            || !self.can_update()
+            || !ctx
+                .plan()?
+                .awaits_correction(&ctx.job.spec, &self.table, &error.failure)
+        {
+            return Ok(error);
+        }
+        let (mut fitting, mut failing) = (0, batch.len() + 1);
+        while failing - fitting > 1 {
+            let length = usize::midpoint(fitting, failing);
+            match self.apply(operation, rows.read(&batch[..length])?).await {
+                Ok(()) => fitting = length,
+                Err(found) if found.class == ErrorClass::Permanent => {
+                    (failing, error) = (length, found)
+                }
+                Err(other) => return Err(other),
+            }
+            if let Some(mut applier) = self.applier.take() {
+                applier.rollback().await?;
+            }
+        }
+        if let Some(location) = batch.get(fitting..failing) {
+            let key = self.keys_of(&rows.read(location)?);
+            let columns = Vec::from_iter(self.table.rows().copied_columns());
+            let parts = self.identity.iter().zip(key.cells()).map(|(at, cell)| {
+                let value = cell.map_or("NULL".to_owned(), quote_truncated);
+                format!("{} = {value}", self.table.source_name(&columns[*at].name))
+            });
+            error.failure.what += &format!(" (row {})", Vec::from_iter(parts).join(", "));
+        }
+        Ok(error)
+    }
+
     /// Writes one batch. An error rolls back the open transaction, and leaves the writer usable.
     pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
+        self.apply(operation, batch).await?;
+        let is_full = self.written.0 >= REPAIR_ROWS && operation != RepairOperation::Exchange;
+        if operation == RepairOperation::Update || is_full {
+            self.commit().await?;
+        }
+        Ok(())
+    }
+
+    async fn apply(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
         self.written.0 += batch.rows() as u64;
         self.written.1 += batch.bytes() as u64;
         // The applier knows only this table.
@@ -161,9 +218,12 @@ impl<'a> RepairWriter<'a> {
         changes.is_partial = is_partial;
         match operation {
             RepairOperation::Delete => changes.net.deletes = keys,
-            // A row that the job does not own may have the key.
+            // A row that the job does not own may have the key. So may another row on an inactive side,
+            // under its collation.
             RepairOperation::Insert
-                if self.strict || matches!(self.scope, RowScope::Unknown | RowScope::Evaluated) =>
+                if self.strict
+                    || (self.keeps_rows && self.ctx.job.spec.reverse.is_some())
+                    || matches!(self.scope, RowScope::Unknown | RowScope::Evaluated) =>
             {
                 (changes.net.strict, changes.net.inserts) = (true, batch);
             }
@@ -177,9 +237,6 @@ impl<'a> RepairWriter<'a> {
         applied.map_err(|error| self.advise(error.into()))?;
         self.applier = Some(applier);
         self.work_time += started.elapsed();
-        if operation == RepairOperation::Update || (self.written.0 >= REPAIR_ROWS && !is_partial) {
-            self.commit().await?;
-        }
         Ok(())
     }
 

@@ -130,7 +130,7 @@ pub(super) fn insert_error<W: TableWriter>(
 ) -> BatchError {
     if table.strict && W::Session::is_duplicate_key(&error) {
         let what = std::mem::take(&mut error.failure.what);
-        error.failure = Failure::new(Code::ReplayMismatch, what);
+        error.failure = Failure::new(Code::ReplayMismatch, what).with_cause_of(&error.failure);
     }
     BatchError::in_table(table.no, error)
 }

@@ -1,0 +1,229 @@
+//! The losses of reverse replication: which are accepted, and which values remain a risk.
+
+use super::{
+    DISABLE_REVERSE_REMEDY, abbreviate_list, column_pairs, converts_rows, predict_reverse_plan,
+    stored_target_table,
+};
+use crate::base::error_code::{Code, Failure};
+use crate::base::glob_pattern::escape;
+use crate::plan::data_loss::{ColumnVerdict, Loss, LossAcceptance};
+use crate::plan::preflight_result::{Check, CheckScope};
+use crate::plan::{Plan, TablePlan, naming};
+use crate::schema::{CanonicalType, Column};
+use crate::spec::job::JobSpec;
+
+/// Losses that affect only rare values. The check lists them without raising a warning.
+const RARE_LOSSES: [Loss; 7] = [
+    Loss::ZeroDate,
+    Loss::DateRange,
+    Loss::NulInText,
+    Loss::NotANumber,
+    Loss::NegativeZero,
+    Loss::StorageClass,
+    Loss::InvalidText,
+];
+
+impl JobSpec {
+    /// Returns whether the job replicates to, or verifies, a former source with accepted losses.
+    pub fn has_reverse_losses(&self) -> bool {
+        self.accept.iter().any(LossAcceptance::is_reverse_marker)
+    }
+}
+
+/// Returns whether Sterna itself changes the values, so that the loss means the same in both directions.
+fn is_carried(loss: Loss) -> bool {
+    !matches!(
+        loss,
+        Loss::TypeCast | Loss::StorageClass | Loss::RowIdentity
+    )
+}
+
+/// Returns what the reverse replication of job `spec` accepts, under the target's names.
+pub(super) fn reverse_acceptances(
+    spec: &JobSpec,
+    plan: &Plan,
+    tables: &[&TablePlan],
+) -> Vec<LossAcceptance> {
+    let carried =
+        Vec::from_iter(
+            spec.accept
+                .iter()
+                .filter_map(|it| match it.reverse_rounded_columns() {
+                    Some(pattern) => Some(LossAcceptance {
+                        loss: Loss::NumberRange,
+                        column: pattern.to_owned(),
+                    }),
+                    None => (is_carried(it.loss) && !it.is_implied()).then(|| it.clone()),
+                }),
+        );
+    let generated = spec
+        .accept
+        .iter()
+        .filter(|it| it.generated_columns().is_some());
+    let mut accepted = Vec::from_iter(generated.cloned());
+    accepted.extend((!carried.is_empty()).then(LossAcceptance::reverse_marker));
+    let default = naming::default_schema(&spec.source);
+    let named = Vec::from_iter(carried.iter().filter(|it| it.column != "*"));
+    for table in tables.iter().filter(|_| !named.is_empty()) {
+        let (source, stored) = (&table.source, stored_target_table(table, plan).full_name());
+        let schema = source.schema.as_ref().or(default.as_ref());
+        let qualified = schema.map(|schema| format!("{schema}.{}", source.name));
+        for (name, target) in column_pairs(table) {
+            for acceptance in &named {
+                let (loss, mut names) = (acceptance.loss, qualified.iter().chain([&source.name]));
+                if names.any(|it| acceptance.covers(loss, it, name))
+                    && !acceptance.covers(loss, &stored, &target.name)
+                {
+                    let column = escape(&format!("{stored}.{}", target.name));
+                    accepted.push(LossAcceptance { loss, column });
+                }
+            }
+        }
+    }
+    accepted.extend(carried);
+    accepted
+}
+
+/// Returns the source columns that have less precision than their target columns, unless the job
+/// accepts their rounding in reverse replication.
+pub fn rounded_in_reverse(spec: &JobSpec, plan: &Plan) -> Vec<String> {
+    let reverse = converts_rows(plan).then(|| predict_reverse_plan(spec, plan).ok());
+    let mut names = Vec::new();
+    for table in reverse.iter().flatten().flat_map(|it| &it.tables) {
+        let columns = mapped_columns(table).filter(MappedColumn::needs_rounding);
+        names.extend(columns.map(|it| format!("{}.{}", table.target.full_name(), it.target.name)));
+    }
+    names
+}
+
+/// Returns whether an accepted loss can change a value of the table.
+pub(crate) fn may_change_values(table: &TablePlan) -> bool {
+    mapped_columns(table).any(|column| {
+        let mut losses = column.verdict.losses.iter();
+        losses.any(|it| it.accepted && column.can_be_changed_by(it.loss))
+    })
+}
+
+/// Builds the `way-back` check from the reverse replication plan. It lists the target values that
+/// the source could not store.
+pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
+    let (name, scope) = ("way-back", CheckScope::Both);
+    let plan = match planned {
+        Ok(plan) => plan,
+        Err(failure) => {
+            return Check::failed(name, scope, failure.code, failure.what)
+                .means("writes to the target could not be replicated back to the source")
+                .fix(DISABLE_REVERSE_REMEDY);
+        }
+    };
+    let mut kinds = Vec::new();
+    let mut is_usual = false;
+    for loss in Loss::ALL {
+        let columns = matching_columns(&plan, |column| {
+            let mut losses = column.verdict.losses.iter();
+            losses.any(|possible| {
+                possible.loss == *loss && !(possible.accepted && column.can_be_changed_by(*loss))
+            })
+        });
+        if let Some(columns) = abbreviate_list(&columns) {
+            is_usual |= !RARE_LOSSES.contains(loss);
+            kinds.push(format!("{loss} ({columns})"));
+        }
+    }
+    let nulls = matching_columns(&plan, |column| {
+        column.row.nullable && !column.target.nullable && column.verdict.unlike
+    });
+    if let Some(columns) = abbreviate_list(&nulls) {
+        is_usual = true;
+        kinds.push(format!("NULL ({columns})"));
+    }
+    if kinds.is_empty() {
+        let found = if plan.tables.iter().any(may_change_values) {
+            "reverse replication applies the accepted losses to values that the source cannot store"
+        } else {
+            "the source can store every value that the target accepts"
+        };
+        return Check::passed(name, scope, found);
+    }
+    let found = format!(
+        "the target accepts values that the source columns cannot store: {}",
+        kinds.join(", ")
+    );
+    let impact = "such a value on the target prevents failback until you correct its row; \
+         applications keep running";
+    if is_usual {
+        let mut check = Check::warning(name, scope, Code::NotRepresentable, found).means(impact);
+        if plan
+            .tables
+            .iter()
+            .flat_map(mapped_columns)
+            .any(|it| it.needs_rounding())
+        {
+            check = check.fix("-- to round times and numbers as the source itself would, accept reverse-rounding:*");
+        }
+        check
+    } else {
+        Check::passed(name, scope, found).means(impact)
+    }
+}
+
+struct MappedColumn<'a> {
+    row: &'a Column,
+    target: &'a Column,
+    verdict: &'a ColumnVerdict,
+}
+
+impl MappedColumn<'_> {
+    /// Returns false if the values with this loss do not fit even if it is accepted.
+    fn can_be_changed_by(&self, loss: Loss) -> bool {
+        use CanonicalType as T;
+        if loss != Loss::NumberRange {
+            return is_carried(loss) && (self.target.nullable || !loss.leaves_null());
+        }
+        let scale = |column: &Column| match column.canonical {
+            T::Time { fraction } | T::DateTime { fraction } | T::Timestamp { fraction } => {
+                Some(usize::from(fraction))
+            }
+            T::Decimal { scale, .. } => Some(usize::from(scale)),
+            T::Numeric | T::Float32 | T::Float64 => None,
+            _ => Some(0),
+        };
+        self.verdict.is_converted()
+            || scale(self.row)
+                .zip(scale(self.target))
+                .is_none_or(|(from, to)| from > to)
+    }
+
+    fn needs_rounding(&self) -> bool {
+        let mut losses = self.verdict.losses.iter();
+        losses.any(|it| {
+            it.loss == Loss::NumberRange && !it.accepted && self.can_be_changed_by(it.loss)
+        })
+    }
+}
+
+fn mapped_columns(table: &TablePlan) -> impl Iterator<Item = MappedColumn<'_>> {
+    let pairs = table
+        .rows()
+        .copied_columns()
+        .zip(table.target.copied_columns());
+    pairs
+        .zip(&table.columns)
+        .map(|((row, target), verdict)| MappedColumn {
+            row,
+            target,
+            verdict,
+        })
+}
+
+/// Returns the qualified names, on the original target, of the columns that match the predicate.
+fn matching_columns(plan: &Plan, predicate: impl Fn(&MappedColumn<'_>) -> bool) -> Vec<String> {
+    let mut names = Vec::new();
+    for table in &plan.tables {
+        for column in mapped_columns(table).filter(&predicate) {
+            let name = table.source_name(&column.row.name);
+            names.push(format!("{}.{name}", table.source.full_name()));
+        }
+    }
+    names
+}

@@ -1,0 +1,150 @@
+//! Values that the former source stores with less precision, in another notation, or not at all.
+
+use serde_json::Value;
+use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::test_env::{Database, Kind, TestEnv};
+use test_support::wait::until;
+
+use super::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+
+/// Loads the application's own PostgreSQL schema and cuts over.
+async fn cut_over(source: &Database, target: &Database, accept: &str) -> CutoverFixture {
+    let urls = (source.url.as_str(), target.url.as_str());
+    let options = ["--target-mode", "truncate", "--accept", accept];
+    let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
+    job.switch("cutover").await;
+    job
+}
+
+async fn until_rows(side: &Database, sql: &str, expected: &[&str]) {
+    until(sql, short_wait(), || async {
+        (query_strings(side, sql).await == expected).then_some(())
+    })
+    .await;
+}
+
+async fn check_rounding(kind: Kind) {
+    const VALUES: &str = "('2024-12-31 23:59:59.5', '10:00:00.996', 1.005), ('2024-01-01 10:00:00.4', '10:00:00.004', -2.345)";
+    let Some(env) = TestEnv::new(&[kind, Kind::Postgres]).await else {
+        return;
+    };
+    let source = env.database(kind, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    // The server shows what it would store. Without a key, every later change must match exactly.
+    source.script(&format!("CREATE TABLE visit (seen datetime, spent time(2), paid decimal(6,2)); INSERT INTO visit VALUES {VALUES}")).await;
+    let rows = "SELECT CAST(concat_ws(' ', seen, spent, paid) AS char) FROM visit ORDER BY seen";
+    let stored = query_strings(&source, rows).await;
+    source.script("DELETE FROM visit").await;
+    target.script("CREATE TABLE visit (seen timestamp, spent time, paid numeric); ALTER TABLE visit REPLICA IDENTITY FULL").await;
+    let job = cut_over(&source, &target, "reverse-rounding:*").await;
+    target
+        .script(&format!("INSERT INTO visit VALUES {VALUES}"))
+        .await;
+    until_rows(&source, rows, &[&stored[0], &stored[1]]).await;
+    job.run(&["verify"]).await.expect_ok();
+    job.switch("reverse").await;
+    source.script("DELETE FROM visit WHERE paid > 0").await;
+    until_rows(
+        &target,
+        "SELECT concat(seen, paid) FROM visit",
+        &["2024-01-01 10:00:00-2.35"],
+    )
+    .await;
+    job.until_ready("cutover").await;
+    job.switch("cutover").await;
+    job.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rounding_is_that_of_mariadb() {
+    Box::pin(check_rounding(Kind::Mariadb)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rounding_is_that_of_mysql9() {
+    Box::pin(check_rounding(Kind::Mysql9)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replication_resumes_when_unfit_rows_are_corrected() {
+    let env = TestEnv::new(&[Kind::Mariadb, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Mariadb, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    for side in [&source, &target] {
+        side.script("CREATE TABLE word (w varchar(9) PRIMARY KEY); CREATE TABLE other (id int PRIMARY KEY); \
+             CREATE TABLE stock (id int PRIMARY KEY, n int); CREATE TABLE person (id int PRIMARY KEY, born date)").await;
+    }
+    source.script("SET sql_mode = ''; ALTER TABLE stock ADD CHECK (n > 0); INSERT INTO stock VALUES (6, 1), (7, 1); \
+             ALTER TABLE word MODIFY w varchar(9) COLLATE utf8mb4_general_ci; INSERT INTO word VALUES ('a'); \
+             INSERT INTO person VALUES (1, 0), (2, 0), (3, 0)").await;
+    let job = cut_over(&source, &target, "zero-date:*").await;
+    target
+        .script(
+            "INSERT INTO word VALUES ('0'), ('A'), ('b'); UPDATE stock SET n = 14 - 2 * id; \
+             UPDATE person SET born = 'infinity' WHERE id = 3",
+        )
+        .await;
+    let names_rows = |status: &Value| {
+        let warnings = status["cutover"]["reverse"]["warnings"]
+            .to_string()
+            .replace("\\\"", "");
+        ["w = A", "id = 7", "id = 3"]
+            .iter()
+            .all(|key| warnings.contains(key))
+    };
+    job.until("the keys of the unfit rows", names_rows).await;
+    let refused = job.run(&["reverse", "--yes"]).await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("unfit"),
+        "{refused}"
+    );
+    target
+        .script("INSERT INTO other VALUES (1); UPDATE person SET born = '2000-01-01' WHERE id = 2")
+        .await;
+    until_rows(&source, "SELECT CAST(id AS char) FROM other", &["1"]).await;
+    target
+        .script(
+            "DELETE FROM word WHERE w = 'A'; UPDATE stock SET n = 3 WHERE id = 7; \
+             DELETE FROM person WHERE id = 3",
+        )
+        .await;
+    job.until_ready("reverse").await;
+    job.switch("reverse").await;
+    for (sql, expected) in [
+        ("SELECT w FROM word ORDER BY w", "0 a b"),
+        ("SELECT CAST(n AS char) FROM stock ORDER BY id", "2 3"),
+        (
+            "SELECT CAST(born AS char) FROM person ORDER BY id",
+            "0000-00-00 2000-01-01",
+        ),
+    ] {
+        assert_eq!(query_strings(&source, sql).await.join(" "), expected);
+    }
+    job.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_gets_the_notation_of_the_application() {
+    let env = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    let target = env.database(Kind::Postgres, "tgt").await;
+    source.exec(&["PRAGMA journal_mode = WAL"]).await;
+    source.script(r#"CREATE TABLE page (at datetime PRIMARY KEY, ms datetime, seen datetime, live bool, u char(32), j text);
+        INSERT INTO page VALUES ('2024-01-01 10:00:00.123450', '2024-01-01 10:00:00.000', NULL, 0, NULL, NULL),
+        ('2024-01-02 10:00:00', NULL, NULL, 0, NULL, '{"bb":1,"a":2}')"#).await;
+    target.script("CREATE TABLE page (at timestamptz PRIMARY KEY, ms timestamp, seen timestamp, live bool, u uuid, j jsonb)").await;
+    let job = cut_over(&source, &target, "reverse-rounding:*").await;
+    target.script("UPDATE page SET seen = ms + '0.5s', live = true, u = md5('')::uuid, j = '[1]' WHERE j IS NULL").await;
+    job.switch("reverse").await;
+    let row = "SELECT printf('%s %s %s %s %s', at, ms, seen, u, j) FROM page WHERE live = 1";
+    let expected = "2024-01-01 10:00:00.123450 2024-01-01 10:00:00.000 2024-01-01 10:00:00.500000 \
+        d41d8cd98f00b204e9800998ecf8427e [1]";
+    assert_eq!(query_strings(&source, row).await, [expected]);
+    job.run(&["verify"]).await.expect_ok();
+    job.complete().await;
+}
