@@ -13,7 +13,7 @@ use crate::schema::{
     CanonicalType, Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema,
 };
 
-use crate::sql::translate::{Purpose, Server, Translator};
+use crate::sql::translate::{Purpose, Server, Translator, mark_time_zone};
 use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
 
 /// The expressions of one table's generated columns, by source name.
@@ -76,7 +76,11 @@ impl GeneratedColumns {
                     found.and_then(|it| it.column(&target_name)),
                     before.and_then(|it| it.column(&target_name)),
                 ) {
-                    (Some(own), _) => own.generated.clone().ok_or_else(|| IS_ORDINARY.to_owned()),
+                    (Some(own), _) => own
+                        .generated
+                        .clone()
+                        .map(|it| (it, Vec::new()))
+                        .ok_or_else(|| IS_ORDINARY.to_owned()),
                     (None, Some(own)) if own.generated.is_none() => Err(IS_ORDINARY.to_owned()),
                     _ => translate(
                         &translator,
@@ -87,7 +91,9 @@ impl GeneratedColumns {
                     ),
                 };
                 match computed {
-                    Ok(computed) => {
+                    Ok((computed, caveats)) => {
+                        plan.notes
+                            .extend(caveats.iter().map(|it| format!("{name}.{column}: {it}")));
                         table.compute_on_target(position, source, computed);
                         plan.notes.extend(virtual_note(&name, column, source));
                     }
@@ -97,19 +103,9 @@ impl GeneratedColumns {
                             .iter_mut()
                             .filter(|it| it.column == target_name);
                         verdicts.for_each(|it| it.generated = true);
-                        let note = format!(
-                            "{name}.{column} becomes an ordinary column on the target: its values \
-                             are copied, but not its generation expression ({why})"
-                        );
-                        let clause = format!("GENERATED ALWAYS AS ({})", source.expression);
-                        plan.notes.push(note.clone());
-                        plan.omissions.push(Omission::column_clause(
-                            "generated column",
-                            &name,
-                            column,
-                            &clause,
-                            note,
-                        ));
+                        let omission = omitted_expression(&name, column, source, &why);
+                        plan.notes.push(omission.reason.clone());
+                        plan.omissions.push(omission);
                     }
                 }
             }
@@ -119,6 +115,20 @@ impl GeneratedColumns {
         }
         Ok(())
     }
+}
+
+fn omitted_expression(
+    table: &str,
+    column: &str,
+    source: &GeneratedExpression,
+    why: &str,
+) -> Omission {
+    let note = format!(
+        "{table}.{column} becomes an ordinary column on the target: its values are copied, but not \
+         its generation expression ({why})"
+    );
+    let clause = format!("GENERATED ALWAYS AS ({})", source.expression);
+    Omission::column_clause("generated column", table, column, &clause, note)
 }
 
 fn row_position(table: &TablePlan, source_name: &str) -> Option<usize> {
@@ -161,7 +171,7 @@ fn virtual_note(table: &str, column: &str, source: &GeneratedExpression) -> Opti
 
 const IS_ORDINARY: &str = "the target table already has it as an ordinary column";
 
-/// Translates the expression of the column at `position`, or returns the reason not to.
+/// Translates the expression of the column at `position` with its caveats, or says why not.
 /// `is_restricted` is whether the target limits expressions to columns that it never changes itself.
 fn translate(
     translator: &Translator<'_>,
@@ -169,13 +179,13 @@ fn translate(
     (position, source): (usize, &GeneratedExpression),
     generated: &Expressions,
     is_restricted: bool,
-) -> Result<GeneratedExpression, String> {
+) -> Result<(GeneratedExpression, Vec<String>), String> {
     let (target, column) = (&table.target, &table.target.columns[position]);
     let translated = translator
         .expression(
             &source.expression,
             Purpose::Generated(position),
-            table.rows(),
+            &table.rows_with_time_zones(),
             target,
         )
         .map_err(|reason| reason.to_string())?;
@@ -189,14 +199,7 @@ fn translate(
     let is_set_by_server = |name: &String| {
         is_foreign_key(name) || target.column(name).is_some_and(|it| it.auto_increment)
     };
-    let is_changed = |name: &String| {
-        let rule = table.rule.as_ref().and_then(|rule| rule.behind(name));
-        rule.is_some_and(|it| it.rename.is_some() || it.stored_as.is_some() || it.changes_values())
-            || table
-                .columns
-                .iter()
-                .any(|it| it.column == *name && !it.keeps_meaning())
-    };
+    let is_changed = |name: &String| table.changes_meaning(name);
     let is_uncomputed = |name: &String| {
         generated.contains_key(name) && target.column(name).is_none_or(|it| it.generated.is_none())
     };
@@ -227,10 +230,13 @@ fn translate(
     ];
     match obstacles.into_iter().find(|(applies, _)| *applies) {
         Some((_, why)) => Err(why.to_owned()),
-        None => Ok(GeneratedExpression {
-            expression: translated.sql,
-            stored: true,
-        }),
+        None => Ok((
+            GeneratedExpression {
+                expression: translated.sql,
+                stored: true,
+            },
+            translated.caveats,
+        )),
     }
 }
 
@@ -251,6 +257,37 @@ impl ColumnVerdict {
 }
 
 impl TablePlan {
+    /// Returns the time zone in which the values of a target column are converted.
+    pub(super) fn time_zone_name(&self, column: &str) -> Option<String> {
+        let converter = self
+            .columns
+            .iter()
+            .find(|it| it.column == column)?
+            .converter()?;
+        converter.time_zone().map(|zone| zone.name().to_owned())
+    }
+
+    fn rows_with_time_zones(&self) -> TableSchema {
+        let mut rows = self.rows().clone();
+        for (row, target) in rows.columns.iter_mut().zip(&self.target.columns) {
+            if let Some(zone) = self.time_zone_name(&target.name) {
+                mark_time_zone(row, &zone);
+            }
+        }
+        rows
+    }
+
+    /// Returns whether the job changes a column in a way that translated expressions do not undo.
+    fn changes_meaning(&self, name: &str) -> bool {
+        let rule = self.rule.as_ref().and_then(|rule| rule.behind(name));
+        let is_converted = self
+            .columns
+            .iter()
+            .any(|it| it.column == name && !it.keeps_meaning());
+        rule.is_some_and(|it| it.rename.is_some() || it.stored_as.is_some() || it.changes_values())
+            || (is_converted && self.time_zone_name(name).is_none())
+    }
+
     /// Makes the column at `position` of the rows generated on both sides, so that it is not copied.
     fn compute_on_target(
         &mut self,
@@ -276,6 +313,7 @@ impl TablePlan {
         }
         let column = &mut self.target.columns[position];
         column.generated = Some(target);
+        column.default = None;
         self.columns.retain(|verdict| verdict.column != column.name);
     }
 }

@@ -93,6 +93,43 @@ async fn checks_that_ignore_case() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn division_by_zero_violates_a_check() {
+    let schema = [
+        "CREATE TABLE t (a int, b int, c int, d int, e int, CHECK (a % b < 5 OR a > 0), \
+         CHECK (c = 0 OR 9 % c < 5), CHECK (CASE WHEN d = 1 THEN 1 ELSE coalesce(a, 9 % e) END < 5))",
+    ];
+    let inserts = [
+        ("(a, b) VALUES (1, 2)", true),
+        ("(a, b) VALUES (1, 0)", false),
+        ("(b, c) VALUES (0, 0)", true),
+        ("(d, e) VALUES (1, 0)", true),
+        ("(a, e) VALUES (1, 0)", true),
+        ("(d, e) VALUES (2, 0)", false),
+    ];
+    assert_enforced(
+        Kind::Mariadb,
+        &[Kind::Postgres, Kind::Sqlite],
+        &schema,
+        &inserts,
+    )
+    .await;
+    assert_enforced(Kind::Postgres, &[Kind::Mariadb], &schema, &inserts).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_enum_defaults_to_its_first_value() {
+    let schema = ["CREATE TABLE t (id int PRIMARY KEY, state enum('new', 'done') NOT NULL UNIQUE)"];
+    let inserts = [("(id) VALUES (1)", true), ("VALUES (2, 'new')", false)];
+    assert_enforced(
+        Kind::Mariadb,
+        &[Kind::Postgres, Kind::Sqlite],
+        &schema,
+        &inserts,
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn unique_expression_indexes() {
     let schema = [
         "CREATE TABLE t (id int PRIMARY KEY, email varchar(50), parent int, n int)",
@@ -241,13 +278,6 @@ async fn assert_random_checks_agree(from: Kind, to: Kind) {
     let tables = create_random_tables(&source).await;
     let report = lab.copy(&source, &target, &["-o", "json"]).await.stdout;
     let (mut source, mut target) = (Session::open(&source).await, Session::open(&target).await);
-    if from.is_mysql() {
-        // In strict mode, MySQL reports a division by zero as a violation of the constraint.
-        source
-            .query("SET sql_mode = ''")
-            .await
-            .expect("a valid setting");
-    }
     let (mut rejected, mut failures) = (0, Vec::new());
     for (name, definition) in &tables {
         let is_migrated = !report.contains(&format!("{name}: the CHECK"));
@@ -256,6 +286,12 @@ async fn assert_random_checks_agree(from: Kind, to: Kind) {
             let is_accepted = match source.query(&insert).await {
                 Ok(_) => true,
                 Err(error) if is_migrated && error.to_lowercase().contains("constraint") => false,
+                // In the other engines, the index can also raise this error.
+                Err(error)
+                    if is_migrated && from == Kind::Mariadb && error.contains("Division by 0") =>
+                {
+                    false
+                }
                 Err(_) => continue,
             };
             rejected += usize::from(!is_accepted);

@@ -2,6 +2,7 @@
 
 use super::casts::{TableOrigin, find_clauses, find_time_zone};
 use crate::engine::MappingContext;
+use crate::engine::mapping::column_defaults::implicit_default;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::data_loss::{ColumnVerdict, Loss};
 use crate::row::conversion::encoding::{SourceEncoding, TextDecoder};
@@ -292,6 +293,7 @@ pub(super) fn dynamic_read_type(form: StoredForm, inferred: &T) -> T {
 /// Gives each converted column of a new table the converted value of its constant default. Returns
 /// the names of these columns.
 pub(super) fn convert_defaults(
+    engine: Engine,
     source: &TableSchema,
     target: &mut TableSchema,
     verdicts: &[ColumnVerdict],
@@ -303,7 +305,7 @@ pub(super) fn convert_defaults(
         .filter(|(_, to)| to.generated.is_none());
     let mut converted = Vec::new();
     for ((from, to), verdict) in pairs.zip(verdicts) {
-        if let Some(default) = converted_default(from, verdict) {
+        if let Some(default) = converted_default(engine, from, verdict) {
             to.default = Some(ColumnDefault::Literal(default));
             converted.push(to.name.clone());
         }
@@ -311,8 +313,10 @@ pub(super) fn convert_defaults(
     converted
 }
 
-fn converted_default(column: &Column, verdict: &ColumnVerdict) -> Option<String> {
-    let stored = match column.default.as_ref().filter(|_| verdict.is_converted())? {
+fn converted_default(engine: Engine, column: &Column, verdict: &ColumnVerdict) -> Option<String> {
+    let implicit = implicit_default(column, engine);
+    let default = column.default.as_ref().or(implicit.as_ref());
+    let stored = match default.filter(|_| verdict.is_converted())? {
         ColumnDefault::Literal(text) => text.clone().into_bytes(),
         ColumnDefault::Bytes(digits) => from_hex(digits.as_bytes())?,
         _ => return None,

@@ -19,6 +19,7 @@ mod tests;
 mod type_compatibility;
 pub mod types_doc_page;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 pub(crate) use self::casts::find_source_cast;
@@ -40,6 +41,7 @@ use crate::schema::{
     TableSchema,
 };
 use crate::spec::job::JobSpec;
+use crate::sql::translate::mark_time_zone;
 
 /// The result of [`map_tables`].
 #[derive(Debug, Default)]
@@ -124,7 +126,7 @@ pub(super) fn map_planned_tables(
         };
         let columns = pair.verdicts(&mut matcher, &mut mapping);
         if !onto {
-            let names = conversions::convert_defaults(from, to, &columns).into_iter();
+            let names = conversions::convert_defaults(context.from, from, to, &columns).into_iter();
             converted.extend(names.map(|name| format!("{}.{name}", from.full_name())));
         }
         // An implied loss may affect no value, so it cannot conflict with an existing column.
@@ -262,6 +264,8 @@ fn map_tables_within_engine(
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     let dialect = context.to.dialect();
     dialect.translate(&mut mapped, source, target, mapping);
+    let marked = with_time_zones(sources, &mapped, context, spec);
+    let sources = &Vec::from_iter(marked.iter().map(|table| &**table));
     checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
     mapped
 }
@@ -336,6 +340,8 @@ fn map_across_engines(
         .collect::<Vec<_>>();
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     case_insensitive::assign_types(sources, &mut mapped, context, spec);
+    let marked = with_time_zones(sources, &mapped, context, spec);
+    let sources = &Vec::from_iter(marked.iter().map(|table| &**table));
     for (source, table) in sources.iter().zip(&mut mapped) {
         checks_and_partial_indexes::map_partial_indexes(source, table, context, mapping);
         context.from.dialect().left_out(source, mapping);
@@ -346,6 +352,29 @@ fn map_across_engines(
     case_insensitive::add_length_checks(&mut mapped, context.to);
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
+}
+
+/// Returns the source tables for the SQL translator, which must know each column's time zone.
+fn with_time_zones<'a>(
+    sources: &[&'a TableSchema],
+    targets: &[TableSchema],
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+) -> Vec<Cow<'a, TableSchema>> {
+    let mut tables = Vec::new();
+    for (source, target) in sources.iter().zip(targets) {
+        let mut table = Cow::Borrowed(*source);
+        for (position, (from, to)) in source.columns.iter().zip(&target.columns).enumerate() {
+            if needs_time_zone((context.from, from), (context.to, to))
+                && let Some(zone) = find_time_zone(spec, &find_origin(spec, source), from)
+                && !zone.is_utc()
+            {
+                mark_time_zone(&mut table.to_mut().columns[position], zone.name());
+            }
+        }
+        tables.push(table);
+    }
+    tables
 }
 
 /// Returns the table with its columns mapped to target types. Keys and defaults are not yet

@@ -7,33 +7,10 @@ use super::columns::{fraction, split_time_zone};
 use super::comparison::Usage;
 use super::context::Context;
 use super::conversion::no_conversion;
-use super::functions::call_arguments;
 use super::value::{Clock, Kind, Value};
 use super::{Purpose, Result, TranslatedExpression, refuse};
 use crate::engine::sql_dialect::{Operation, Storage, Typing, Zone};
 use crate::schema::{CanonicalType, Column};
-
-/// Returns whether an expression chooses only among the constants 0, 1 and NULL.
-fn is_flag(expr: &Expr) -> bool {
-    match expr {
-        Expr::Value(value) => ["0", "1", "NULL"].contains(&value.to_string().as_str()),
-        Expr::Nested(inner) => is_flag(inner),
-        Expr::Case {
-            conditions,
-            else_result,
-            ..
-        } => conditions
-            .iter()
-            .map(|it| &it.result)
-            .chain(else_result.as_deref())
-            .all(is_flag),
-        Expr::Function(call) => {
-            ["if", "iif"].contains(&call.name.to_string().to_lowercase().as_str())
-                && call_arguments(call).is_some_and(|all| all.into_iter().skip(1).all(is_flag))
-        }
-        _ => false,
-    }
-}
 
 impl<'a> Context<'a> {
     pub fn table_expression(
@@ -141,10 +118,6 @@ impl<'a> Context<'a> {
             (Some(clock), Kind::DateTime | Kind::Timestamp) => {
                 self.assign_clock(clock, source, target)
             }
-            (_, Kind::Boolean) if value.kind == Kind::Integer && is_flag(expr) => {
-                let flag = self.convert(&value, Kind::Boolean)?;
-                self.assign(&flag, source, target)
-            }
             _ => self.assign(&value, source, target),
         }
     }
@@ -206,6 +179,19 @@ impl<'a> Context<'a> {
         })
     }
 
+    /// Returns an upper bound for the fractional digits of the times that the expression computes.
+    fn input_fraction(&self) -> u8 {
+        let is_unknown = self.source_is_dynamic() || self.input.contains(['.', '/']);
+        let Some((source, target)) = self.table.filter(|_| !is_unknown) else {
+            return 6;
+        };
+        let pairs = source.columns.iter().zip(&target.columns);
+        let read = pairs.filter(|(_, to)| self.columns_read.contains(&to.name));
+        read.map(|(from, _)| fraction(&from.canonical))
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Converts a value as the source does when it stores it, and then as the copy does.
     fn assign(&mut self, value: &Value, source: &Column, target: &Column) -> Result<Value> {
         use Kind as K;
@@ -215,7 +201,7 @@ impl<'a> Context<'a> {
         );
         let storage = self.from.engine.sql_dialect().storage(source);
         let is_exact_number = |kind| matches!(kind, K::Boolean | K::Integer | K::Decimal(_));
-        let keeps_fraction = fraction(&source.canonical) == 6
+        let keeps_fraction = fraction(&source.canonical) >= self.input_fraction()
             || value.kind == K::Date
             || value.literal.is_some()
             || self.volatile;

@@ -280,15 +280,12 @@ impl Context<'_> {
 
     /// Restores the source's local time. In the other direction, a local time is ambiguous.
     fn adapt_zoned_column(&mut self, pair: &ColumnPair, stored: &Value) -> Result<Value> {
-        use CanonicalType as T;
-        let local = match (
-            &pair.source.canonical,
-            &pair.target.canonical,
-            &pair.time_zone,
-        ) {
-            (T::DateTime { fraction: from }, T::Timestamp { fraction: to }, Some(zone))
-                if from <= to =>
-            {
+        let (source, target) = (&pair.source.canonical, &pair.target.canonical);
+        let from = Kind::from_canonical(source);
+        let is_local =
+            from == Kind::DateTime || (from == Kind::Timestamp && self.source_is_dynamic());
+        let local = match (&pair.time_zone, Kind::from_canonical(target)) {
+            (Some(zone), Kind::Timestamp) if is_local && fraction(source) <= fraction(target) => {
                 self.at_time_zone(stored, zone, Kind::DateTime)?
             }
             _ => None,

@@ -18,7 +18,7 @@ use crate::engine::sql_dialect::{
 };
 
 /// Returns the arguments of a call. `count(*)` has none.
-pub fn call_arguments(call: &ast::Function) -> Option<Vec<&Expr>> {
+fn call_arguments(call: &ast::Function) -> Option<Vec<&Expr>> {
     if call.parameters != FunctionArguments::None
         || !call.within_group.is_empty()
         || call.null_treatment.is_some()
