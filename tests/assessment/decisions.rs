@@ -101,6 +101,7 @@ async fn settings_with_a_drawback_are_choices() {
             "type-change choice t.a,t.b",
             "boolean-words choice t.flag",
             "case-insensitive choice t.name",
+            "replica-identity fix t",
         ]
     );
     assert_eq!(report["data"]["decisions"][2]["prevents_failback"], true);
@@ -109,4 +110,23 @@ async fn settings_with_a_drawback_are_choices() {
     std::fs::write(job.job_path(), text.replacen("#\"nul-", "\"nul-", 1)).expect("writable");
     job.run_job("clone", &[]).await.expect_ok();
     assert_true(&job.target, &["a || b = 'a' FROM t WHERE name = 'É'"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_indexes_are_left_to_the_application() {
+    let source =
+        "CREATE TABLE t (id INTEGER PRIMARY KEY); CREATE VIRTUAL TABLE words USING fts5(body);
+        CREATE TABLE entry (body TEXT, norm REAL); INSERT INTO entry VALUES ('a', 1)";
+    let target = "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE entry (body tsvector)";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    assert_eq!(
+        decisions(&job.assess(&[]).await),
+        [
+            "existing-tables fix the job",
+            "search-index choice entry,words"
+        ]
+    );
+    job.enable_choices();
+    job.run_job("clone", &[]).await.expect_ok();
+    assert_true(&job.target, &["count(*) = 0 FROM entry"]).await;
 }

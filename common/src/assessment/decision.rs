@@ -32,6 +32,7 @@ pub enum JobSetting {
     CaseInsensitive(String),
     /// An entry of `accept`.
     Accept(String),
+    SetReplicaIdentity,
 }
 
 impl JobSetting {
@@ -57,6 +58,7 @@ impl JobSetting {
                 }
             }
             Self::CaseInsensitive(to) => spec.set_case_insensitive_type(&to),
+            Self::SetReplicaIdentity => spec.set_replica_identity = true,
             Self::Accept(text) => spec.accept.extend(text.parse::<LossAcceptance>()),
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::behavior::columns::{ColumnPair, casts_by_type};
+use super::behavior::own_schema::search_indexes;
 use super::decision::{Decision, JobSetting};
 use super::finding::{Finding, Severity};
 use super::report::GEOMETRY_AS_BYTES;
@@ -46,8 +47,15 @@ pub fn group_findings(spec: &JobSpec, plan: &Plan, findings: &mut [Finding]) -> 
     );
     let advice = "the application then reads every value of these columns as that type";
 
+    let search = search_indexes(spec, plan, findings);
+    let is_superseded = |it: &Finding| {
+        it.resolution.is_none()
+            && search
+                .iter()
+                .any(|search| search.subjects.contains(&it.table))
+    };
     let mut groups: BTreeMap<_, Vec<&Finding>> = BTreeMap::new();
-    for it in findings.iter() {
+    for it in findings.iter().filter(|it| !is_superseded(it)) {
         let is_open = it.resolution.is_none();
         if !is_open || it.choice.is_some() || it.needs_decision() {
             let kind = (
@@ -61,6 +69,7 @@ pub fn group_findings(spec: &JobSpec, plan: &Plan, findings: &mut [Finding]) -> 
     }
     let decisions = groups.values().filter_map(|it| decide(it, &columns));
     decisions
+        .chain(search)
         .chain(retyping.map(|it| it.with_choice(settings, advice)))
         .collect()
 }
@@ -68,7 +77,8 @@ pub fn group_findings(spec: &JobSpec, plan: &Plan, findings: &mut [Finding]) -> 
 /// Combines findings with the same code that all have a fix, only a choice, or neither.
 fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Option<Decision> {
     let first = group.first()?;
-    let subjects = Vec::from_iter(group.iter().map(|it| it.subject()));
+    let mut subjects = Vec::from_iter(group.iter().map(|it| it.subject()));
+    subjects.dedup();
     let mut settings = Vec::from_iter(group.iter().filter_map(|it| {
         Some(JobSetting::for_finding(
             it,

@@ -3,9 +3,9 @@
 //! A setting that preserves behavior is active only if the job can be planned with it, omits no
 //! further definition, and keeps its failback.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::behavior::definitions::{self, failback_obstacles, omitted_definitions};
+use super::behavior::definitions::{self, omitted_definitions};
 use super::behavior::{column_decisions, own_schema};
 use super::decision::{Decision, JobSetting, list_names};
 use super::finding::Finding;
@@ -13,6 +13,7 @@ use super::grouping::group_findings;
 use super::planning::{one_time_copy, remaining_catalog};
 use super::scan_result::Resolution;
 use crate::base::error_code::Failure;
+use crate::cutover::reverse_replication_plan::failback_obstacles;
 use crate::plan::{self, Plan};
 use crate::schema::Catalog;
 use crate::spec::job::JobSpec;
@@ -61,8 +62,9 @@ impl Proposal {
                 ..
             }
         );
-        let keeps_failback =
-            !drops && failback_obstacles(&trial.plan).is_subset(&failback_obstacles(&self.plan));
+        let obstacles =
+            |job: &Proposal| BTreeSet::from_iter(failback_obstacles(&job.spec, &job.plan));
+        let keeps_failback = !drops && obstacles(&trial).is_subset(&obstacles(self));
         if !keeps_failback {
             decision.prevents_failback = true;
             decision.add_advice("this prevents failback");
@@ -87,9 +89,10 @@ pub fn make_decisions(
     if job.spec.target.is_archive() {
         return decisions;
     }
+    // The job cannot run without the required choices, so later decisions assume them.
     for decision in &mut decisions {
         if let Some((trial, _)) = job.try_decision(catalog, decision)
-            && decision.is_active
+            && (decision.is_active || decision.is_required())
         {
             job = trial;
         }

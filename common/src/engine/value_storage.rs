@@ -47,6 +47,16 @@ pub trait ValueStorage {
         true
     }
 
+    /// Returns the type of [`SpecialType::DecodedJson`], if the engine has one.
+    fn decoded_json_cast(&self) -> Option<&'static str> {
+        None
+    }
+
+    /// Returns whether the column holds the engine's own form of a full-text index.
+    fn is_search_vector(&self, _: &Column) -> bool {
+        false
+    }
+
     /// Returns whether the engine stores the date `-infinity`.
     fn has_infinite_dates(&self) -> bool {
         false

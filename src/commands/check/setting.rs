@@ -59,6 +59,7 @@ impl Setting {
             JobSetting::TimeZone(zone) => plain("", "time_zone", zone),
             JobSetting::CaseInsensitive(to) => plain("", "case_insensitive", to),
             JobSetting::Accept(text) => item("", "accept", text),
+            JobSetting::SetReplicaIdentity => plain("follow", "set_replica_identity", true),
             other => unreachable!("{other:?} has no job file key"),
         }
     }

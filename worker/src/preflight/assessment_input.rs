@@ -7,8 +7,8 @@ use common::base::error_code::Code;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
-use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
+use connector_base::{Result, Role};
 
 use super::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;

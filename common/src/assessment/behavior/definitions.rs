@@ -6,11 +6,11 @@ use super::columns::column_names;
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
 use crate::base::glob_pattern::escape;
-use crate::cutover::reverse_replication_plan::{irreversible_changes, rounded_in_reverse};
+use crate::cutover::reverse_replication_plan::{failback_obstacles, rounded_in_reverse};
 use crate::plan::Plan;
 use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
 use crate::schema::inventory::{Consequence, Disposition, Item, REVIEW_ADVICE, Reason};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{FollowMode, JobSpec};
 
 /// Returns the titles of the omitted constraints, and of the omitted objects that applications use.
 pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
@@ -28,14 +28,6 @@ pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
         .omitted()
         .filter(is_noticed)
         .map(Item::title)
-        .collect()
-}
-
-/// Describes each rule or conversion that reverse replication cannot undo.
-pub fn failback_obstacles(plan: &Plan) -> BTreeSet<String> {
-    plan.tables
-        .iter()
-        .flat_map(|it| irreversible_changes(it, plan))
         .collect()
 }
 
@@ -57,7 +49,7 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
         ),
         (
             "no-failback",
-            Vec::from_iter(failback_obstacles(plan)),
+            failback_obstacles(spec, plan),
             "changes cannot be replicated back to the source",
             "a cutover needs --no-reverse",
         ),
@@ -67,7 +59,10 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
         .filter_map(|(code, subjects, description, advice)| {
             Some(Decision::new(code, subjects, description)?.with_choice(Vec::new(), advice))
         });
-    notices.chain(reverse_rounding(spec, plan)).collect()
+    notices
+        .chain(reverse_rounding(spec, plan))
+        .chain(replica_identity(spec, plan))
+        .collect()
 }
 
 fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
@@ -82,6 +77,30 @@ fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
     Some(decision.with_fix(
         vec![setting],
         "reverse replication rounds as the source itself would; the copy is unaffected",
+    ))
+}
+
+/// Within one engine, the source's tables need a replica identity first, which a check reports.
+fn replica_identity(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
+    let engine = plan.target.engine;
+    let logs_only_keys = !engine.dialect().logs_old_rows() && !engine.facts().is_file;
+    if !logs_only_keys
+        || engine == plan.source.engine
+        || spec.set_replica_identity
+        || spec.follow == FollowMode::Off
+    {
+        return None;
+    }
+    let keyless = plan
+        .tables
+        .iter()
+        .filter(|it| it.target.primary_key.is_empty());
+    let names = keyless.map(|it| it.source.full_name()).collect();
+    let description = "failback needs a replica identity for target tables without a primary key";
+    let decision = Decision::new("replica-identity", names, description)?;
+    Some(decision.with_fix(
+        vec![JobSetting::SetReplicaIdentity],
+        "a cutover sets it on the target",
     ))
 }
 

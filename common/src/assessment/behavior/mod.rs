@@ -36,6 +36,7 @@ pub(super) fn column_decisions(
         booleans::words(spec, plan, scanned),
         values::letter_case(spec, plan, scanned),
         values::float_digits(plan),
+        values::json_type(spec, plan),
         values::precision(plan),
     ];
     decisions.into_iter().flatten().collect()

@@ -1,15 +1,18 @@
 //! Recognizes applications that create another schema for each engine, and so may not run on a
 //! translated one.
 
-use super::columns::column_names;
-use crate::assessment::decision::{Decision, list_names};
-use crate::plan::Plan;
+use super::columns::{ColumnPair, column_names};
+use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::assessment::finding::{Finding, Severity};
+use crate::assessment::scan_result::Resolution;
+use crate::plan::{Plan, TablePlan};
 use crate::schema::CanonicalType as T;
 use crate::spec::job::JobSpec;
 
-const HISTORY_SUFFIXES: [&str; 13] = [
+const HISTORY_SUFFIXES: [&str; 14] = [
     "_schema",
     "alembic_version",
+    "background_updates",
     "databasechangelog",
     "db_version",
     "dbversion",
@@ -51,7 +54,10 @@ pub(crate) fn advise(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
         subjects = missing;
         reasons.push("the translated schema lacks this code or full-text search".to_owned());
     } else {
-        note("code or full-text search is omitted", &missing);
+        note(
+            "it is unlikely to run, because code or full-text search is omitted",
+            &missing,
+        );
         note(
             "possible UUIDs stay text",
             &column_names(plan, |it| {
@@ -97,4 +103,48 @@ fn missing_code(plan: &Plan) -> Vec<String> {
         titles.extend(indexes.map(|it| format!("index {}", it.name)));
     }
     titles
+}
+
+/// Offers to exclude the tables in which the application keeps an engine's own search index.
+pub(crate) fn search_indexes(
+    spec: &JobSpec,
+    plan: &Plan,
+    findings: &[Finding],
+) -> Option<Decision> {
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    if spec.makes_tables() || from == to {
+        return None;
+    }
+    let is_index = |table: &&TablePlan| {
+        let is_virtual = from.facts().is_file && from.dialect().log_gap(&table.source).is_some();
+        let has_vectors = ColumnPair::in_table(table).any(|it| {
+            it.target.generated.is_none() && to.dialect().values().is_search_vector(it.target)
+        });
+        let mut keys = plan.tables.iter().flat_map(|it| &it.source.foreign_keys);
+        (is_virtual || has_vectors) && keys.all(|it| it.references_table != table.source.name)
+    };
+    let names = Vec::from_iter(
+        plan.tables
+            .iter()
+            .filter(is_index)
+            .map(|it| it.source.full_name()),
+    );
+    let settings = Vec::from_iter(names.iter().map(|table| JobSetting::Resolution {
+        table: table.clone(),
+        column: String::new(),
+        resolution: Resolution::ExcludeTable,
+    }));
+    let mut decision = Decision::new(
+        "search-index",
+        names,
+        "these tables seem to be search indexes, whose form depends on the engine",
+    )?;
+    if findings
+        .iter()
+        .any(|it| it.needs_decision() && decision.subjects.contains(&it.table))
+    {
+        decision.severity = Severity::Blocking;
+    }
+    let advice = "their rows are not copied: rebuild the index with the application after each switch; to keep the rows instead, use the choices in the report";
+    Some(decision.with_choice(settings, advice))
 }

@@ -3,9 +3,10 @@
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
 use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
 use crate::plan::mapping::case_insensitive::{REMAINING_DIFFERENCES, lost_columns};
-use crate::plan::mapping::{find_origin, find_time_zone, needs_time_zone};
+use crate::plan::mapping::{find_origin, find_source_cast, find_time_zone, needs_time_zone};
 use crate::row::conversion::Zone;
 use crate::schema::{CanonicalType as T, ColumnDefault};
 use crate::spec::cast::CastClause;
@@ -35,7 +36,8 @@ pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Opti
         .filter(|it| Zone::parse(it).is_ok())
         .unwrap_or(UTC);
     let mut advice = "the zone is a guess: state the one in which the application writes, such as \
-        Europe/Berlin (Django and Rails write UTC by default)"
+        Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
+        the zone skips"
         .to_owned();
     advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
     if from.facts().is_file {
@@ -141,4 +143,29 @@ pub fn precision(plan: &Plan) -> Option<Decision> {
     let advice = "the target rounds what the application writes, and a source value with more digits is a number-range loss; widen the target columns to avoid both";
     let decision = Decision::new("precision", names, "the target keeps fewer digits")?;
     Some(decision.with_choice(Vec::new(), advice))
+}
+
+/// Offers the JSON type that has operators, which some frameworks expect.
+pub fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
+    let values = plan.target.engine.dialect().values();
+    let is_translated = spec.makes_tables() && plan.source.engine != plan.target.engine;
+    let to = values.decoded_json_cast().filter(|_| is_translated)?;
+    let names = column_names(plan, |it| {
+        it.source.canonical == T::Json
+            && values.special_type(it.target) != Some(SpecialType::DecodedJson)
+            && find_source_cast(spec, it.table.rule.as_ref(), &it.source.name, it.source).is_none()
+    });
+    let decision = Decision::new(
+        "json-type",
+        names,
+        "documents keep their text, and cannot be compared",
+    )?;
+    let cast = JobSetting::Cast {
+        from: "json".to_owned(),
+        to: to.to_owned(),
+    };
+    Some(decision.with_choice(
+        vec![cast],
+        format!("they become {to}, as Django expects, and lose their spacing and key order"),
+    ))
 }

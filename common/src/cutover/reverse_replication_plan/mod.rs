@@ -152,7 +152,7 @@ pub fn filter_reverse_checks(found: &mut Vec<Check>, requested: bool) {
     }
 }
 
-pub(crate) fn irreversible_changes(table: &TablePlan, plan: &Plan) -> Vec<String> {
+fn irreversible_changes(table: &TablePlan, plan: &Plan) -> Vec<String> {
     let name = table.source.full_name();
     let mut found = Vec::new();
     if let Some(rule) = &table.rule {

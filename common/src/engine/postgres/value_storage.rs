@@ -34,6 +34,14 @@ impl ValueStorage for PostgresDialect {
         Some("geometry")
     }
 
+    fn decoded_json_cast(&self) -> Option<&'static str> {
+        Some("jsonb")
+    }
+
+    fn is_search_vector(&self, column: &Column) -> bool {
+        column.native_type == "tsvector"
+    }
+
     fn has_infinite_dates(&self) -> bool {
         true
     }
