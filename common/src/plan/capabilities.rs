@@ -15,7 +15,7 @@ use crate::cutover::reverse_replication_plan::{can_mirror_schema, check_reversib
 use crate::cutover::translated_schema::can_translate_schema;
 use crate::schema::log_gap::LogGap;
 use crate::schema::restricted_objects::has_large_objects;
-use crate::schema::{CellForm, Engine, TableSchema};
+use crate::schema::{CanonicalType, CellForm, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobSpec};
 use crate::spec::transform_rules::ColumnRule;
 
@@ -57,6 +57,21 @@ impl TablePlan {
         let key = self.change_key();
         let mut columns = self.rule.iter().flat_map(|rule| &rule.columns);
         columns.any(|it| it.changes_values() && key.iter().any(|name| name == it.name()))
+    }
+
+    /// Returns whether reverse replication can give two rows one key, by an accepted loss or under the
+    /// collation of the inactive side.
+    pub fn may_merge_keys(&self, spec: &JobSpec) -> bool {
+        let key = self.change_key();
+        let mut columns = key.iter().filter_map(|name| self.rows().column(name));
+        spec.reverse.is_some()
+            && self.form == CellForm::Canonical
+            && columns.any(|it| {
+                !matches!(
+                    it.canonical,
+                    CanonicalType::Int { .. } | CanonicalType::Uuid
+                )
+            })
     }
 
     /// Returns whether the table's changes can be replayed without the data that its rule hides. A

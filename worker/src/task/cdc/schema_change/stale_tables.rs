@@ -167,14 +167,7 @@ impl CdcTask<'_> {
                 StaleCause::SchemaChange
             }
             _ if is_older => StaleCause::SchemaChange,
-            // A missing row shows another writer.
-            Code::ReplayMismatch if !is_conflict => return Err(error),
-            _ if ctx
-                .plan()?
-                .awaits_correction(&ctx.job.spec, &table, failure) =>
-            {
-                StaleCause::UnfitValue
-            }
+            _ if is_unfit_row(ctx, &table, failure, is_conflict)? => StaleCause::UnfitValue,
             _ => return Err(error),
         };
         if cause == StaleCause::FailedReread && is_altered(ctx, &table).await {
@@ -193,6 +186,20 @@ impl CdcTask<'_> {
         suspended.insert(no, TableSuspension::stale(cause, &detail));
         buffer.table_editor().commit().await
     }
+}
+
+fn is_unfit_row(
+    ctx: &TaskContext,
+    table: &TablePlan,
+    failure: &Failure,
+    is_conflict: bool,
+) -> Result<bool> {
+    let spec = &ctx.job.spec;
+    // Unless rounded keys explain it, any other mismatch shows another writer.
+    let is_explained = failure.code != Code::ReplayMismatch
+        || is_conflict
+        || (spec.has_reverse_losses() && table.may_merge_keys(spec));
+    Ok(is_explained && ctx.plan()?.awaits_correction(spec, table, failure))
 }
 
 fn stale_detail(cause: StaleCause, failure: &Failure) -> String {

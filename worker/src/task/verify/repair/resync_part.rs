@@ -103,7 +103,7 @@ async fn needs_snapshot(range: &RangeReader<'_>, part: &ResyncPart) -> Result<bo
     if table.change_key().is_empty() {
         return Ok(true);
     }
-    if DisplacingApplier::resolves_all_conflicts(table)
+    if (DisplacingApplier::resolves_all_conflicts(table) && !table.may_merge_keys(&ctx.job.spec))
         || range.scope.target.is_unknown()
         || !selection(range, part).is_all()
     {
