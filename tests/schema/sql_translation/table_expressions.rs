@@ -78,6 +78,7 @@ async fn checks_that_ignore_case() {
         ("VALUES ('OPEN', 'Ab')", true),
         ("VALUES ('other', NULL)", false),
         ("VALUES (NULL, 'b')", false),
+        ("VALUES ('ópen', 'b')", false),
     ];
     for (from, collation, stored) in [
         (Kind::Mariadb, "utf8mb4_general_ci", "ópen "),

@@ -24,8 +24,9 @@ use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::url_encoding::decode_component;
 use super::{
-    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
-    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
+    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts,
+    IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior,
+    ServerFlavor, SyntaxRules,
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;

@@ -15,8 +15,9 @@ use super::object_syntax::ObjectSyntax;
 use super::split_syntax::SplitSyntax;
 use super::type_name_parser::{ParsedTypeName, contains_word};
 use super::{
-    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts, IdentifierLimit,
-    IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior, ServerFlavor, SyntaxRules,
+    CaseFolding, CaseRules, CommentSupport, ConstraintSupport, Dialect, EngineFacts,
+    IdentifierLimit, IdentifierRules, MappingContext, MappingDiagnostics, ObjectBehavior,
+    ServerFlavor, SyntaxRules,
 };
 use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;

@@ -136,11 +136,7 @@ pub(super) fn map_planned_tables(
         verdicts.push(columns);
     }
     withdraw_omitted_defaults(&converted, &mut mapping);
-    if context.from == context.to && !spec.schema_map.is_empty() {
-        let renames = naming::schema_renames(spec);
-        { tables.iter_mut() }
-            .for_each(|table| context.to.dialect().rename_schemas(table, &renames));
-    }
+    rename_native_schemas(&mut tables, &context, spec);
     // Reverse and reload jobs inherit accepted losses, whose columns may be dropped or renamed.
     if spec.reverse.is_none() && spec.reload.is_none() && !is_replan && !has_implied_losses {
         mapping.spec.extend(matcher.unused());
@@ -151,6 +147,16 @@ pub(super) fn map_planned_tables(
         tables: tables.into_iter().zip(verdicts).collect(),
         taken,
     })
+}
+
+/// Applies the job's schema mappings to the native DDL, which only the same engine uses.
+fn rename_native_schemas(tables: &mut [TableSchema], context: &MappingContext<'_>, spec: &JobSpec) {
+    if context.from == context.to && !spec.schema_map.is_empty() {
+        let renames = naming::schema_renames(spec);
+        for table in tables {
+            context.to.dialect().rename_schemas(table, &renames);
+        }
+    }
 }
 
 /// Adjusts a source table, before rules are applied, for reading in canonical form, and returns

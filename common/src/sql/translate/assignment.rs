@@ -18,7 +18,7 @@ impl<'a> Context<'a> {
         expr: &'a Expr,
         purpose: Purpose,
     ) -> Result<TranslatedExpression> {
-        let mut value = match purpose {
+        let value = match purpose {
             Purpose::Check | Purpose::IndexPredicate => self.constraint(expr)?,
             Purpose::IndexKey | Purpose::UniqueKey => {
                 self.index_key(expr, purpose == Purpose::UniqueKey)?
@@ -37,7 +37,7 @@ impl<'a> Context<'a> {
         if let Some(caveat) = intolerable {
             return refuse(caveat);
         }
-        caveats.extend(self.add_exemptions(&mut value));
+        caveats.extend(self.exemption_caveat());
         caveats.extend(self.json_caveat());
         let is_plain = |clock: &Clock| {
             clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
@@ -66,6 +66,9 @@ impl<'a> Context<'a> {
     fn constraint(&mut self, expr: &'a Expr) -> Result<Value> {
         let condition = self.condition(expr)?;
         let condition = self.reject_zero_division(condition)?;
+        if !self.exemptions.is_empty() {
+            return self.with_exemptions(expr);
+        }
         let is_predicate = condition.sql.starts_with('(') && !condition.sql.starts_with("(CASE");
         if is_predicate || self.target.typing != Typing::Coercing {
             return Ok(condition);

@@ -4,13 +4,16 @@
 //! printable ASCII text, so a CHECK constraint is enforced for such values and passes the others.
 //! The target thus never rejects a row that the source accepts.
 
+use sqlparser::ast::{BinaryOperator, Expr};
+
 use super::context::Context;
+use super::expression::without_parentheses;
 use super::value::{Kind, Value};
 use super::{Purpose, Result};
 use crate::engine::CaseRules;
 use crate::engine::sql_dialect::{Collation, Operation, Typing};
 
-impl Context<'_> {
+impl<'a> Context<'a> {
     /// Converts plain columns and constants so that a binary comparison ignores case as the source
     /// does. Returns false, and changes nothing, if that is not possible.
     pub fn fold_case(&mut self, values: &mut [Value], trims: bool) -> Result<bool> {
@@ -18,6 +21,15 @@ impl Context<'_> {
         else {
             return Ok(false);
         };
+        // Columns that disagree on trailing spaces have no common collation.
+        let common = self.source_collation(values);
+        if values
+            .iter()
+            .filter_map(|it| it.source_collation)
+            .any(|it| it != common)
+        {
+            return Ok(false);
+        }
         let test = self.to.engine.sql_dialect().non_ascii_test();
         let is_printable = |text: &str| text.bytes().all(|it| (b' '..=b'~').contains(&it));
         let folds_as = |folding| {
@@ -58,13 +70,34 @@ impl Context<'_> {
         Ok(true)
     }
 
-    /// Makes a constraint pass the values that [`Context::fold_case`] cannot compare, and returns
-    /// the caveat for that.
-    pub fn add_exemptions(&self, condition: &mut Value) -> Option<String> {
-        for exemption in &self.exemptions {
-            condition.sql = format!("({} OR {exemption})", condition.sql);
+    /// Translates a constraint so that each operand of its AND passes the values that
+    /// [`Context::fold_case`] cannot compare in that operand.
+    pub fn with_exemptions(&mut self, expr: &'a Expr) -> Result<Value> {
+        let all = std::mem::take(&mut self.exemptions);
+        let (mut pending, mut conditions) = (vec![expr], Vec::new());
+        while let Some(expr) = pending.pop() {
+            if let Expr::BinaryOp {
+                left,
+                op: BinaryOperator::And,
+                right,
+            } = without_parentheses(expr)
+            {
+                pending.extend([&**right, &**left]);
+                continue;
+            }
+            let condition = self.condition(expr)?;
+            let mut condition = self.reject_zero_division(condition)?;
+            for exemption in std::mem::take(&mut self.exemptions) {
+                condition.sql = format!("({} OR {exemption})", condition.sql);
+            }
+            conditions.push(condition);
         }
-        let caveat = "it passes text with a character outside printable ASCII, which the source's \
+        self.exemptions = all;
+        self.build("({ AND })", &Vec::from_iter(&conditions), Kind::Boolean)
+    }
+
+    pub fn exemption_caveat(&self) -> Option<String> {
+        let caveat = "a comparison passes text with a character outside printable ASCII, which the source's \
                       collation may treat as another one";
         (!self.exemptions.is_empty()).then(|| caveat.to_owned())
     }

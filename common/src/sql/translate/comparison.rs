@@ -409,14 +409,8 @@ impl<'a> Context<'a> {
             self.case_conversions[conversion] = false;
             self.case_conversions.push(!is_ascii_match);
         }
-        // Columns that disagree on trailing spaces have no common collation.
-        let is_uniform = values
-            .iter()
-            .filter_map(|it| it.source_collation)
-            .all(|it| it == source);
         if source.is_insensitive
             && usage == Usage::Equality
-            && is_uniform
             && self.fold_case(values, source.ignores_trailing_spaces)?
         {
             return Ok(());

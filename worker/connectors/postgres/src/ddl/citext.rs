@@ -4,6 +4,10 @@
 
 use common::plan::TablePlan;
 use common::schema::{Engine, TableSchema};
+use connector_base::Result;
+use connector_base::api::table_alteration::SchemaAlteration;
+
+use crate::connection::session::PgSession;
 
 /// Needs no privilege if the extension exists.
 pub const CREATE: &str = "CREATE EXTENSION IF NOT EXISTS citext";
@@ -28,4 +32,17 @@ pub fn preamble(table: &TablePlan) -> String {
     } else {
         String::new()
     }
+}
+
+/// Makes the type visible to an alteration that uses it. Returns [`CREATE`] if it may be missing.
+pub async fn prepare_alteration(
+    session: &mut PgSession,
+    alteration: &SchemaAlteration,
+) -> Result<Option<String>> {
+    if !alteration.tables.iter().any(|it| is_needed(&it.after)) {
+        return Ok(None);
+    }
+    session.run(EXTEND_SEARCH_PATH).await?;
+    let exists = alteration.tables.iter().any(|it| is_needed(&it.before));
+    Ok((!exists).then(|| CREATE.to_owned()))
 }

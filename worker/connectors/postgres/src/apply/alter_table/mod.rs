@@ -52,24 +52,11 @@ pub async fn alter_tables(
         ident(&ddl.schema)
     );
     ddl.session.run(&settings).await?;
-    let needs_citext = alteration
-        .tables
-        .iter()
-        .any(|it| citext::is_needed(&it.after));
-    if needs_citext {
-        ddl.session.run(citext::EXTEND_SEARCH_PATH).await?;
-    }
+    let extension = citext::prepare_alteration(&mut ddl.session, alteration).await?;
     let names = PendingTables::candidates(alteration);
     let mut existing = existing_table::read_tables(ddl, names).await?;
     let mut required = RequiredObjects::read(&mut ddl.session, alteration).await?;
-    if needs_citext
-        && !alteration
-            .tables
-            .iter()
-            .any(|it| citext::is_needed(&it.before))
-    {
-        required.statements.push(citext::CREATE.to_owned());
-    }
+    required.statements.extend(extension);
     for table in existing.values_mut() {
         table.rename_types(&required.renamed_types);
     }
