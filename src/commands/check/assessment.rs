@@ -13,6 +13,7 @@ use common::assessment::report::collect_findings;
 use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
+use common::schema::log_gap::LogGap;
 use common::spec::job::{JobPurpose, JobSpec};
 use common::spec::sequence_tie;
 use common::verify::TableVerdict;
@@ -122,6 +123,7 @@ async fn assess(
         Box::pin(assessment_input::try_on_target(decision, input, secrets)).await;
     }
     if !input.loaded_tables.is_empty() {
+        decisions.extend(unlogged_tables(input));
         decisions.extend(idle_sequences(&input.spec, secrets).await);
     }
     Assessment {
@@ -131,6 +133,26 @@ async fn assess(
         decisions,
         job_file: None,
     }
+}
+
+/// Names the loaded target tables whose changes cannot be replicated back to another engine.
+fn unlogged_tables(input: &AssessmentInput) -> Option<Decision> {
+    let (from, to) = (input.catalog.source.engine, input.catalog.target.engine);
+    let tables = input
+        .target_tables
+        .iter()
+        .filter(|it| from != to && to.dialect().log_gap(it) == Some(LogGap::Unlogged));
+    let mut names = Vec::from_iter(tables.map(|it| it.full_name()));
+    names.retain(|name| input.loaded_tables.iter().any(|it| it.name == *name));
+    let decision = Decision::new(
+        "unlogged-target",
+        names,
+        "unlogged tables on the target prevent failback",
+    )?;
+    Some(decision.with_choice(
+        Vec::new(),
+        "exclude them, or run ALTER TABLE ... SET LOGGED",
+    ))
 }
 
 /// Names the target's sequences that the job does not advance.
