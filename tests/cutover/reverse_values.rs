@@ -11,7 +11,13 @@ use crate::faults::fixture::server_control::query_strings;
 /// Loads the application's own PostgreSQL schema and cuts over.
 async fn cut_over(source: &Database, target: &Database, accept: &str) -> CutoverFixture {
     let urls = (source.url.as_str(), target.url.as_str());
-    let options = ["--target-mode", "truncate", "--accept", accept];
+    let options = [
+        "--target-mode",
+        "truncate",
+        "--set-replica-identity",
+        "--accept",
+        accept,
+    ];
     let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
     job.switch("cutover").await;
     job
@@ -36,7 +42,9 @@ async fn check_rounding(kind: Kind) {
     let rows = "SELECT CAST(concat_ws(' ', seen, spent, paid) AS char) FROM visit ORDER BY seen";
     let stored = query_strings(&source, rows).await;
     source.script("DELETE FROM visit").await;
-    target.script("CREATE TABLE visit (seen timestamp, spent time, paid numeric); ALTER TABLE visit REPLICA IDENTITY FULL").await;
+    target
+        .script("CREATE TABLE visit (seen timestamp, spent time, paid numeric)")
+        .await;
     let job = cut_over(&source, &target, "reverse-rounding:*").await;
     target
         .script(&format!("INSERT INTO visit VALUES {VALUES}"))

@@ -384,6 +384,8 @@ async fn check_unlogged_tables(checker: &mut PostgresChecker<'_>) -> Result<Chec
 /// the WAL.
 async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<Check> {
     let name = "keyless-tables";
+    let spec = &checker.request.spec;
+    let (sets_identity, is_reverse) = (spec.set_replica_identity, spec.reverse.is_some());
     let tables = &checker.request.tables;
     let mut found = Vec::new();
     let mut fixes = Vec::new();
@@ -394,6 +396,7 @@ async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<C
         // Unlogged tables write no WAL regardless of their replica identity; a separate check
         // reports them.
         if relation.persistence == "p"
+            && !(sets_identity && relation.can_set_full_identity())
             && let Some(problem) = prerequisites::identity_problem(table, &relation)
         {
             found.push(problem);
@@ -403,10 +406,18 @@ async fn check_replica_identities(checker: &mut PostgresChecker<'_>) -> Result<C
     if !found.is_empty() {
         let why = "CDC needs a replica identity to identify updated and deleted rows";
         let check = checker.cdc_unavailable(name, format_name_list(&found), why);
-        return Ok(with_fixes(check, fixes));
+        let option =
+            "-- or let Sterna set the identities: add `set_replica_identity = true` under [follow]";
+        let check = with_fixes(check, fixes);
+        return Ok(if is_reverse && !sets_identity {
+            check.fix(option)
+        } else {
+            check
+        });
     }
     let keyless = tables.iter().filter(|table| table.primary_key.is_empty());
     let found = match keyless.count() {
+        _ if sets_identity => "the job sets a replica identity where one is missing".to_owned(),
         0 => "every table has a primary key and a usable replica identity".to_owned(),
         some => format!("all tables without a primary key ({some}) have a usable replica identity"),
     };
