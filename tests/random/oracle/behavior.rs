@@ -13,6 +13,7 @@ const TARGET_TABLE: &str = "CREATE EXTENSION citext; CREATE TABLE booking (id in
     due int GENERATED ALWAYS AS (CASE WHEN paid THEN 0 ELSE id END) STORED, \
     twice int GENERATED ALWAYS AS (CASE WHEN paid THEN 0 ELSE id * 2 END) STORED)";
 const CONVERSION_KEYS: &str = "time_zone = 'Asia/Tokyo'\ncase_insensitive = 'citext'\nzero_dates = '-infinity'\n\
+    accept = ['reverse-rounding:*']\n\
     casts = [{ from = 'datetime', to = 'timestamptz' }, { from = 'int*unsigned', to = 'inet' }, \
     { from = 'float', to = 'double precision using shortest_decimal' }, { from = 'tinyint(1)', to = 'boolean' }]\n";
 const OWN_OBJECTS: &str = "CREATE SEQUENCE journal_numbers; CREATE MATERIALIZED VIEW last_number AS \
@@ -46,10 +47,11 @@ pub async fn create(story: &Story, source: &Database, target: &Database) {
     }
 }
 
-/// Inserts a booking. All bookings mean the same, each in the notation of its side.
+/// Inserts a booking. All bookings mean the same, each in the notation of its side. MariaDB truncates
+/// the fraction of a second.
 pub async fn write(database: &Database, id: usize) {
     let values = match database.kind {
-        Kind::Postgres => "'2024-01-01 00:00:00+00', '10.0.0.1', '-infinity'",
+        Kind::Postgres => "'2024-01-01 00:00:00.7+00', '10.0.0.1', '-infinity'",
         _ => "'2024-01-01 09:00:00', 167772161, '0000-00-00'",
     };
     let columns = "id, hours, paid, login, starts, ip, day";
@@ -70,7 +72,8 @@ pub async fn check_conversions([source, target]: [&Database; 2], may_be_behind: 
         ),
         (
             target,
-            "starts = '2024-01-01 00:00:00+00' AND ip = '10.0.0.1' AND day = '-infinity' AND hours = 1.1",
+            "date_trunc('second', starts) = '2024-01-01 00:00:00+00' AND \
+             ip = '10.0.0.1' AND day = '-infinity' AND hours = 1.1",
         ),
     ] {
         let sql = format!(
