@@ -242,8 +242,9 @@ fn function_template(operation: Operation) -> Option<&'static str> {
         O::PadEnd => "rpad({0}, CAST({1} AS integer), {2})",
         O::SubstringIndex => SUBSTRING_INDEX,
         O::FieldLength => "length(split_part({, }))",
+        // `translate` is slow, and would replace single bytes in a SQL_ASCII database.
         O::MapNonAscii => {
-            "(CASE WHEN octet_length({0}) = length({0}) THEN {0} ELSE translate({, }) END)"
+            "(CASE WHEN {0} !~ '[^ -~]' OR length('é') > 1 THEN {0} ELSE translate({, }) END)"
         }
         O::ToJson => "CAST({0} AS json)",
         O::JsonMember => "({0} -> {1})",
