@@ -9,6 +9,7 @@
 
 pub(crate) mod app_session;
 mod gitea;
+mod live;
 mod nextcloud;
 mod recorded_frameworks;
 

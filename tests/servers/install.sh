@@ -169,3 +169,16 @@ install_old_servers() {
   timeout 1800 bash tests/servers/old install "$dir" || say "some old server versions are NOT tested"
   export STERNA_TEST_OLD_SERVERS=$dir
 }
+
+install_applications() {
+  local dir=${XDG_CACHE_HOME:-$HOME/.cache}/sterna/applications
+  [ "$(id -u)" != 0 ] || dir=/opt/sterna-applications
+  export STERNA_TEST_APPLICATIONS=${STERNA_TEST_APPLICATIONS:-$dir}
+  # Without an instance, Redmine's package creates no database.
+  if [ ! -d /usr/share/redmine ] &&
+    debconf-set-selections <<<'redmine redmine/current-instances string '; then
+    install_packages --no-remove redmine{,-mysql,-pgsql} dbconfig-no-thanks || true
+  fi
+  timeout 1800 bash tests/servers/applications "$STERNA_TEST_APPLICATIONS" ||
+    say "real applications are NOT tested"
+}

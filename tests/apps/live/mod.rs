@@ -1,0 +1,54 @@
+//! Migrates real applications to PostgreSQL and back. `migrate.py` runs and judges each migration;
+//! these tests provide its databases.
+
+use std::path::Path;
+use std::time::Duration;
+
+use test_support::processes::sterna_command::Sterna;
+use test_support::skip::report_skip;
+use test_support::test_env::{Kind, TestEnv};
+
+const DRIVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/apps/live/migrate.py");
+const DEADLINE: Duration = Duration::from_secs(2000);
+
+async fn migrate(application: &str, from: Kind) {
+    let installed = std::env::var("STERNA_TEST_APPLICATIONS").ok();
+    let Some(installed) = installed.filter(|dir| Path::new(dir).join("installed").exists()) else {
+        report_skip("the applications are not installed: run `scripts/test --full`");
+        return;
+    };
+    let Some(lab) = TestEnv::new(&[from, Kind::Postgres]).await else {
+        return;
+    };
+    for schema in ["translated", "own"] {
+        let source = lab.database(from, application).await;
+        let target = lab.database(Kind::Postgres, application).await;
+        let script = format!(
+            "exec python3 -B '{DRIVER}' {application} {schema} '{}' '{}' \
+             --installed '{installed}' --directory '{}'",
+            source.url,
+            target.url,
+            lab.dir.file(schema)
+        );
+        let driver = Sterna::shell(lab.dir.path(), &script).spawn();
+        driver.finish(DEADLINE).await.expect_ok();
+    }
+}
+
+macro_rules! migrations {
+    ($($name:ident: $application:literal, $from:ident;)*) => {
+        $(#[tokio::test(flavor = "multi_thread")]
+        async fn $name() {
+            migrate($application, Kind::$from).await;
+        })*
+    };
+}
+
+migrations! {
+    gitea_from_mariadb: "gitea", Mariadb;
+    redmine_from_mariadb: "redmine", Mariadb;
+    synapse_from_sqlite: "synapse", Sqlite;
+    trac_from_sqlite: "trac", Sqlite;
+    wagtail_from_mariadb: "wagtail", Mariadb;
+    wagtail_from_sqlite: "wagtail", Sqlite;
+}
