@@ -207,6 +207,9 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
     // Synchronize sequences now, so that only those that advance later add to the write downtime.
     if let Err(error) = sync_sequences(ctx, step, &old, &new).await {
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
+        // No check can tell whether every server allows this, and a refusal must not cost a write stop.
+        let plan = plan_without_dropped(ctx, step)?;
+        Box::pin(named_sequences::advance(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
     let mut unrelated_tables = Vec::new();
