@@ -9,15 +9,10 @@ use super::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 
 /// Loads the application's own PostgreSQL schema and cuts over.
-async fn cut_over(source: &Database, target: &Database, accept: &str) -> CutoverFixture {
+async fn cut_over(source: &Database, target: &Database, accepted: &[&str]) -> CutoverFixture {
     let urls = (source.url.as_str(), target.url.as_str());
-    let options = [
-        "--target-mode",
-        "truncate",
-        "--set-replica-identity",
-        "--accept",
-        accept,
-    ];
+    let mut options = vec!["--target-mode", "truncate", "--set-replica-identity"];
+    options.extend(accepted.iter().flat_map(|loss| ["--accept", *loss]));
     let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
     job.switch("cutover").await;
     job
@@ -45,7 +40,7 @@ async fn check_rounding(kind: Kind) {
     target
         .script("CREATE TABLE visit (seen timestamp, spent time, paid numeric)")
         .await;
-    let job = cut_over(&source, &target, "reverse-rounding:*").await;
+    let job = cut_over(&source, &target, &["reverse-rounding:*"]).await;
     target
         .script(&format!("INSERT INTO visit VALUES {VALUES}"))
         .await;
@@ -88,7 +83,7 @@ async fn replication_resumes_when_unfit_rows_are_corrected() {
     source.script("SET sql_mode = ''; ALTER TABLE stock ADD CHECK (n > 0); INSERT INTO stock VALUES (6, 1), (7, 1); \
              ALTER TABLE word MODIFY w varchar(9) COLLATE utf8mb4_general_ci; INSERT INTO word VALUES ('a'); \
              INSERT INTO person VALUES (1, 0), (2, 0), (3, 0)").await;
-    let job = cut_over(&source, &target, "zero-date:*").await;
+    let job = cut_over(&source, &target, &["zero-date:*", "date-range:*"]).await;
     target
         .script(
             "INSERT INTO word VALUES ('0'), ('A'), ('b'); UPDATE stock SET n = 14 - 2 * id; \
@@ -146,7 +141,7 @@ async fn sqlite_gets_the_notation_of_the_application() {
         INSERT INTO page VALUES ('2024-01-01 10:00:00.123450', '2024-01-01 10:00:00.000', NULL, 0, NULL, NULL),
         ('2024-01-02 10:00:00', NULL, NULL, 0, NULL, '{"bb":1,"a":2}')"#).await;
     target.script("CREATE TABLE page (at timestamptz PRIMARY KEY, ms timestamp, seen timestamp, live bool, u uuid, j jsonb)").await;
-    let job = cut_over(&source, &target, "reverse-rounding:*").await;
+    let job = cut_over(&source, &target, &["reverse-rounding:*"]).await;
     target.script("UPDATE page SET seen = ms + '0.5s', live = true, u = md5('')::uuid, j = '[1]' WHERE j IS NULL").await;
     job.switch("reverse").await;
     let row = "SELECT printf('%s %s %s %s %s', at, ms, seen, u, j) FROM page WHERE live = 1";

@@ -24,21 +24,14 @@ const RARE_LOSSES: [Loss; 7] = [
 ];
 
 impl JobSpec {
-    /// Returns whether the job replicates to, or verifies, a former source with accepted losses.
-    pub fn has_reverse_losses(&self) -> bool {
+    /// Returns whether the job replicates to, or verifies, a former source whose values it may round.
+    pub fn rounds_in_reverse(&self) -> bool {
         self.accept.iter().any(LossAcceptance::is_reverse_marker)
     }
 }
 
-/// Returns whether Sterna itself changes the values, so that the loss means the same in both directions.
-fn is_carried(loss: Loss) -> bool {
-    !matches!(
-        loss,
-        Loss::TypeCast | Loss::StorageClass | Loss::RowIdentity
-    )
-}
-
-/// Returns what the reverse replication of job `spec` accepts, under the target's names.
+/// Returns what the reverse replication of job `spec` accepts, under the target's names. Only
+/// rounding carries over: any other loss would discard what an application has written since.
 pub(super) fn reverse_acceptances(
     spec: &JobSpec,
     plan: &Plan,
@@ -53,7 +46,7 @@ pub(super) fn reverse_acceptances(
                         loss: Loss::NumberRange,
                         column: pattern.to_owned(),
                     }),
-                    None => (is_carried(it.loss) && !it.is_implied()).then(|| it.clone()),
+                    None => (it.loss == Loss::NumberRange && !it.is_implied()).then(|| it.clone()),
                 }),
         );
     let generated = spec
@@ -96,12 +89,9 @@ pub fn rounded_in_reverse(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     names
 }
 
-/// Returns whether an accepted loss can change a value of the table.
-pub(crate) fn may_change_values(table: &TablePlan) -> bool {
-    mapped_columns(table).any(|column| {
-        let mut losses = column.verdict.losses.iter();
-        losses.any(|it| it.accepted && column.can_be_changed_by(it.loss))
-    })
+/// Returns whether reverse replication may round a value of the table.
+pub(crate) fn may_round_values(table: &TablePlan) -> bool {
+    mapped_columns(table).any(|column| column.is_rounded())
 }
 
 /// Builds the `way-back` check from the reverse replication plan. It lists the target values that
@@ -122,7 +112,7 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
         let columns = matching_columns(&plan, |column| {
             let mut losses = column.verdict.losses.iter();
             losses.any(|possible| {
-                possible.loss == *loss && !(possible.accepted && column.can_be_changed_by(*loss))
+                possible.loss == *loss && !(*loss == Loss::NumberRange && column.is_rounded())
             })
         });
         if let Some(columns) = abbreviate_list(&columns) {
@@ -138,8 +128,8 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
         kinds.push(format!("NULL ({columns})"));
     }
     if kinds.is_empty() {
-        let found = if plan.tables.iter().any(may_change_values) {
-            "reverse replication applies the accepted losses to values that the source cannot store"
+        let found = if plan.tables.iter().any(may_round_values) {
+            "reverse replication rounds the digits that the source cannot store"
         } else {
             "the source can store every value that the target accepts"
         };
@@ -174,12 +164,9 @@ struct MappedColumn<'a> {
 }
 
 impl MappedColumn<'_> {
-    /// Returns false if the values with this loss do not fit even if it is accepted.
-    fn can_be_changed_by(&self, loss: Loss) -> bool {
+    /// Returns whether rounding is accepted, or `None` if no value has digits to round.
+    fn rounding(&self) -> Option<bool> {
         use CanonicalType as T;
-        if loss != Loss::NumberRange {
-            return is_carried(loss) && (self.target.nullable || !loss.leaves_null());
-        }
         let scale = |column: &Column| match column.canonical {
             T::Time { fraction } | T::DateTime { fraction } | T::Timestamp { fraction } => {
                 Some(usize::from(fraction))
@@ -188,17 +175,20 @@ impl MappedColumn<'_> {
             T::Numeric | T::Float32 | T::Float64 => None,
             _ => Some(0),
         };
-        self.verdict.is_converted()
-            || scale(self.row)
-                .zip(scale(self.target))
-                .is_none_or(|(from, to)| from > to)
+        let scales = scale(self.row).zip(scale(self.target));
+        let has_digits = self.verdict.is_converted() || scales.is_none_or(|(from, to)| from > to);
+        let mut losses = self.verdict.losses.iter();
+        losses
+            .find(|it| has_digits && it.loss == Loss::NumberRange)
+            .map(|it| it.accepted)
+    }
+
+    fn is_rounded(&self) -> bool {
+        self.rounding() == Some(true)
     }
 
     fn needs_rounding(&self) -> bool {
-        let mut losses = self.verdict.losses.iter();
-        losses.any(|it| {
-            it.loss == Loss::NumberRange && !it.accepted && self.can_be_changed_by(it.loss)
-        })
+        self.rounding() == Some(false)
     }
 }
 

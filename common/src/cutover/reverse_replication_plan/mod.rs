@@ -6,7 +6,7 @@ mod losses;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::losses::may_change_values;
+pub(crate) use self::losses::may_round_values;
 pub use self::losses::{check_reverse_plan, rounded_in_reverse};
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};

@@ -108,7 +108,7 @@ pub(super) fn map_planned_tables(
     let (mut verdicts, mut taken, mut converted) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     let mut matcher = accepted_losses::AcceptanceMatcher::new(spec);
     let has_implied_losses =
-        spec.accept.iter().any(LossAcceptance::is_implied) || spec.has_reverse_losses();
+        spec.accept.iter().any(LossAcceptance::is_implied) || spec.rounds_in_reverse();
     for (from, to) in sources.iter().zip(&mut tables) {
         let origin = find_origin(spec, from);
         let onto = needs_existing_definition(&origin, to, existing, (source, target))

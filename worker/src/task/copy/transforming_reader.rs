@@ -33,7 +33,7 @@ pub fn compile_transform(ctx: &TaskContext, table: &TablePlan) -> Result<Option<
     // A former source gets what it would have stored if the application had written to it.
     let target = &ctx.plan()?.target;
     if let Some(transform) = &mut transform
-        && ctx.job.spec.has_reverse_losses()
+        && ctx.job.spec.rounds_in_reverse()
         && target
             .engine
             .dialect()

@@ -198,7 +198,7 @@ fn is_unfit_row(
     // Unless rounded keys explain it, any other mismatch shows another writer.
     let is_explained = failure.code != Code::ReplayMismatch
         || is_conflict
-        || (spec.has_reverse_losses() && table.may_merge_keys(spec));
+        || (spec.rounds_in_reverse() && table.may_merge_keys(spec));
     Ok(is_explained && ctx.plan()?.awaits_correction(spec, table, failure))
 }
 
