@@ -12,8 +12,9 @@ use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::TableRule;
 
 /// What the setting `case_insensitive` does not preserve.
-pub const REMAINING_DIFFERENCES: &str = "accents and trailing spaces are significant on the target, and its locale decides the case of \
-     non-ASCII letters";
+pub const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
+     decides the case of non-ASCII letters, and a parameter that the driver types as varchar, as \
+     JDBC does by default, is compared exactly";
 
 /// A column that ignores case on the source, but not on the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -187,7 +188,7 @@ pub(super) fn note_differences(
     indexes_and_keys::note_collations(&sensitive, table, from, mapping);
     if !keys.is_empty() && to.dialect().case_insensitive_type().is_some() {
         mapping.notes.push(format!(
-            "{}: a unique key on {} ignores case, but {REMAINING_DIFFERENCES}",
+            "{}: a unique key on {} ignores case, but not accents or trailing spaces",
             source.name,
             keys.join(" or ")
         ));
