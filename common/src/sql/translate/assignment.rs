@@ -38,7 +38,7 @@ impl<'a> Context<'a> {
             return refuse(caveat);
         }
         caveats.extend(self.exemption_caveat());
-        caveats.extend(self.json_caveat());
+        caveats.extend(std::mem::take(&mut self.notes));
         let is_plain = |clock: &Clock| {
             clock.shifts.is_empty() && (clock.zone != Zone::Utc || self.target_is_dynamic())
         };

@@ -59,7 +59,7 @@ impl<'a> Context<'a> {
 
     pub fn predicate(&mut self, expr: &'a Expr) -> Result<Value> {
         let (template, operand) = match expr {
-            Expr::IsNull(operand) => ("({0} IS NULL)", self.expr(operand)),
+            Expr::IsNull(operand) => ("({0} IS NULL)", self.null_test_operand(operand)),
             Expr::IsNotNull(operand) => ("({0} IS NOT NULL)", self.expr(operand)),
             Expr::IsTrue(operand) => ("({0} IS TRUE)", self.condition(operand)),
             Expr::IsNotTrue(operand) => ("({0} IS NOT TRUE)", self.condition(operand)),

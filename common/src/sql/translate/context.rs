@@ -54,7 +54,8 @@ pub struct Context<'a> {
     pub case_conversions: Vec<bool>,
     /// The conditions under which a CHECK constraint is not enforced.
     pub exemptions: BTreeSet<String>,
-    pub extracts_json: bool,
+    /// The caveats about unusual data, which every purpose tolerates.
+    pub notes: BTreeSet<String>,
     /// The operands of the incomplete nodes of a CHECK constraint.
     pub evaluated: Vec<Evaluated>,
     depth: usize,
@@ -88,7 +89,7 @@ impl<'a> Context<'a> {
             caveats: BTreeSet::new(),
             case_conversions: Vec::new(),
             exemptions: BTreeSet::new(),
-            extracts_json: false,
+            notes: BTreeSet::new(),
             evaluated: Vec::new(),
             depth: 0,
             work: 0,
@@ -122,13 +123,6 @@ impl<'a> Context<'a> {
                 .insert("the engines convert the case of non-ASCII letters differently".to_owned());
         }
         caveats.into_iter().collect()
-    }
-
-    /// Returns the caveat about documents that ordinary JSON encoders rarely write. Every purpose
-    /// tolerates it.
-    pub fn json_caveat(&self) -> Option<String> {
-        const CAVEAT: &str = "JSON extraction can differ for a repeated or escaped key, and can fail for a NUL character";
-        self.extracts_json.then(|| CAVEAT.to_owned())
     }
 
     /// Refuses a construct whose result depends on more than the row, where the target forbids it.

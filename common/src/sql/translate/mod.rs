@@ -169,12 +169,7 @@ impl<'a> Translator<'a> {
                 .map(|output| output.value.comparison())
                 .collect(),
             volatile: context.volatile,
-            caveats: Vec::from_iter(
-                context
-                    .all_caveats()
-                    .into_iter()
-                    .chain(context.json_caveat()),
-            ),
+            caveats: Vec::from_iter(context.all_caveats().into_iter().chain(context.notes)),
             reads: context.reads,
             outputs: body.outputs,
         })

@@ -181,6 +181,19 @@ impl<'a> Context<'a> {
             && value.clock.is_none()
     }
 
+    /// Translates the operand of IS NULL.
+    pub fn null_test_operand(&mut self, operand: &'a Expr) -> Result<Value> {
+        let value = self.expr(operand)?;
+        if self.purpose.is_none()
+            && self.source.typing == Typing::Coercing
+            && value.is_not_null
+            && matches!(value.kind, Kind::Date | Kind::DateTime)
+        {
+            self.caveat("IS NULL can match the zero date of a NOT NULL column only on the source");
+        }
+        Ok(value)
+    }
+
     /// Returns `zero` if `date` is the zero date, and `usual` otherwise.
     fn if_zero_date(&mut self, date: &Value, zero: &Value, usual: Value) -> Result<Value> {
         if self.may_be_zero_date(date) {

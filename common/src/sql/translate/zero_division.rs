@@ -11,6 +11,9 @@ use super::value::{Kind, Value};
 use super::{Purpose, Result, unsupported};
 use crate::engine::sql_dialect::{Conditional, Function, TextFunction};
 
+const LENIENT_SOURCE: &str =
+    "it rejects a division by zero, which the source accepts outside strict mode";
+
 /// A translated node whose parent is not complete yet.
 pub struct Evaluated {
     value: Value,
@@ -62,6 +65,9 @@ impl Context<'_> {
             && let [dividend, divisor] = operands.as_slice()
             && !divisor.value.is_nonzero_constant()
         {
+            if !self.source_is_strict() {
+                self.notes.insert(LENIENT_SOURCE.to_owned());
+            }
             let divisor = self.numeric_operand(&divisor.value)?;
             failures.push(self.build(
                 "({0} IS NOT NULL AND {1} = 0)",

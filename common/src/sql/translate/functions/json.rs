@@ -12,6 +12,9 @@ use crate::sql::translate::expression::without_parentheses;
 use crate::sql::translate::value::{Kind, Value};
 use crate::sql::translate::{Purpose, Result, refuse, unsupported};
 
+const UNUSUAL_DOCUMENTS: &str =
+    "JSON extraction can differ for a repeated or escaped key, and can fail for a NUL character";
+
 enum Step {
     Key(String),
     Index(u16),
@@ -130,7 +133,7 @@ impl<'a> Context<'a> {
         if !has_steps || !is_coercing || special == Some(SpecialType::DecodedJson) {
             self.caveat("the engines write extracted JSON values other than strings differently");
         }
-        self.extracts_json = true;
+        self.notes.insert(UNUSUAL_DOCUMENTS.to_owned());
         if !has_steps {
             return self.extract_at_path(function, document, steps);
         }
