@@ -45,11 +45,14 @@ async fn postgres_evaluates_its_own_constraints() {
     job.source
         .script("CREATE TABLE d (n int); INSERT INTO d VALUES (1), (9)")
         .await;
-    job.target.script("CREATE TABLE d (n digit)").await;
+    job.target
+        .script("CREATE TABLE d (n digit, EXCLUDE (n WITH =))")
+        .await;
     let report = job.assess(&TRUNCATE).await;
     assert_eq!(
         violations(&report),
         [
+            "d constraint-not-checked warning null",
             "d value-rejected blocking 1",
             "t check-violated blocking 1",
             "t check-violated blocking 2",

@@ -20,6 +20,11 @@ pub trait RowEvaluator: Send {
         rows: &[Vec<Option<&[u8]>>],
     ) -> Result<Vec<SelectedRow>>;
 
+    /// Names the constraints that no comparison of keys or test of single rows covers completely.
+    async fn unsupported_constraints(&mut self) -> Result<Vec<(TableRef, String)>> {
+        Ok(Vec::new())
+    }
+
     /// Returns the CHECK constraints that apply only to new rows, which inspected tables omit.
     async fn unvalidated_checks(&mut self) -> Result<Vec<(TableRef, CheckConstraint)>> {
         Ok(Vec::new())

@@ -57,6 +57,24 @@ impl RowEvaluator for PgEvaluator {
         Ok(self.0.rows(&sql).await?)
     }
 
+    async fn unsupported_constraints(&mut self) -> Result<Vec<(TableRef, String)>> {
+        let sql = "SELECT nullif(n.nspname, current_schema())::text, c.relname::text, title FROM (\
+             SELECT conrelid, 'exclusion constraint ' || conname FROM pg_constraint WHERE contype = 'x' \
+             UNION SELECT partrelid, 'partition bounds and constraints of single partitions' FROM \
+             pg_partitioned_table UNION SELECT i.indrelid, format('unique key %s, for equal values in \
+             different notations', i.indexrelid::regclass) FROM pg_index i JOIN pg_attribute a ON \
+             a.attrelid = i.indexrelid JOIN pg_type t ON t.oid = a.atttypid WHERE i.indisunique AND \
+             (t.typcategory IN ('A', 'C', 'R', 'T') OR t.typname = 'jsonb')) AS k (relation, title) JOIN \
+             pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = c.relnamespace ORDER BY title";
+        let named = |row: SelectedRow| {
+            let mut cells = row.into_iter();
+            let (schema, name) = (cells.next()?, cells.next()??);
+            Some((TableRef { schema, name }, cells.next()??))
+        };
+        let rows = self.0.rows(sql).await?;
+        Ok(rows.into_iter().filter_map(named).collect())
+    }
+
     async fn unvalidated_checks(&mut self) -> Result<Vec<(TableRef, CheckConstraint)>> {
         let sql = "SELECT nullif(n.nspname, current_schema())::text, c.relname::text, k.conname::text, \
              pg_get_expr(k.conbin, k.conrelid) FROM pg_constraint k JOIN pg_class c ON c.oid = \

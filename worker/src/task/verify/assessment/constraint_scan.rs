@@ -75,7 +75,21 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
             scan.give_up(probes, error)?;
         }
     }
-    Box::pin(scan.finish()).await
+    let mut unsupported = scan.evaluator.unsupported_constraints().await?;
+    unsupported.retain(|_| !existing.is_empty());
+    let mut results = Box::pin(scan.finish()).await?;
+    for (table, result) in plan.tables.iter().zip(&mut results) {
+        let place = table.target.place();
+        for (_, title) in unsupported.iter().filter(|it| it.0 == place) {
+            result
+                .problems
+                .push(Violation::Unchecked.to_problems(title, 0, Vec::new()));
+        }
+    }
+    let examined = |result| TaskResult::Examined(Box::new(result));
+    Ok(TaskResult::Batch(
+        results.into_iter().map(examined).collect(),
+    ))
 }
 
 /// Returns all tables of the target, if the job loads some of them.
@@ -354,7 +368,7 @@ impl ConstraintScan<'_> {
             })
     }
 
-    async fn finish(mut self) -> Result<TaskResult> {
+    async fn finish(mut self) -> Result<Vec<RangeResult>> {
         let ctx = self.ctx;
         let mut results = vec![RangeResult::default(); ctx.plan()?.tables.len()];
         for no in 0..self.constraints.len() {
@@ -388,9 +402,6 @@ impl ConstraintScan<'_> {
                     .to_problems(&constraint.title, found.rows, found.examples);
             results[constraint.table.0 as usize].problems.push(problems);
         }
-        let examined = |result| TaskResult::Examined(Box::new(result));
-        Ok(TaskResult::Batch(
-            results.into_iter().map(examined).collect(),
-        ))
+        Ok(results)
     }
 }
