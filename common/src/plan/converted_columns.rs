@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use super::data_loss::{ColumnVerdict, Loss};
 use super::{Plan, TablePlan};
+use crate::row::conversion::CastClause;
 use crate::schema::{CanonicalType, CellForm, Column, Engine, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
 
@@ -18,6 +19,9 @@ impl Plan {
                         to a SQL_ASCII database";
             self.notes.push(note.to_owned());
         }
+        if spec.reload.is_none() && spec.reverse.is_none() && spec.purpose.is_migration() {
+            self.notes.extend(self.time_zone_notes(spec));
+        }
         for table in &mut self.tables {
             table.apply_conversions(self.source.engine);
             if self.target.engine.facts().takes_any_value
@@ -26,6 +30,41 @@ impl Plan {
                 table.keep_time_notation();
             }
         }
+    }
+
+    /// Describes the stated time zones that convert nothing, and the SQL that a zone leaves unadapted.
+    fn time_zone_notes(&self, spec: &JobSpec) -> Vec<String> {
+        const NO_EFFECT: &str =
+            "has no effect: it applies only between a type without a time zone and a type with one";
+        let (mut notes, mut is_used) = (Vec::new(), false);
+        for table in &self.tables {
+            let is_zoned = |column: &Column| table.time_zone_name(&column.name).is_some();
+            is_used = is_used
+                || table
+                    .columns
+                    .iter()
+                    .filter_map(ColumnVerdict::converter)
+                    .any(|it| it.time_zone().is_some());
+            for rule in table.rule.iter().flat_map(|it| &it.columns) {
+                if matches!(rule.cast_clause(), Some(CastClause::TimeZone(zone)) if !zone.is_utc())
+                    && !table.target_column(&rule.column).is_some_and(is_zoned)
+                {
+                    notes.push(format!(
+                        "{}.{}: the time zone {NO_EFFECT}",
+                        table.source.full_name(),
+                        rule.column
+                    ));
+                }
+            }
+        }
+        if !is_used && spec.time_zone().is_some_and(|zone| !zone.is_utc()) {
+            notes.push(format!("the time zone {NO_EFFECT}"));
+        } else if is_used && self.source.engine == self.target.engine {
+            let note = "views, routines and expressions keep their SQL: review those that use a \
+                        column with a converted time zone";
+            notes.push(note.to_owned());
+        }
+        notes
     }
 }
 

@@ -99,6 +99,13 @@ pub(super) fn trigger(plan: &Plan, table: &TablePlan) -> Result<TargetObject, St
                 target.name
             ));
         };
+        if plan.target.engine.facts().takes_any_value
+            && let Some(zone) = table.time_zone_name(&target.name)
+        {
+            return Err(format!(
+                "the target does not know the current time in {zone}"
+            ));
+        }
         columns.push(OnUpdateColumn {
             name: &target.name,
             fraction,

@@ -81,7 +81,12 @@ impl Zone {
 
 fn parse_offset(text: &str) -> Option<Offset> {
     let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_once(':')?;
-    let (hours, minutes) = (hours.parse::<u8>().ok()?, minutes.parse::<u8>().ok()?);
+    let field = |text: &str| {
+        text.parse::<u8>()
+            .ok()
+            .filter(|it| format!("{it:02}") == text)
+    };
+    let (hours, minutes) = (field(hours)?, field(minutes)?);
     let seconds = (i32::from(hours) * 60 + i32::from(minutes)) * 60;
     let offset = Offset::from_seconds(if text.starts_with('-') {
         -seconds
