@@ -112,7 +112,10 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
         let columns = matching_columns(&plan, |column| {
             let mut losses = column.verdict.losses.iter();
             losses.any(|possible| {
-                possible.loss == *loss && !(*loss == Loss::NumberRange && column.is_rounded())
+                possible.loss == *loss
+                    && !(*loss == Loss::NumberRange
+                        && column.is_rounded()
+                        && !column.may_overflow())
             })
         });
         if let Some(columns) = abbreviate_list(&columns) {
@@ -185,6 +188,13 @@ impl MappedColumn<'_> {
 
     fn is_rounded(&self) -> bool {
         self.rounding() == Some(true)
+    }
+
+    fn may_overflow(&self) -> bool {
+        matches!(
+            self.target.canonical,
+            CanonicalType::Int { .. } | CanonicalType::Decimal { .. }
+        )
     }
 
     fn needs_rounding(&self) -> bool {

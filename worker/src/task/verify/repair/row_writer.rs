@@ -52,6 +52,8 @@ pub struct RepairWriter<'a> {
     /// Whether a row that the source has must never be deleted in one transaction and inserted in
     /// another. That would lose its target-only values, or the row if another writer's row rejects it.
     pub keeps_rows: bool,
+    /// The number of rows after which a transaction is committed.
+    pub commit_rows: u64,
     /// Time spent in the open transaction. `written` holds its rows and bytes.
     work_time: Duration,
     written: (u64, u64),
@@ -80,6 +82,7 @@ impl<'a> RepairWriter<'a> {
             strict: true,
             displaces: false,
             keeps_rows: true,
+            commit_rows: REPAIR_ROWS,
             work_time: Duration::ZERO,
             written: (0, 0),
         }
@@ -201,7 +204,7 @@ impl<'a> RepairWriter<'a> {
     /// Writes one batch. An error rolls back the open transaction, and leaves the writer usable.
     pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
         self.apply(operation, batch).await?;
-        let is_full = self.written.0 >= REPAIR_ROWS && operation != RepairOperation::Exchange;
+        let is_full = self.written.0 >= self.commit_rows && operation != RepairOperation::Exchange;
         if operation == RepairOperation::Update || is_full {
             self.commit().await?;
         }
