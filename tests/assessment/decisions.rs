@@ -76,7 +76,7 @@ async fn own_schema_needs_a_time_zone_and_rounding() {
             "time-zone choice t.a,t.b",
             "float-digits fix t.f",
             "precision note t.b",
-            "reverse-rounding fix t.a,t.f",
+            "reverse-rounding fix t.a,t.b,t.f",
         ]
     );
     job.enable_choices();

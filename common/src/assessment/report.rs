@@ -107,7 +107,7 @@ fn table_findings(
             found
                 .problems
                 .into_iter()
-                .map(|entry| column.finding(entry, resolution.clone())),
+                .map(|entry| column.explain_conversion(column.finding(entry, resolution.clone()))),
         );
     }
     findings.extend(constraint_findings(spec, &name, problems));
@@ -213,6 +213,19 @@ impl AssessedColumn<'_> {
                  or skip them with a `filter`",
             ),
         }
+    }
+
+    /// Adds the values that the column's conversion cannot keep, which no other type resolves.
+    fn explain_conversion(&self, mut finding: Finding) -> Finding {
+        let inexact = self.verdict.converter().and_then(|it| it.inexact_values());
+        if let Some((values, effect)) = inexact
+            && finding.code == Loss::NumberRange.code()
+        {
+            finding.description += &format!(", or {values}");
+            finding.advice += &format!("; in the conversion, it {effect}");
+            finding.resolution = None;
+        }
+        finding
     }
 
     fn is_accepted(&self, loss: Loss) -> bool {

@@ -9,6 +9,7 @@ use std::path::Path;
 
 use common::assessment::decision::Decision;
 use common::base::error_code::{Code, Failure};
+use common::spec::cast::Cast;
 use common::spec::job::JobSpec;
 use toml::{Table, Value};
 
@@ -125,11 +126,19 @@ impl Entry {
 /// contradicts one is only described.
 fn render_column(name: &str, rules: &[(&Line, &Table)]) -> String {
     let mut keys: BTreeMap<&str, String> = BTreeMap::new();
-    let mut alternatives = String::new();
+    let (mut alternatives, mut clause) = (String::new(), None);
     for (line, rule) in rules {
         for (key, value) in rule.iter().filter(|(key, _)| *key != "name") {
             let comments = render_comments("", &line.comments);
-            let pair = format!("{} = {}", format_key(key), format_value(value));
+            let value = match value.as_str().filter(|_| key == "cast").map(Cast::parse) {
+                // A new type keeps the user's conversion.
+                Some(Ok(cast)) => {
+                    clause = cast.clause.or(clause);
+                    Value::String(Cast::new(cast.type_name, clause.clone()).to_string())
+                }
+                _ => value.clone(),
+            };
+            let pair = format!("{} = {}", format_key(key), format_value(&value));
             if line.is_active
                 || !(key == "drop" || keys.contains_key(key.as_str()))
                 || keys.is_empty()

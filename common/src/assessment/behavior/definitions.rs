@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::columns::column_names;
+use super::values::time_zone;
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
 use crate::base::glob_pattern::escape;
@@ -66,13 +67,18 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
 }
 
 fn reverse_rounding(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
+    let mut names = BTreeSet::from_iter(rounded_in_reverse(spec, plan));
+    if !spec.accept.contains(&LossAcceptance::reverse_rounding()) {
+        // The zone that the user has yet to state may repeat an hour.
+        names.extend(
+            time_zone(spec, plan, None)
+                .into_iter()
+                .flat_map(|it| it.subjects),
+        );
+    }
     let description =
-        "after a cutover, a value with more digits than the source keeps would prevent failback";
-    let decision = Decision::new(
-        "reverse-rounding",
-        rounded_in_reverse(spec, plan),
-        description,
-    )?;
+        "after a cutover, a value that is more exact than the source would prevent failback";
+    let decision = Decision::new("reverse-rounding", Vec::from_iter(names), description)?;
     let setting = JobSetting::Accept(LossAcceptance::reverse_rounding().to_string());
     Some(decision.with_fix(
         vec![setting],

@@ -32,14 +32,15 @@ pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Opti
             }
         }
     }
-    let guess = source_zone
-        .filter(|it| Zone::parse(it).is_ok())
-        .unwrap_or(UTC);
+    let guess = source_zone.filter(|it| parse_server_zone(it).is_some());
     let mut advice = "the zone is a guess: state the one in which the application writes, such as \
         Europe/Berlin (Django and Rails write UTC by default), and assess again to find times that \
         the zone skips"
         .to_owned();
     advice.extend(source_zone.map(|zone| format!("; the source server uses {zone}")));
+    if source_zone != guess {
+        advice += ", which is only an abbreviation: replace UTC with the zone's name";
+    }
     if from.facts().is_file {
         advice +=
             "; a column that CURRENT_TIMESTAMP fills holds UTC, and can have its own time_zone";
@@ -47,12 +48,24 @@ pub fn time_zone(spec: &JobSpec, plan: &Plan, source_zone: Option<&str>) -> Opti
     let description =
         "only one side stores a time zone, and the other side's times are taken as UTC";
     let decision = Decision::new("time-zone", names, description)?;
-    Some(decision.with_choice(vec![JobSetting::TimeZone(guess.to_owned())], advice))
+    Some(decision.with_choice(
+        vec![JobSetting::TimeZone(guess.unwrap_or(UTC).to_owned())],
+        advice,
+    ))
+}
+
+/// Rejects abbreviations: EST and GMT parse as fixed offsets, but may stand for a zone's winter.
+fn parse_server_zone(name: &str) -> Option<Zone> {
+    Zone::parse(name)
+        .ok()
+        .filter(|_| name == UTC || name.contains(['/', ':']))
 }
 
 /// Names the columns that a server fills or displays in its own time zone, unless that is UTC.
 pub fn session_time_zone(plan: &Plan, zone: &str) -> Option<Decision> {
-    if plan.source.engine == plan.target.engine || Zone::parse(zone).is_ok_and(|it| it.is_utc()) {
+    if plan.source.engine == plan.target.engine
+        || parse_server_zone(zone).is_some_and(|it| it.is_utc())
+    {
         return None;
     }
     let names = column_names(plan, |it| {
@@ -110,7 +123,11 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
 /// Decides for single-precision numbers that the target stores in double precision.
 pub fn float_digits(plan: &Plan) -> Option<Decision> {
     let columns = Vec::from_iter(ColumnPair::in_plan(plan).filter(|it| {
-        (&it.source.canonical, &it.target.canonical) == (&T::Float32, &T::Float64)
+        it.source.canonical == T::Float32
+            && matches!(
+                it.target.canonical,
+                T::Float64 | T::Decimal { .. } | T::Numeric
+            )
             && it.verdict().is_some_and(|it| !it.is_converted())
     }));
     let names = columns.iter().map(ColumnPair::name).collect();
