@@ -38,6 +38,7 @@ pub struct TiedColumn {
     pub table: TableRef,
     pub name: String,
     pub is_negated: bool,
+    pub is_indexed: bool,
 }
 
 /// The values to which one sequence is advanced, by whole increments and never backwards.
@@ -66,19 +67,24 @@ impl Sequence {
     }
 
     fn is_tied_by(&self, tie: &SequenceTie) -> bool {
-        self.name.to_string() == tie.sequence
+        self.name.to_string().eq_ignore_ascii_case(&tie.sequence)
     }
 
     fn can_advance(&self) -> bool {
         self.can_read && self.can_update
     }
 
-    /// Returns the one of `others` whose value this sequence takes over. Engines fold names differently.
-    fn namesake<'a>(&self, others: &'a [Sequence]) -> Option<&'a Sequence> {
+    /// Returns the one of `others` with this sequence's name. Engines fold names differently.
+    pub fn counterpart<'a>(&self, others: &'a [Sequence]) -> Option<&'a Sequence> {
         let similar = others.iter().filter(|it| {
             it.name.schema == self.name.schema && it.name.name.eq_ignore_ascii_case(&self.name.name)
         });
-        let closest = similar.max_by_key(|it| it.name == self.name)?;
+        similar.max_by_key(|it| it.name == self.name)
+    }
+
+    /// Returns the counterpart if the accounts can transfer its value.
+    fn namesake<'a>(&self, others: &'a [Sequence]) -> Option<&'a Sequence> {
+        let closest = self.counterpart(others)?;
         (closest.can_read && self.can_advance()).then_some(closest)
     }
 }
@@ -173,7 +179,13 @@ fn tied_column(plan: &Plan, side: Side, tie: &SequenceTie) -> Result<TiedColumn,
             "the column has no integer or decimal type",
         ));
     }
+    let mut leading = table
+        .indexes
+        .iter()
+        .filter_map(|index| index.columns.first());
     Ok(TiedColumn {
+        is_indexed: table.primary_key.first() == Some(&column.name)
+            || leading.any(|it| it.name == column.name),
         table: table.place(),
         name: column.name.clone(),
         is_negated: tie.is_negated,

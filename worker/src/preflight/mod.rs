@@ -197,7 +197,9 @@ pub(crate) async fn check_catalog(
     let old_rows = change_ownership::check(source, spec, planned).await;
     let hazards = Box::pin(cdc_hazards::check(source, target, spec, planned)).await;
     let mut ties = None;
-    if !spec.sequence_ties().is_empty()
+    let changes_engine = spec.source.engine() != spec.target.engine();
+    if spec.loads_live_database()
+        && (!spec.sequence_ties().is_empty() || (changes_engine && !spec.makes_tables()))
         && let Some(plan) = planned.plan()
     {
         ties = Box::pin(check_ties((source, target), &plan, spec, Side::Target)).await;

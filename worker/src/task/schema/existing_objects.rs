@@ -95,10 +95,11 @@ fn view_refresh<'a>(
         ),
     };
     let mut request = ViewRefresh::new(role, tables, ctx.lease_check());
-    request.is_in_use = match side {
-        Side::Source => spec.has_filters(),
-        Side::Target => spec.shares_tables(),
-    };
+    request.is_in_use = !spec.include.is_empty()
+        || match side {
+            Side::Source => spec.has_filters(),
+            Side::Target => spec.shares_tables(),
+        };
     request.populates = side == Side::Target;
     request
 }

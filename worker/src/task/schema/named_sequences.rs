@@ -1,12 +1,17 @@
 //! Checks and advances the sequences that a job ties to columns, or that both engines have.
 
+use common::base::error_code::Code;
 use common::cutover::Side;
-use common::cutover::named_sequences::{self, SequenceAdvance, has_named_sequences, plan_advances};
+use common::cutover::named_sequences::{
+    self, Sequence, SequenceAdvance, SequenceState, has_named_sequences, plan_advances,
+};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::spec::job::JobSpec;
+use common::schema::TableRef;
+use common::spec::job::{FollowMode, JobSpec};
 use common::spec::sequence_tie::ADVICE;
 use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Result, Role};
 
 use crate::connector;
@@ -15,21 +20,55 @@ use crate::runtime::work_unit_context::TaskContext;
 /// The source and the target of a job.
 type Databases<'a> = (&'a dyn Connector, &'a dyn Connector);
 
-async fn find_advances(
-    (source, target): Databases<'_>,
+/// One side of a job, with its sequences.
+struct Listing<'a> {
+    database: &'a dyn Connector,
+    role: Role,
+    sequences: Vec<Sequence>,
+}
+
+impl<'a> Listing<'a> {
+    async fn read(database: &'a dyn Connector, role: Role) -> Result<Listing<'a>> {
+        let sequences = database.sequences(role).await?;
+        Ok(Listing {
+            database,
+            role,
+            sequences,
+        })
+    }
+
+    async fn states(&self, names: Vec<TableRef>) -> Result<Vec<Option<SequenceState>>> {
+        if names.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.database.sequence_states(self.role, &names).await
+    }
+}
+
+/// Returns the listings of `side` and of the other side, and how to advance the sequences of the former.
+async fn find_advances<'a>(
+    (source, target): Databases<'a>,
     plan: &Plan,
     spec: &JobSpec,
     side: Side,
-) -> Result<Vec<SequenceAdvance>> {
-    let (at_source, at_target) = tokio::try_join!(
-        source.sequences(Role::Source),
-        target.sequences(Role::Target)
+) -> Result<(Listing<'a>, Listing<'a>, Vec<SequenceAdvance>)> {
+    let (source, target) = tokio::try_join!(
+        Listing::read(source, Role::Source),
+        Listing::read(target, Role::Target)
     )?;
-    let sequences = match side {
-        Side::Source => (&at_source[..], &at_target[..]),
-        Side::Target => (&at_target[..], &at_source[..]),
+    let (own, other) = match side {
+        Side::Source => (source, target),
+        Side::Target => (target, source),
     };
-    plan_advances(plan, spec, side, sequences).map_err(Error::refused)
+    let sequences = (&own.sequences[..], &other.sequences[..]);
+    let mut advances = plan_advances(plan, spec, side, sequences).map_err(Error::refused)?;
+    let namesakes = Vec::from_iter(advances.iter().filter_map(|it| it.namesake.clone()));
+    let states = other.states(namesakes).await?;
+    let carried = advances.iter_mut().filter(|it| it.namesake.is_some());
+    for (advance, state) in carried.zip(states) {
+        advance.state = state;
+    }
+    Ok((own, other, advances))
 }
 
 /// Advances the sequences of `side`, whose tables `plan` describes.
@@ -38,48 +77,72 @@ pub async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
-    let mut advances = find_advances((&*source, &*target), plan, &ctx.job.spec, side).await?;
+    let (own, _, advances) = find_advances((&*source, &*target), plan, &ctx.job.spec, side).await?;
     if advances.is_empty() {
         return Ok(());
     }
-    let ((own, role), (other, other_role)) = match side {
-        Side::Source => ((source, Role::Source), (target, Role::Target)),
-        Side::Target => ((target, Role::Target), (source, Role::Source)),
-    };
-    let namesakes = Vec::from_iter(advances.iter().filter_map(|it| it.namesake.clone()));
-    if !namesakes.is_empty() {
-        let states = other.sequence_states(other_role, &namesakes).await?;
-        let carried = advances.iter_mut().filter(|it| it.namesake.is_some());
-        for (advance, state) in carried.zip(states) {
-            advance.state = state;
-        }
-    }
     ctx.lease_check().still_ours().await?;
-    own.advance_sequences(role, &advances).await
+    own.database.advance_sequences(own.role, &advances).await
 }
 
-/// Returns a failed check if the job's ties cannot be honored on `side`.
+/// Checks that the job's ties can be honored on `side`, and that sequences can follow their namesakes.
 pub async fn check_ties(
     databases: Databases<'_>,
     plan: &Plan,
     spec: &JobSpec,
     side: Side,
 ) -> Option<Check> {
-    if spec.sequence_ties().is_empty() || !spec.loads_live_database() {
+    if !has_named_sequences(plan, spec) || !spec.loads_live_database() {
         return None;
     }
-    let failure = find_advances(databases, plan, spec, side)
-        .await
-        .err()?
-        .failure;
-    let check = Check::failed(
-        "tied-sequences",
-        CheckScope::Both,
-        failure.code,
-        failure.what,
-    )
-    .means("the sequence would generate values that rows already have");
-    Some(failure.fixes.into_iter().fold(check, Check::fix))
+    let (name, scope) = ("tied-sequences", CheckScope::Both);
+    match find_warnings(databases, plan, spec, side).await {
+        Ok(warnings) if warnings.is_empty() => None,
+        Ok(warnings) => Some(
+            Check::warning(name, scope, Code::CheckFound, format_name_list(&warnings))
+                .means("such a sequence may repeat values; such a column is scanned while writes are stopped")
+                .fix("-- grant access to the sequence or tie it to columns; index a large tied column"),
+        ),
+        Err(Error { failure, .. }) => {
+            let check = Check::failed(name, scope, failure.code, failure.what)
+                .means("a sequence would generate values that rows already have");
+            Some(failure.fixes.into_iter().fold(check, Check::fix))
+        }
+    }
+}
+
+async fn find_warnings(
+    databases: Databases<'_>,
+    plan: &Plan,
+    spec: &JobSpec,
+    side: Side,
+) -> Result<Vec<String>> {
+    let (own, other, advances) = find_advances(databases, plan, spec, side).await?;
+    let names = Vec::from_iter(advances.iter().map(|it| it.name.clone()));
+    let states = own.states(names).await?;
+    let mut warnings = Vec::new();
+    for (advance, state) in advances.iter().zip(states) {
+        if advance.columns.is_empty()
+            && state.map(|it| it.ascends) != advance.state.map(|it| it.ascends)
+        {
+            warnings.push(format!(
+                "sequence {} counts in another direction than its namesake",
+                advance.name
+            ));
+        }
+        let scanned = advance
+            .columns
+            .iter()
+            .filter(|it| !it.is_indexed && spec.follow == FollowMode::Live);
+        warnings.extend(scanned.map(|it| format!("column {}.{} has no index", it.table, it.name)));
+    }
+    let denied = own.sequences.iter().filter(|sequence| {
+        plan.source.engine != plan.target.engine
+            && sequence.counterpart(&other.sequences).is_some()
+            && advances.iter().all(|it| it.name != sequence.name)
+    });
+    warnings.extend(denied.map(|it| format!("an account lacks access to sequence {}", it.name)));
+    Ok(warnings)
 }
 
 async fn find_idle((source, target): Databases<'_>, spec: &JobSpec) -> Result<Vec<String>> {

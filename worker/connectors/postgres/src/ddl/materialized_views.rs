@@ -20,7 +20,8 @@ const APPLICATION_SETTINGS: &str = "SELECT set_config('TimeZone', coalesce((SELE
     pg_db_role_setting, unnest(setconfig) c WHERE c LIKE 'TimeZone=%' AND setdatabase IN (0, (SELECT oid FROM \
     pg_database WHERE datname = current_database())) AND setrole IN (0, quote_ident(session_user)::regrole::oid) \
     ORDER BY setrole DESC, setdatabase DESC LIMIT 1), current_setting('log_timezone')), false); \
-    RESET row_security; RESET lc_monetary";
+    SELECT set_config(name, setting || ', ' || reset_val, false) FROM pg_settings WHERE name = 'search_path' AND \
+    reset_val <> ''; RESET row_security; RESET lc_monetary";
 
 #[derive(Deserialize)]
 struct MaterializedView {
