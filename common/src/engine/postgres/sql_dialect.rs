@@ -38,7 +38,7 @@ const SEMANTICS: Semantics = Semantics {
 };
 
 const LEADING_NUMBER: &str = "CAST(coalesce(substring({0} FROM \
-    '^ *[-+]?(?:[0-9]+[.]?[0-9]*|[.][0-9]+)(?:[eE][-+]?[0-9][0-9]?)?'), left({0}, 0) || '0') AS numeric)";
+    '^ *[-+]?(?:[0-9]+[.]?[0-9]*|[.][0-9]+)(?:[eE][-+]?[0-9][0-9]?[0-9]?)?'), left({0}, 0) || '0') AS numeric)";
 
 const SUBSTRING_INDEX: &str = "array_to_string(CASE \
     WHEN {2} >= 0 THEN (string_to_array({0}, {1}))[:least({2}, length({0}) + 1)] \
