@@ -56,23 +56,26 @@ fn is_text(engine: Engine, column: &Column) -> bool {
         && engine.dialect().is_called_text(column)
 }
 
-/// The table's native DDL has a column's name from before the `rule`.
+/// Returns the column under the name that it has in the table's native DDL.
+fn before_rule(rule: Option<&TableRule>, column: &Column) -> Column {
+    let mut original = column.clone();
+    if let Some(rule) = rule.and_then(|rule| rule.behind(&column.name)) {
+        original.name.clone_from(&rule.column);
+    }
+    original
+}
+
 fn ignores_case(
     from: Engine,
     table: &TableSchema,
     rule: Option<&TableRule>,
     column: &Column,
 ) -> bool {
-    if !matches!(column.canonical, CanonicalType::Text { .. }) {
-        return false;
-    }
-    let renamed = rule.and_then(|rule| rule.behind(&column.name));
-    let original = renamed.map(|rule| Column {
-        name: rule.column.clone(),
-        ..column.clone()
-    });
-    let column = original.as_ref().unwrap_or(column);
-    from.dialect().case_folding(table, column).is_some()
+    matches!(column.canonical, CanonicalType::Text { .. })
+        && from
+            .dialect()
+            .case_folding(table, &before_rule(rule, column))
+            .is_some()
 }
 
 /// Refuses the setting where it would have no effect.
@@ -193,6 +196,17 @@ pub(super) fn note_differences(
             keys.join(" or ")
         ));
     }
+    let pairs = source.columns.iter().zip(&table.columns);
+    let gained = pairs.filter(|(column, target)| {
+        to.dialect().case_insensitive_type() == Some(target.native_type.as_str())
+            && !from
+                .sql_dialect()
+                .collation(source, &before_rule(rule, column))
+                .is_insensitive
+    });
+    mapping.notes.extend(gained.map(|(column, _)| {
+        format!("{}.{}: lookups and keys ignore case on the target, although the source's column does not", source.name, column.name)
+    }));
     // These collations appear only in the table's DDL.
     let mut declared = find_lost((from, to), (source, table), rule);
     declared.retain(|column| !from.dialect().folds_case(column));
