@@ -7,9 +7,12 @@ use super::values::time_zone;
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
 use crate::base::glob_pattern::escape;
-use crate::cutover::reverse_replication_plan::{failback_obstacles, rounded_in_reverse};
+use crate::cutover::reverse_replication_plan::{
+    failback_obstacles, predict_reverse_check, rounded_in_reverse,
+};
 use crate::plan::Plan;
 use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
+use crate::plan::preflight_result::CheckOutcome;
 use crate::schema::inventory::{Consequence, Disposition, Item, REVIEW_ADVICE, Reason};
 use crate::spec::job::{FollowMode, JobSpec};
 
@@ -20,7 +23,9 @@ pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
             reason,
             consequence,
         } => {
+            // Privileges never cross engines, which the check `omissions` reports.
             reason != Reason::NotRequested
+                && item.kind != "privileges"
                 && matches!(consequence, Consequence::Integrity | Consequence::Behavior)
         }
         _ => false,
@@ -35,6 +40,16 @@ pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
 /// Returns what remains different in `plan`, which has all active settings.
 pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
     let generated = column_names(plan, |it| it.verdict().is_some_and(|it| it.generated));
+    let mut obstacles = failback_obstacles(spec, plan);
+    // Only a job knows which rows of a shared table it claims.
+    if obstacles.is_empty()
+        && !spec.shares_tables()
+        && !spec.source.is_archive()
+        && !plan.tables.is_empty()
+    {
+        let check = predict_reverse_check(spec, plan);
+        obstacles.extend((check.grade == CheckOutcome::Failed).then_some(check.found));
+    }
     let notices = [
         (
             "generated-column",
@@ -50,7 +65,7 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
         ),
         (
             "no-failback",
-            failback_obstacles(spec, plan),
+            obstacles,
             "changes cannot be replicated back to the source",
             "a cutover needs --no-reverse",
         ),
