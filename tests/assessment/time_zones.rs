@@ -74,12 +74,22 @@ async fn skipped_local_time_needs_acceptance() {
         AND iso = '2024-07-01 16:00Z') FROM t";
     assert_true(&job.target, &[is_converted]).await;
 
+    // With the default mapping, a repair would write unconverted times.
+    let unmapped = job.run("verify", &NEW_YORK).await;
+    assert!(
+        unmapped.code == 10 && unmapped.stdout.contains("not compared"),
+        "{unmapped}"
+    );
+
     job.target
         .exec(&["UPDATE t SET at = wall AT TIME ZONE 'UTC'"])
         .await;
     let plan = job.env.dir.file("plan.json");
     let verified = job
-        .run("verify", &[NEW_YORK, accept, ["--plan", &plan]].concat())
+        .run(
+            "verify",
+            &[NEW_YORK, mode, accept, ["--plan", &plan]].concat(),
+        )
         .await;
     assert_eq!(verified.code, 10, "{verified}");
     Sterna::new(job.env.dir.path(), &["repair", "--plan", &plan])

@@ -76,7 +76,7 @@ pub fn plan_verification(
         else {
             continue;
         };
-        match adapt_to_target_table(table, found, &filter, sides) {
+        match adapt_to_target_table(table, found, spec, &filter, sides) {
             Ok(table) => tables.push(defer_uuid_split(table, &plan, spec)),
             // A table that cannot be compared must not be reported as equal.
             Err(why) => plan.schema_differences.push(SchemaDifference {
@@ -358,11 +358,13 @@ fn find_column<'a>(table: &'a TableSchema, name: &str, engine: Engine) -> Option
 fn adapt_to_target_table(
     mut table: TablePlan,
     found: &TableSchema,
+    spec: &JobSpec,
     filter: &ColumnFilter,
     sides: ComparedEndpoints,
 ) -> Result<TablePlan, String> {
     let expected: Vec<Column> = table.target.copied_columns().cloned().collect();
     let pairs = paired_columns(&table, &expected, found, filter, sides)?;
+    require_planned_conversions(&table, &pairs, spec, sides)?;
     if pairs.iter().any(Option::is_none) {
         without_unpaired(&mut table, &pairs)?;
     }
@@ -402,6 +404,49 @@ fn adapt_to_target_table(
         ..found.clone()
     };
     Ok(table)
+}
+
+/// Fails if the job's `using` clauses convert a column differently for its existing type than for the
+/// planned one. Correct values would then differ, and a repair would overwrite them.
+fn require_planned_conversions(
+    table: &TablePlan,
+    pairs: &[Option<Column>],
+    spec: &JobSpec,
+    sides: ComparedEndpoints,
+) -> Result<(), String> {
+    let (from, to) = (sides.source_engine, sides.target_engine);
+    if to.facts().takes_any_value || (spec.casts.is_empty() && table.rule.is_none()) {
+        return Ok(());
+    }
+    let rows = table.unconverted_rows();
+    let origin = mapping::find_origin(spec, &rows);
+    for ((row, planned), existing) in rows
+        .copied_columns()
+        .zip(table.target.copied_columns())
+        .zip(pairs)
+    {
+        let clause = |target: &Column| {
+            mapping::choose_converter(
+                (from, to),
+                (spec, &origin),
+                (row, target),
+                Some(&target.canonical),
+                None,
+            )?
+            .clause()
+        };
+        if let Some(existing) = existing
+            .as_ref()
+            .filter(|it| it.canonical != planned.canonical)
+            && clause(existing) != clause(planned)
+        {
+            return Err(format!(
+                "its column {} has the type {}, which changes its conversion; use --rows-only or a cast",
+                existing.name, existing.native_type
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the target column to compare with each copied column, or `None` if it is missing or not

@@ -118,7 +118,7 @@ impl TablePair<'_> {
         let standard =
             conversions::choose_conversion(context, spec, (source, target), declared.as_ref());
         let extended = conversions::choose_converter(
-            context,
+            (context.from, context.to),
             (*spec, origin),
             (source, target),
             declared.as_ref(),

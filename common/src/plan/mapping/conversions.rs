@@ -63,16 +63,15 @@ pub(super) fn choose_conversion(
 }
 
 /// Returns the converter that extends or replaces the `standard` conversion of a column, if any.
-pub(super) fn choose_converter(
-    context: &MappingContext<'_>,
+pub(crate) fn choose_converter(
+    engines: (Engine, Engine),
     (spec, origin): (&JobSpec, &TableOrigin<'_>),
     (source, target): (&Column, &Column),
     declared: Option<&T>,
     standard: Option<&Conversion>,
 ) -> Option<Converter> {
     let to = declared.filter(|_| !spec.target.is_archive())?;
-    if let Some((reads_local, writes_local)) =
-        local_sides((context.from, source), (context.to, target))
+    if let Some((reads_local, writes_local)) = local_sides((engines.0, source), (engines.1, target))
     {
         let zone = find_time_zone(spec, origin, source).filter(|zone| !zone.is_utc())?;
         return Some(Converter::TimeZone(ZoneShift {

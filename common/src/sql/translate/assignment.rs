@@ -135,6 +135,8 @@ impl<'a> Context<'a> {
     ) -> Result<Value> {
         let to = Kind::from_canonical(&target.canonical);
         let operand = match (&value.clock, to) {
+            // Its clock gives UTC for every type.
+            _ if self.target_is_dynamic() => None,
             (Some(clock), Kind::Timestamp) if clock.zone != Zone::Utc => {
                 return self.assign_clock(clock, source, target);
             }
@@ -142,9 +144,7 @@ impl<'a> Context<'a> {
             (Some(clock), Kind::DateTime) if self.target.has_zoned_timestamps => {
                 Some(self.clock_sql(clock, Zone::Aware)?)
             }
-            (Some(clock), Kind::DateTime)
-                if clock.zone != Zone::Utc && !self.target_is_dynamic() =>
-            {
+            (Some(clock), Kind::DateTime) if clock.zone != Zone::Utc => {
                 return self.assign_clock(clock, target, target);
             }
             _ => None,
