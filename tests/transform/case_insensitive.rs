@@ -1,6 +1,6 @@
 //! The setting `case_insensitive` holds in the copy, CDC, schema changes and failback.
 
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
 
@@ -96,6 +96,8 @@ async fn sqlite_keys_use_an_extension_in_another_schema() {
     let extension = "CREATE SCHEMA ext; GRANT USAGE ON SCHEMA ext TO PUBLIC; CREATE EXTENSION citext SCHEMA ext";
     target.script(extension).await;
     env.copy(&source, &target, &[SETTING]).await;
+    let verify = ["verify", source.url.as_str(), target.url.as_str(), SETTING];
+    Sterna::new(env.dir.path(), &verify).ok().await;
     assert_eq!(
         query_strings(&target, "SELECT name::text FROM signed").await,
         ["Ann"]

@@ -46,6 +46,8 @@ struct Violations {
 struct TargetKey<'a> {
     table: &'a TableSchema,
     key: &'a ForeignKey,
+    /// The parent's definition, if it was read.
+    referenced: Option<&'a TableSchema>,
     child: Option<TableNo>,
     parent: Option<TableNo>,
     /// Whether the cutover will add the key without validating it.
@@ -152,6 +154,7 @@ pub async fn fails_job(
     let key = TargetKey {
         table: &ctx.plan()?.table(child).target,
         key,
+        referenced: Some(&ctx.plan()?.table(parent).target),
         child: Some(child),
         parent: Some(parent),
         is_pending: false,
@@ -276,6 +279,7 @@ fn target_keys<'a>(
                 table,
                 key,
                 child,
+                referenced: parent,
                 parent: parent.and_then(|it| numbers.get(&it.place())).copied(),
                 is_pending: at >= table.foreign_keys.len(),
             });
@@ -327,7 +331,7 @@ impl TargetKey<'_> {
     /// Returns the request for the job's rows that violate the key.
     fn orphans(&self, plan: &Plan, spec: &JobSpec) -> ReadRequest {
         let (key, engine) = (self.key, plan.target.engine);
-        let mut condition = lacks_parent_sql(key, &spec.target, engine);
+        let mut condition = lacks_parent_sql(key, self.referenced, &spec.target, engine);
         if let Some(rows) = self
             .child
             .and_then(|no| plan.table(no).target_predicate(engine))
@@ -393,18 +397,18 @@ impl TargetKey<'_> {
             && spec.reverse.is_none()
             && !spec.allow_changing_source
             && self.tables().all(is_whole);
-        let (child, parent) = (plan.table(child), plan.table(parent).source.place());
+        let (child, parent) = (plan.table(child), &plan.table(parent).source);
         let original = child.source.foreign_keys.iter().find(|it| {
             let columns = it
                 .columns
                 .iter()
                 .filter_map(|name| child.target_column(name));
-            it.parent() == parent && columns.map(|it| &it.name).eq(&self.key.columns)
+            it.parent() == parent.place() && columns.map(|it| &it.name).eq(&self.key.columns)
         });
         let Some(original) = original.filter(|_| applies) else {
             return Ok(false);
         };
-        let condition = lacks_parent_sql(original, &spec.source, plan.source.engine);
+        let condition = lacks_parent_sql(original, Some(parent), &spec.source, plan.source.engine);
         let request = ReadRequest::all_rows(&child.source).matching(Some(condition));
         Ok(ctx.source()?.count_rows(request).await? == Some(0))
     }
@@ -440,7 +444,12 @@ async fn first_value(
 }
 
 /// Renames the parent's columns, so that the child's need no qualifier.
-fn lacks_parent_sql(key: &ForeignKey, database: &Endpoint, engine: Engine) -> String {
+fn lacks_parent_sql(
+    key: &ForeignKey,
+    definition: Option<&TableSchema>,
+    database: &Endpoint,
+    engine: Engine,
+) -> String {
     let quoted = |name: &String| engine.facts().lexis.quoted(name);
     let schema = key
         .references_schema
@@ -449,10 +458,21 @@ fn lacks_parent_sql(key: &ForeignKey, database: &Endpoint, engine: Engine) -> St
     let parent = Vec::from_iter(schema.iter().chain([&key.references_table]).map(quoted)).join(".");
     let (mut terms, mut list, mut equal) = (Vec::new(), Vec::new(), Vec::new());
     for (at, (own, referenced)) in key.columns.iter().zip(&key.references_columns).enumerate() {
+        // A reading session does not see the operators of a case-insensitive type.
+        let (dialect, column) = (
+            engine.dialect(),
+            definition.and_then(|it| it.column(referenced)),
+        );
+        let folds = dialect.case_insensitive_type().is_some()
+            && column.is_some_and(|it| dialect.folds_case(it));
         let [own, referenced] = [own, referenced].map(quoted);
         terms.push(format!("{own} IS NOT NULL"));
         list.push(format!("{referenced} AS sterna_k{at}"));
-        equal.push(format!("sterna_k{at} = {own}"));
+        equal.push(if folds {
+            format!("lower(sterna_k{at}) = lower({own})")
+        } else {
+            format!("sterna_k{at} = {own}")
+        });
     }
     let matches_full = key.native.iter().any(|it| it.contains(") MATCH FULL"));
     format!(
