@@ -25,7 +25,7 @@ use self::expression::computed_column;
 pub use self::original_values::OriginalValues;
 use self::target_value_checks::{ValueCheck, ValueFit};
 use self::trim_nullif_and_mask::ValueRule;
-pub use self::value_errors::{NotNullRemedy, quote_truncated};
+pub use self::value_errors::NotNullRemedy;
 use crate::base::error_code::{Code, Failure};
 use crate::base::limits;
 use crate::cdc::net_changes::OwnedRow;

@@ -139,7 +139,7 @@ impl Transform {
 }
 
 /// Quotes and truncates a value for a message.
-pub fn quote_truncated(cell: &[u8]) -> String {
+pub(crate) fn quote_truncated(cell: &[u8]) -> String {
     // Short binary values are keys and hashes, which the user needs in full.
     if cell.len() <= 32 && std::str::from_utf8(cell).is_err() {
         return format!("x'{}'", String::from_utf8_lossy(&to_hex(cell)));

@@ -235,12 +235,6 @@ async fn compare(
 async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<RepairWriter<'a>> {
     let ctx = range.ctx;
     let mut writer = RepairWriter::new(range, part.lane);
-    let sync = ctx.job.extension.sync.as_ref();
-    let cause = sync.and_then(|sync| sync.cause(part.table));
-    if cause == Some(StaleCause::UnfitValue) {
-        // The search for the row at fault must see the earlier batches.
-        writer.commit_rows = 1;
-    }
     if ctx.job.spec.purpose.is_migration() && !range.pinned && !range.table.change_key().is_empty()
     {
         // An older coordinator does not merge the parts that are rejected as a result.
@@ -248,6 +242,12 @@ async fn open_writer<'a>(range: &RangeReader<'a>, part: &ResyncPart) -> Result<R
             && (!range.scope.target.is_all()
                 || !saved_rows::target_only_columns(range).await?.is_empty());
         // The holder of a unique value may be a row that the user has not selected.
+        let cause = ctx
+            .job
+            .extension
+            .sync
+            .as_ref()
+            .and_then(|sync| sync.cause(part.table));
         let is_partial = !selection(range, part).is_all()
             || (cause == Some(StaleCause::Requested) && part.range.is_some());
         // The new version of a row may not fit.

@@ -172,7 +172,7 @@ async fn update_rows(
     locations: &HashSpool,
 ) -> Result<HashSpool> {
     let (mut rejected, mut bisections) = (HashSpool::default(), 0);
-    let mut first_rejected = None;
+    let mut has_rejections = false;
     let mut locations = locations.cursor();
     while let Some(batch) = next_batch(&mut locations).await? {
         // A rejection rolls back the open transaction.
@@ -184,22 +184,14 @@ async fn update_rows(
                 .await
             {
                 Ok(()) => {}
-                Err(error) if !is_rejection(&error) => {
-                    return Err(Box::pin(writer.name_unfit_row(
-                        RepairOperation::Update,
-                        rows,
-                        &batch,
-                        error,
-                    ))
-                    .await?);
-                }
+                Err(error) if !is_rejection(&error) => return Err(error),
                 Err(_) if batch.len() > 1 && bisections < BISECTIONS_MAX => {
                     bisections += 1;
                     pending.push(batch.split_off(batch.len() / 2));
                     pending.push(batch);
                 }
                 Err(_) => {
-                    first_rejected.get_or_insert_with(|| batch.clone());
+                    has_rejections = true;
                     for location in batch {
                         rejected.push(location);
                     }
@@ -208,9 +200,9 @@ async fn update_rows(
         }
     }
     let rejected = rejected.into_sorted(|_| true).await?;
-    let Some(batch) = first_rejected else {
+    if !has_rejections {
         return Ok(rejected);
-    };
+    }
     let exchanging = async {
         writer
             .write_all(RepairOperation::Exchange, rows, &rejected)
@@ -221,12 +213,7 @@ async fn update_rows(
     match exchanged {
         Ok(()) => HashSpool::default().into_sorted(|_| true).await,
         Err(error) if is_rejection(&error) && !writer.keeps_rows => Ok(rejected),
-        Err(error) => {
-            Err(
-                Box::pin(writer.name_unfit_row(RepairOperation::Update, rows, &batch, error))
-                    .await?,
-            )
-        }
+        Err(error) => Err(error),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::Code;
 use common::base::id::TableNo;
 use common::base::limits::REPAIR_ROWS;
 use common::cdc::net_changes::TableChanges;
@@ -12,7 +12,6 @@ use common::protocol::lease::WorkUnit;
 use common::row::batch::RowBatch;
 use common::schema::log_gap::LogGap;
 use common::throttle::MonitoredSide;
-use common::transform::quote_truncated;
 use connector_base::api::applier_tables::ApplierTables;
 use connector_base::shared::recovery::change_pipeline::statement::split_rows;
 use connector_base::{ApplierRequest, Error, Result, TargetApplier};
@@ -21,7 +20,7 @@ use tokio::time::Instant;
 use super::staged_rows::{RowFile, next_batch};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::DisplacingApplier;
-use crate::task::verify::hash_spool::{HashSpool, Record};
+use crate::task::verify::hash_spool::HashSpool;
 use crate::task::verify::range_hashing::RangeReader;
 
 /// The operation that a repair applies to rows.
@@ -52,8 +51,6 @@ pub struct RepairWriter<'a> {
     /// Whether a row that the source has must never be deleted in one transaction and inserted in
     /// another. That would lose its target-only values, or the row if another writer's row rejects it.
     pub keeps_rows: bool,
-    /// The number of rows after which a transaction is committed.
-    pub commit_rows: u64,
     /// Time spent in the open transaction. `written` holds its rows and bytes.
     work_time: Duration,
     written: (u64, u64),
@@ -82,7 +79,6 @@ impl<'a> RepairWriter<'a> {
             strict: true,
             displaces: false,
             keeps_rows: true,
-            commit_rows: REPAIR_ROWS,
             work_time: Duration::ZERO,
             written: (0, 0),
         }
@@ -149,69 +145,13 @@ impl<'a> RepairWriter<'a> {
     ) -> Result<()> {
         let mut locations = locations.cursor();
         while let Some(batch) = next_batch(&mut locations).await? {
-            if let Err(error) = self.write(operation, rows.read(&batch)?).await {
-                return Err(Box::pin(self.name_unfit_row(operation, rows, &batch, error)).await?);
-            }
+            self.write(operation, rows.read(&batch)?).await?;
         }
         Ok(())
-    }
-
-    /// Adds to the `error` of a batch the key of the row that a user must correct, since servers do not
-    /// name it. The row ends the shortest prefix of the batch that fails.
-    pub async fn name_unfit_row(
-        &mut self,
-        operation: RepairOperation,
-        rows: &mut RowFile,
-        batch: &[Record],
-        mut error: Error,
-    ) -> Result<Error> {
-        let ctx = self.ctx;
-        if error.class != ErrorClass::Permanent
-            || !matches!(operation, RepairOperation::Insert | RepairOperation::Update)
-            || !self.can_update()
-            || !ctx
-                .plan()?
-                .awaits_correction(&ctx.job.spec, &self.table, &error.failure)
-        {
-            return Ok(error);
-        }
-        let (mut fitting, mut failing) = (0, batch.len() + 1);
-        while failing - fitting > 1 {
-            let length = usize::midpoint(fitting, failing);
-            match self.apply(operation, rows.read(&batch[..length])?).await {
-                Ok(()) => fitting = length,
-                Err(found) if found.class == ErrorClass::Permanent => {
-                    (failing, error) = (length, found)
-                }
-                Err(other) => return Err(other),
-            }
-            if let Some(mut applier) = self.applier.take() {
-                applier.rollback().await?;
-            }
-        }
-        if let Some(location) = batch.get(fitting..failing) {
-            let key = self.keys_of(&rows.read(location)?);
-            let columns = Vec::from_iter(self.table.rows().copied_columns());
-            let parts = self.identity.iter().zip(key.cells()).map(|(at, cell)| {
-                let value = cell.map_or("NULL".to_owned(), quote_truncated);
-                format!("{} = {value}", self.table.source_name(&columns[*at].name))
-            });
-            error.failure.what += &format!(" (row {})", Vec::from_iter(parts).join(", "));
-        }
-        Ok(error)
     }
 
     /// Writes one batch. An error rolls back the open transaction, and leaves the writer usable.
     pub async fn write(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
-        self.apply(operation, batch).await?;
-        let is_full = self.written.0 >= self.commit_rows && operation != RepairOperation::Exchange;
-        if operation == RepairOperation::Update || is_full {
-            self.commit().await?;
-        }
-        Ok(())
-    }
-
-    async fn apply(&mut self, operation: RepairOperation, batch: RowBatch) -> Result<()> {
         self.written.0 += batch.rows() as u64;
         self.written.1 += batch.bytes() as u64;
         // The applier knows only this table.
@@ -240,6 +180,9 @@ impl<'a> RepairWriter<'a> {
         applied.map_err(|error| self.advise(error.into()))?;
         self.applier = Some(applier);
         self.work_time += started.elapsed();
+        if operation == RepairOperation::Update || (self.written.0 >= REPAIR_ROWS && !is_partial) {
+            self.commit().await?;
+        }
         Ok(())
     }
 
