@@ -64,7 +64,7 @@ impl TablePlan {
     pub fn may_merge_keys(&self, spec: &JobSpec) -> bool {
         let key = self.change_key();
         let mut columns = key.iter().filter_map(|name| self.rows().column(name));
-        spec.reverse.is_some()
+        spec.reverse.iter().any(|it| it.feeds.is_source())
             && self.form == CellForm::Canonical
             && columns.any(|it| {
                 !matches!(

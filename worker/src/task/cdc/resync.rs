@@ -420,9 +420,20 @@ async fn seal(
     ctx: &TaskContext,
     sync: &SyncContext,
     from: &StartPosition,
-    resynced: Resynced,
+    mut resynced: Resynced,
 ) -> Result<()> {
     let (mut session, stored, mut checkpoint, plan) = connect_at_checkpoint(ctx, from).await?;
+    // A tolerant replay would let one row replace another with the same key. The tables outside the
+    // sync match the checkpoint, so their changes can apply strictly, unless a cascade is unlogged.
+    let logs_cascades = plan.strategy.untraced_children.is_none();
+    for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+        if sync.cause(no).is_none()
+            && table.may_merge_keys(&ctx.job.spec)
+            && (logs_cascades || table.source.foreign_keys.is_empty())
+        {
+            resynced.snapshots.entry(no).or_default();
+        }
+    }
     sync.seal(&mut checkpoint, &plan, resynced);
     // The repairs must not count as writes by other clients.
     let baseline = match sync.mode {
