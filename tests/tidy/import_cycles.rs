@@ -117,8 +117,9 @@ fn import_graph(files: &ModuleSources) -> ImportGraph {
     for (name, (mut module, word)) in used {
         let others = found.entry(name.clone()).or_default();
         others.insert(module.clone());
+        let mut visited = BTreeSet::from([module.clone()]);
         while let Some(origin) = origins.get(&(module.clone(), word.clone()))
-            && *origin != module
+            && visited.insert(origin.clone())
         {
             module.clone_from(origin);
             others.insert(module.clone());
