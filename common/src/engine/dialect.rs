@@ -8,6 +8,7 @@ use super::driver_url_conversion::{OptionTranslation, RawUrlOption};
 use super::mapping::documented_type_list::TypeEntries;
 use super::object_syntax::{ObjectSyntax, StandardObjectSyntax};
 use super::split_syntax::SplitSyntax;
+use super::sql_dialect::CaseRules;
 use super::type_name_parser::{ParsedTypeName, is_text_type_name};
 use super::value_storage::{PlainStorage, ValueStorage};
 use crate::base::error_code::Failure;
@@ -18,18 +19,6 @@ use crate::schema::{
     CanonicalType, Column, EndpointFacts, Engine, Index, Omission, SchemaObject, TableSchema,
 };
 use crate::sql::translate::{Server, Translator};
-
-/// Which strings a case-insensitive column treats as equal.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum CaseRules {
-    /// Those that differ in the case of ASCII letters.
-    Ascii,
-    /// Like `Ascii` for printable ASCII text. Other characters follow further rules.
-    Neutral,
-    /// The rules of a language or locale apply to ASCII letters too, as with the Turkish I.
-    Language,
-}
 
 /// Engine-specific knowledge of types, identifiers and DDL, as needed for planning.
 pub trait Dialect: Sync {

@@ -32,8 +32,9 @@ pub use self::capabilities::{
     ObjectBehavior, ServerFlavor, SyntaxRules,
 };
 pub use self::dialect::{
-    CaseRules, Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
+    Dialect, MappingContext, MappingDiagnostics, RenameOutcome, TableInheritance,
 };
+pub use self::sql_dialect::CaseRules;
 pub use self::sqlite::HIDDEN_ROWID;
 pub use self::table_definitions::top_level_words;
 #[doc(hidden)]

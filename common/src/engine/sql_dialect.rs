@@ -128,6 +128,18 @@ impl Collation {
     }
 }
 
+/// Which strings a case-insensitive column treats as equal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CaseRules {
+    /// Those that differ in the case of ASCII letters.
+    Ascii,
+    /// Like `Ascii` for printable ASCII text. Other characters follow further rules.
+    Neutral,
+    /// The rules of a language or locale apply to ASCII letters too, as with the Turkish I.
+    Language,
+}
+
 /// How a column behaves in expressions, beyond its canonical type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Storage {

@@ -10,8 +10,7 @@ use super::context::Context;
 use super::expression::without_parentheses;
 use super::value::{Kind, Value};
 use super::{Purpose, Result};
-use crate::engine::CaseRules;
-use crate::engine::sql_dialect::{Collation, Operation, Typing};
+use crate::engine::sql_dialect::{CaseRules, Collation, Operation, Typing};
 
 impl<'a> Context<'a> {
     /// Converts plain columns and constants so that a binary comparison ignores case as the source

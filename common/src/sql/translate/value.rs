@@ -4,8 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::ColumnComparison;
-use crate::engine::CaseRules;
-use crate::engine::sql_dialect::{Collation, Operation, Storage, Zone};
+use crate::engine::sql_dialect::{CaseRules, Collation, Operation, Storage, Zone};
 use crate::schema::{CanonicalType, Column};
 
 /// The type of an expression on the source. The target's SQL has the corresponding type.
@@ -285,6 +284,13 @@ impl fmt::Display for Value {
             None => self.kind.fmt(f),
         }
     }
+}
+
+/// A translated node whose parent is not complete yet.
+pub struct Evaluated {
+    pub value: Value,
+    /// The condition under which the source fails to evaluate the node.
+    pub failure: Option<Value>,
 }
 
 /// A column of a query's result or of a relation.

@@ -7,19 +7,12 @@
 use sqlparser::ast::{BinaryOperator as B, Expr};
 
 use super::context::Context;
-use super::value::{Kind, Value};
+use super::value::{Evaluated, Kind, Value};
 use super::{Purpose, Result, unsupported};
 use crate::engine::sql_dialect::{Conditional, Function, TextFunction};
 
 const LENIENT_SOURCE: &str =
     "it rejects a division by zero, which the source accepts outside strict mode";
-
-/// A translated node whose parent is not complete yet.
-pub struct Evaluated {
-    value: Value,
-    /// The condition under which the source fails to evaluate the node.
-    failure: Option<Value>,
-}
 
 /// When the source skips operands.
 #[derive(Clone, Copy, PartialEq, Eq)]
