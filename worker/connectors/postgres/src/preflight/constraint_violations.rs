@@ -13,13 +13,17 @@ use connector_base::shared::preflight::{constraint_violations, long_index_keys};
 use super::check_context::open_check_session;
 use crate::connection::quote::{ident, qualified};
 use crate::connection::session::{PgEndpoint, PgSession};
+use crate::ddl::citext;
 
 /// Counts the source rows that would violate a constraint on the target. Implements
 /// `Connector::check_rows`.
 pub async fn check_rows(host: &PgEndpoint, mut tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
-    let Ok(session) = open_check_session(host, Role::Source).await else {
+    let Ok(mut session) = open_check_session(host, Role::Source).await else {
         return Vec::new();
     };
+    if session.run(citext::EXTEND_SEARCH_PATH).await.is_err() {
+        return Vec::new();
+    }
     // A temporal (PERIOD) foreign key cannot be checked by equality.
     let is_plain = |key: &ForeignKey| !key.native.iter().any(|sql| sql.contains(", PERIOD "));
     for table in &mut tables {
