@@ -12,19 +12,26 @@ const SAMPLE_ROWS: u32 = 1_000;
 /// Reads the notation of the target columns that have a stored form. Without any fraction in the
 /// sample, it is that of Django and Rails: six digits, or none for a whole second.
 pub async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Result<()> {
-    let name = quote(&table.target.name);
+    let (name, key) = (quote(&table.target.name), table.change_key());
     for column in table
         .target
         .columns
         .iter_mut()
         .filter(|it| it.stored_as.is_some())
     {
+        // Rows are looked up in this notation, so an example is worth a scan.
+        let identifies_rows = key.is_empty() || key.contains(&column.name);
+        let value = quote(&column.name);
+        let filter = if identifies_rows {
+            format!("WHERE instr({value}, '.')")
+        } else {
+            String::new()
+        };
         // The result is negative if whole seconds have a fraction too.
         let sql = format!(
             "SELECT coalesce(-max(length(f)) FILTER (WHERE trim(f, '0') = ''), max(length(f)) FILTER (WHERE f \
-             LIKE '%0'), min(length(f))) FROM (SELECT substr(v, instr(v, '.') + 1) AS f FROM (SELECT {} AS v FROM \
-             {name} LIMIT {SAMPLE_ROWS}) WHERE instr(v, '.'))",
-            quote(&column.name)
+             LIKE '%0'), min(length(f))) FROM (SELECT substr(v, instr(v, '.') + 1) AS f FROM (SELECT {value} AS v FROM \
+             {name} {filter} LIMIT {SAMPLE_ROWS}) WHERE instr(v, '.'))"
         );
         let digits = session.query_i64(&sql, args([])).await?.unwrap_or(6);
         column.always_has_fraction = digits < 0;
