@@ -322,7 +322,7 @@ impl Connector for MysqlConnector {
         Ok(self.next_values(&[table]).await?.pop().flatten())
     }
 
-    async fn sequences(&self, role: Role) -> Result<Vec<Sequence>> {
+    async fn sequences(&self, role: Role, _: bool) -> Result<Vec<Sequence>> {
         cutover::sequences::list_named(&self.host, role).await
     }
 

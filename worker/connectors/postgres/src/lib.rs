@@ -323,8 +323,8 @@ impl Connector for Postgres {
         Ok(self.next_values(&[table]).await?.pop().flatten())
     }
 
-    async fn sequences(&self, role: Role) -> Result<Vec<Sequence>> {
-        catalog::sequence_links::list_sequences(&self.host, role).await
+    async fn sequences(&self, role: Role, finds_links: bool) -> Result<Vec<Sequence>> {
+        catalog::sequence_links::list_sequences(&self.host, role, finds_links).await
     }
 
     async fn sequence_states(

@@ -29,7 +29,7 @@ struct Listing<'a> {
 
 impl<'a> Listing<'a> {
     async fn read(database: &'a dyn Connector, role: Role) -> Result<Listing<'a>> {
-        let sequences = database.sequences(role).await?;
+        let sequences = database.sequences(role, false).await?;
         Ok(Listing {
             database,
             role,
@@ -77,6 +77,16 @@ pub async fn advance(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
         return Ok(());
     }
     let (source, target) = (ctx.source()?, ctx.target()?);
+    // Writes may be stopped, and the engine without schemas seldom has any sequence.
+    let (database, role) = if plan.source.engine.facts().has_schemas {
+        (&target, Role::Target)
+    } else {
+        (&source, Role::Source)
+    };
+    if ctx.job.spec.sequence_ties().is_empty() && database.sequences(role, false).await?.is_empty()
+    {
+        return Ok(());
+    }
     let (own, _, advances) = find_advances((&*source, &*target), plan, &ctx.job.spec, side).await?;
     if advances.is_empty() {
         return Ok(());
@@ -153,11 +163,11 @@ async fn find_idle((source, target): Databases<'_>, spec: &JobSpec) -> Result<Ve
     {
         return Ok(Vec::new());
     }
-    let at_target = target.sequences(Role::Target).await?;
+    let at_target = target.sequences(Role::Target, true).await?;
     if at_target.iter().all(|it| it.is_linked) {
         return Ok(Vec::new());
     }
-    let at_source = source.sequences(Role::Source).await?;
+    let at_source = source.sequences(Role::Source, false).await?;
     Ok(named_sequences::idle_sequences(
         spec, &at_source, &at_target,
     ))

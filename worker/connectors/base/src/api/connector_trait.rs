@@ -258,8 +258,8 @@ pub trait Connector: Send + Sync {
         Ok(values)
     }
 
-    /// Lists the sequences, on engines that have them.
-    async fn sequences(&self, _: Role) -> Result<Vec<Sequence>> {
+    /// Lists the sequences, on engines that have them. Without `finds_links`, none counts as linked.
+    async fn sequences(&self, _: Role, _finds_links: bool) -> Result<Vec<Sequence>> {
         Ok(Vec::new())
     }
 

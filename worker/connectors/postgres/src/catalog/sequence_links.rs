@@ -22,13 +22,17 @@ pub fn default_sequence_sql() -> String {
 
 /// Implements `Connector::sequences`. A sequence is linked if a numeric column owns it or has it as its
 /// default.
-pub async fn list_sequences(host: &PgEndpoint, role: Role) -> Result<Vec<Sequence>> {
+pub async fn list_sequences(
+    host: &PgEndpoint,
+    role: Role,
+    finds_links: bool,
+) -> Result<Vec<Sequence>> {
     let mut session = host.open(role, PgPurpose::Read).await?;
     session.set_search_path(&[&host.schema]).await?;
     let sql = format!(
         "SELECT json_build_object('schema', nullif(n.nspname::text, {}), 'name', c.relname) AS name, \
          {IS_READABLE} AS can_read, has_table_privilege(c.oid, 'UPDATE') AS can_update, \
-         (c.oid IN (SELECT link.sequence FROM (SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE \
+         ({finds_links} AND c.oid IN (SELECT link.sequence FROM (SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE \
          classid = 'pg_class'::regclass AND refclassid = classid AND deptype IN ('a', 'i') \
          UNION ALL SELECT {}, d.adrelid, d.adnum FROM pg_attrdef d JOIN pg_class t ON t.oid = d.adrelid \
          WHERE has_schema_privilege(t.relnamespace, 'USAGE') AND t.relpersistence <> 't') \

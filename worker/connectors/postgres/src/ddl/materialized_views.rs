@@ -30,6 +30,8 @@ struct MaterializedView {
     is_populated: bool,
     /// Whether an index allows `CONCURRENTLY`.
     has_key: bool,
+    /// Whether the view may serve another application: it reads other tables, or none that is known.
+    is_shared: bool,
     /// The names of the materialized views that this one reads, directly or not.
     inputs: Vec<String>,
 }
@@ -54,6 +56,7 @@ fn views_query(tables: &str) -> String {
          loaded(oid) AS (SELECT oid FROM t UNION SELECT inhrelid FROM loaded JOIN pg_inherits ON inhparent = loaded.oid) \
          SELECT v.oid::regclass::text AS name, v.relispopulated AS is_populated, EXISTS (SELECT FROM pg_index WHERE \
          indrelid = v.oid AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL) AS has_key, \
+         bool_and(c.oid IN (TABLE loaded)) FILTER (WHERE c.relkind IN ('r', 'f')) IS NOT TRUE AS is_shared, \
          coalesce(array_agg(c.oid::regclass::text) FILTER (WHERE c.relkind = 'm' AND c.oid <> v.oid), '{{}}') AS inputs \
          FROM reads JOIN pg_class v ON v.oid = reads.view JOIN pg_class c ON c.oid = reads.oid \
          GROUP BY v.oid, v.relispopulated HAVING bool_or(c.oid IN (TABLE loaded) OR (c.relnamespace IN \
@@ -120,7 +123,10 @@ async fn refresh_view(
     view: &MaterializedView,
     is_in_use: bool,
 ) -> Result<Option<(Reason, String)>> {
-    let mode = match (is_in_use && view.is_populated, view.has_key) {
+    let mode = match (
+        (is_in_use || view.is_shared) && view.is_populated,
+        view.has_key,
+    ) {
         (false, _) => "",
         (true, true) => "CONCURRENTLY ",
         (true, false) => {
