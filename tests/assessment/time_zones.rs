@@ -97,3 +97,17 @@ async fn skipped_local_time_needs_acceptance() {
         .await;
     assert_true(&job.target, &[is_converted]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn count_of_seconds_is_verified_against_microseconds() {
+    let source = "CREATE TABLE t (at INT); INSERT INTO t VALUES (7)";
+    let target = "CREATE TABLE t AS SELECT to_timestamp(7) AS at";
+    let job = Migration::new((Sqlite, source), (Postgres, target)).await;
+    let (from, to) = (&job.source.url, &job.target.url);
+    let file = format!(
+        "name = 'j'\n[source]\nurl = \"{from}\"\n[target]\nurl = \"{to}\"\n\
+         [[table]]\nname = 't'\ncolumn = [{{ name = 'at', stored_as = 'seconds' }}]"
+    );
+    std::fs::write(job.job_path(), file).expect("writable");
+    job.run_job("verify", &[]).await.expect_ok();
+}

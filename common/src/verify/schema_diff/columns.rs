@@ -3,7 +3,7 @@
 use super::TableDiffContext;
 use super::normalize::{normalize_sql, same_name, same_type};
 use crate::plan::TablePlan;
-use crate::schema::{Column, ColumnDefault, Engine, PartitionRole, TableSchema};
+use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, PartitionRole, TableSchema};
 use crate::verify::SchemaDifference;
 
 /// Returns the planned table, with NOT NULL restored where both source and target have it.
@@ -18,6 +18,20 @@ pub fn expected_table(plan: &TablePlan, engine: Engine, other: &TableSchema) -> 
         let columns = expected.columns.iter_mut();
         for column in columns.filter(|column| column.name == verdict.column) {
             column.nullable = false;
+        }
+    }
+    // Earlier releases create the column for a count since 1970 with microseconds, whatever its unit.
+    for (row, column) in plan.rows().columns.iter().zip(&mut expected.columns) {
+        use CanonicalType as T;
+        if row.stored_as.is_some_and(|form| form.unit_ns().is_some())
+            && let Some(actual) = find_column(engine, other, &column.name)
+            && matches!(
+                (&column.canonical, &actual.canonical),
+                (T::Timestamp { .. }, T::Timestamp { fraction: 6 })
+                    | (T::DateTime { .. }, T::DateTime { fraction: 6 })
+            )
+        {
+            column.canonical = actual.canonical.clone();
         }
     }
     expected
