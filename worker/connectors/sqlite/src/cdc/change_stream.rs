@@ -42,6 +42,10 @@ const IDLE_EVENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between purges of confirmed change table entries.
 const PURGE_INTERVAL: Duration = Duration::from_millis(500);
 const PURGE_BATCH_ROWS: u32 = 4_000;
+/// Number of confirmed entries at which a purge stops waiting for a pause in the writes.
+const PURGE_BACKLOG_MAX: u64 = 100_000;
+/// Consecutive idle events that show a pause of two seconds. The first directly follows a change.
+const PAUSE_IDLE_EVENTS: u64 = 3;
 const PURGE_BATCHES_MAX: u32 = 8;
 const PURGE_LOCK_WAIT_MS: u64 = 20;
 
@@ -54,6 +58,8 @@ pub struct SqliteChangeStream {
     purge_session: Option<SqliteSession>,
     /// Highest change ID that the target has durably applied.
     confirmed_id: u64,
+    /// Number of idle events since the last change.
+    idle_events: u64,
     purged_id: u64,
     purged_at: Option<Instant>,
 }
@@ -71,6 +77,7 @@ impl SqliteChangeStream {
         });
         let captures = captures.collect::<Result<_>>()?;
         let job = request.job.0.clone();
+        let purged_id = read_purged_id(&mut session, &job).await?;
         let poller = ChangeTablePoller {
             path: path.to_owned(),
             inode: read_inode(path).await?,
@@ -91,17 +98,25 @@ impl SqliteChangeStream {
             task: Some(AbortOnDropHandle::new(task)),
             purge_session: None,
             confirmed_id: 0,
-            purged_id: 0,
+            idle_events: 0,
+            purged_id,
             purged_at: None,
         })
     }
 
-    /// Purges a bounded number of confirmed entries if the purge interval has elapsed.
+    /// Purges a bounded number of confirmed entries, rarely and preferably during a pause. After any
+    /// other connection's write, SQLite fails a deferred transaction that has read and then writes,
+    /// regardless of its busy timeout.
     async fn purge_if_due(&mut self) -> Result<()> {
+        let backlog_min = if self.idle_events >= PAUSE_IDLE_EVENTS && self.events.is_empty() {
+            u64::from(PURGE_BATCH_ROWS)
+        } else {
+            PURGE_BACKLOG_MAX
+        };
         let due = self
             .purged_at
             .is_none_or(|at| at.elapsed() >= PURGE_INTERVAL);
-        if self.confirmed_id <= self.purged_id || !due {
+        if self.confirmed_id < self.purged_id + backlog_min || !due {
             return Ok(());
         }
         self.purged_at = Some(Instant::now());
@@ -158,6 +173,16 @@ impl SqliteChangeStream {
     }
 }
 
+/// Returns 0 if the change table is lost, which the polling task reports.
+async fn read_purged_id(session: &mut SqliteSession, job: &str) -> Result<u64> {
+    if !has_change_table(session).await? {
+        return Ok(0);
+    }
+    let sql = format!("SELECT purged FROM {JOBS_TABLE} WHERE job = ?");
+    let purged = session.query_i64(&sql, args([job])).await?;
+    Ok(purged.map_or(0, i64::unsigned_abs))
+}
+
 async fn read_inode(path: &Path) -> Result<u64> {
     match tokio::fs::metadata(path).await {
         Ok(found) => Ok(found.ino()),
@@ -173,6 +198,8 @@ impl ChangeStream for SqliteChangeStream {
     async fn next(&mut self) -> Result<ChangeEvent> {
         self.purge_if_due().await?;
         if let Some(event) = self.events.recv().await {
+            let is_idle = matches!(event, ChangeEvent::Idle { .. });
+            self.idle_events = if is_idle { self.idle_events + 1 } else { 0 };
             return Ok(event);
         }
         let ended = match self.task.take() {

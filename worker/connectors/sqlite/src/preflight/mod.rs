@@ -243,7 +243,11 @@ impl SqliteCheckContext<'_> {
                 .fix(format!("chmod u+w {}", shell_quote_path(self.path()))));
         }
         Ok(if has_log {
-            self.passed(name, "the database is in WAL mode, as CDC requires")
+            self.passed(
+                name,
+                "the database is in WAL mode, as CDC requires; CDC occasionally writes to it, so \
+                 writers need a busy timeout and BEGIN IMMEDIATE",
+            )
         } else {
             failed(format!("{shown} is not in WAL mode, which CDC requires"))
                 .means("without WAL mode, a long-running copy would block application writes")

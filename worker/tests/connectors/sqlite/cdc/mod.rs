@@ -135,6 +135,21 @@ async fn large_transaction_is_applied_atomically_and_purged_from_the_log() {
     }
 }
 
+/// A purge would fail an application's transaction that has read and is about to write.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_few_changes_cause_no_write_to_the_source() {
+    let (_keep, from, to) = temp_paths();
+    run_script(&from, TABLES).await;
+    let pair = initial_copy(&from, &to, async |_| ()).await;
+    pair.catch_up(1, false).await.expect("replayed");
+    run_script(&from, "INSERT INTO parent VALUES (100), (101), (102);").await;
+    let entries = "SELECT id || '' FROM sterna_changes ORDER BY id";
+    let before = query_column(&from, entries).await;
+    pair.catch_up(2, true).await.expect("followed");
+    assert_equal(&from, &to, &pair.case.plan.tables).await;
+    assert_eq!(query_column(&from, entries).await, before);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn replay_deletes_a_short_lived_row_that_a_sync_has_copied() {
     let (_keep, from, to) = temp_paths();
