@@ -220,8 +220,7 @@ fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
     });
     let unfit = reverse.describe_unfit_tables().map(|what| {
         format!(
-            "{what}; this prevents a switch until you correct or delete the row on the {active} \
-             (`sterna resume -j {name}` checks at once)"
+            "{what}; until then, no switch is possible (`sterna resume -j {name}` checks at once)"
         )
     });
     retained.into_iter().chain(failed).chain(unfit).collect()

@@ -127,9 +127,7 @@ impl State {
         }
         let job = &self.jobs[&self.running_replication_job(id)?];
         if let Some(unfit) = job.describe_unfit_tables().next() {
-            return Err(wrong_state(format!(
-                "{unfit}; correct or delete the row on the active side"
-            )));
+            return Err(wrong_state(unfit));
         }
         if job.is_resyncing() {
             let tables = self

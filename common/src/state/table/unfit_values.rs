@@ -135,19 +135,16 @@ impl Job {
         self.tables.record_all(SyncEvent::RetryDue);
     }
 
-    /// Describes each table that awaits a correction, with the row at fault.
+    /// Describes each table that awaits a correction, with the row at fault and what to do.
     pub(crate) fn describe_unfit_tables(&self) -> impl Iterator<Item = String> + '_ {
         self.tables
             .having(|it| it.failed_syncs)
             .filter_map(|(no, _)| {
-                let state = match self.apart.aside.get(&no) {
-                    Some(it) => it.stale_cause().map(|_| it.why.as_str()),
-                    None => self
-                        .sync_cause(no)
-                        .map(|_| "being synced again after an unfit value"),
-                };
-                let name = self.plan.as_ref()?.table(no).source.full_name();
-                Some(format!("table {name} is {}", state?))
-            })
+let name = self.plan.as_ref()?.table(no).source.full_name();
+match self.apart.aside.get(&no) {
+Some(it) => it.stale_cause().map(|_| format!("table {name} is {}; the inactive side is the target of this replication: correct or delete the row on the active side", it.why)),
+None => self.sync_cause(no).map(|_| format!("table {name} is being synced again after an unfit value; wait for the result")),
+}
+})
     }
 }
