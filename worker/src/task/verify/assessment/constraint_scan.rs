@@ -4,7 +4,8 @@
 //! collations on batches of converted values, and the [`KeyLog`] compares the results across rows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use common::assessment::constraint_findings::{ConstraintKind, Violation};
@@ -15,11 +16,13 @@ use common::base::error_code::ErrorClass;
 use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
 use common::row::row_hash::RowHash;
-use common::schema::{CellForm, KeyRange, KeySample, TableSchema};
+use common::schema::{CellForm, KeyRange, KeySample, TableRef, TableSchema};
 use common::throttle::{MonitoredSide, ThrottleClass};
 use common::verify::RangeResult;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::{Error, MemoryReservation, ReadRequest, Result, TargetTableState};
+use futures::FutureExt;
+use futures::future::try_join_all;
 
 use super::key_log::{Entry, KeyLog};
 use crate::connector;
@@ -36,6 +39,8 @@ use crate::throttle::rate_limiter::UnitThrottle;
 const REJECTED_ROWS_MAX: u32 = 3;
 /// Size of the values in one query, unless a single row is larger.
 const QUERY_BYTES_MAX: usize = 512 << 10;
+/// Number of tables that are read at once, which hides the round trips of small ones.
+const LANES_MAX: u32 = 4;
 const RANGES_MAX: u64 = 4_096;
 
 /// Returns one result for each table of the job.
@@ -55,40 +60,79 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         unchecked,
         ..
     } = plan_constraints(plan, spec, &existing);
-    let mut scan = ConstraintScan {
-        ctx,
-        constraints,
-        evaluator,
-        log: KeyLog::new()?,
+    let mut unsupported: BTreeMap<TableRef, Vec<String>> = BTreeMap::new();
+    if !existing.is_empty() {
+        for (place, title) in evaluator.unsupported_constraints().await? {
+            unsupported.entry(place).or_default().push(title);
+        }
+    }
+    drop(evaluator);
+    let mut tables = Vec::new();
+    for (no, probes) in &copied {
+        tables.push((Rows::Copied(plan.table(*no)), probes.as_slice()));
+    }
+    for table in &existing {
+        if let Some(probes) = stored.get(&table.place()) {
+            tables.push((Rows::Stored(table), probes.as_slice()));
+        }
+    }
+    let gaps = Gaps {
         unchecked,
         rejected: BTreeMap::new(),
     };
-    for (no, probes) in &copied {
-        Box::pin(scan.scan_table(Rows::Copied(plan.table(*no)), probes)).await?;
-    }
-    for table in &existing {
-        let Some(probes) = stored.get(&table.place()) else {
-            continue;
-        };
-        // The account may be unable to read a table outside the job.
-        if let Err(error) = Box::pin(scan.scan_table(Rows::Stored(table), probes)).await {
-            scan.give_up(probes, error)?;
-        }
-    }
-    let mut unsupported = scan.evaluator.unsupported_constraints().await?;
-    unsupported.retain(|_| !existing.is_empty());
-    let mut results = Box::pin(scan.finish()).await?;
+    let (log, gaps) = Box::pin(scan_tables(ctx, &constraints, &tables, gaps)).await?;
+    let mut results = Box::pin(collect_results(ctx, &constraints, log, gaps)).await?;
     for (table, result) in plan.tables.iter().zip(&mut results) {
-        let place = table.target.place();
-        for (_, title) in unsupported.iter().filter(|it| it.0 == place) {
+        for title in unsupported
+            .remove(&table.target.place())
+            .unwrap_or_default()
+        {
             result
                 .problems
-                .push(Violation::Unchecked.to_problems(title, 0, Vec::new()));
+                .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
         }
     }
     let examined = |result| TaskResult::Examined(Box::new(result));
     Ok(TaskResult::Batch(
         results.into_iter().map(examined).collect(),
+    ))
+}
+
+/// Scans the tables concurrently, within the job's connection limits.
+async fn scan_tables(
+    ctx: &TaskContext,
+    constraints: &[Constraint],
+    tables: &[(Rows<'_>, &[Probe])],
+    mut gaps: Gaps,
+) -> Result<(KeyLog, Gaps)> {
+    let (limits, target) = (&ctx.job.spec.parallel, ctx.target()?);
+    let at_source = limits.max_source_connections.unwrap_or(u32::MAX);
+    // A lane may read from the target while it evaluates there.
+    let at_target = limits.max_target_connections.unwrap_or(u32::MAX) / 2;
+    let count = at_source.min(at_target).clamp(1, LANES_MAX) as usize;
+    let (log, next) = (Mutex::new(KeyLog::new()?), AtomicUsize::new(0));
+    let mut lanes = Vec::new();
+    for _ in 0..count.min(tables.len()) {
+        let evaluator = target.row_evaluator().await?;
+        let lane = ConstraintScan {
+            ctx,
+            constraints,
+            evaluator,
+            log: &log,
+            read: 0,
+            gaps: gaps.clone(),
+        };
+        lanes.push(lane.run(tables, &next).boxed());
+    }
+    for lane in try_join_all(lanes).await? {
+        gaps.unchecked.extend(lane.unchecked);
+        for (no, rows) in lane.rejected {
+            *gaps.rejected.entry(no).or_default() += rows;
+        }
+    }
+    Ok((
+        log.into_inner().unwrap_or_else(PoisonError::into_inner),
+        gaps,
     ))
 }
 
@@ -157,25 +201,59 @@ fn project(request: &mut ReadRequest, positions: &BTreeSet<usize>) {
     }
 }
 
-struct ConstraintScan<'a> {
-    ctx: &'a TaskContext,
-    constraints: Vec<Constraint>,
-    evaluator: Box<dyn RowEvaluator>,
-    log: KeyLog,
+/// The constraints whose evaluation is incomplete.
+#[derive(Clone)]
+struct Gaps {
     /// The reason for each constraint that cannot be evaluated.
     unchecked: BTreeMap<usize, String>,
     /// The number of rejected rows of each constraint.
     rejected: BTreeMap<usize, u32>,
 }
 
+impl Gaps {
+    fn is_open(&self, constraint: usize) -> bool {
+        !self.unchecked.contains_key(&constraint)
+            && self.rejected.get(&constraint) < Some(&REJECTED_ROWS_MAX)
+    }
+}
+
+/// One lane of the scan.
+struct ConstraintScan<'a> {
+    ctx: &'a TaskContext,
+    constraints: &'a [Constraint],
+    evaluator: Box<dyn RowEvaluator>,
+    log: &'a Mutex<KeyLog>,
+    /// The number of the current read in `log`.
+    read: u128,
+    gaps: Gaps,
+}
+
+fn lock(log: &Mutex<KeyLog>) -> MutexGuard<'_, KeyLog> {
+    log.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl ConstraintScan<'_> {
+    /// Scans the `next` table until none is left.
+    async fn run(mut self, tables: &[(Rows<'_>, &[Probe])], next: &AtomicUsize) -> Result<Gaps> {
+        while let Some(&(rows, probes)) = tables.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let scanned = Box::pin(self.scan_table(rows, probes)).await;
+            match (scanned, rows) {
+                // The account may be unable to read a table outside the job.
+                (Err(error), Rows::Stored(_)) => self.give_up(probes, error)?,
+                (scanned, _) => scanned?,
+            }
+        }
+        Ok(self.gaps)
+    }
+
     /// Records that the probes cannot be evaluated, unless the error calls for a retry.
     fn give_up(&mut self, probes: &[Probe], error: Error) -> Result<()> {
         if error.class != ErrorClass::Permanent {
             return Err(error);
         }
         for probe in probes {
-            self.unchecked
+            self.gaps
+                .unchecked
                 .insert(probe.constraint, error.failure.what.clone());
         }
         Ok(())
@@ -205,16 +283,17 @@ impl ConstraintScan<'_> {
                     )),
                     ..task.clone()
                 };
-                let rejected = self.rejected.clone();
+                let rejected = self.gaps.rejected.clone();
+                self.read = lock(self.log).begin_read();
                 let is_complete = tokio::select! {
                     () = ctx.throttle.pause_expired() => false,
                     read = Box::pin(self.scan_range(&ctx, rows, request.clone(), probes)) => read.map(|()| true)?,
                 };
-                self.log.end_read(is_complete);
                 if is_complete {
+                    lock(self.log).complete_read(self.read);
                     break;
                 }
-                self.rejected = rejected;
+                self.gaps.rejected = rejected;
             }
         }
         Ok(())
@@ -300,7 +379,7 @@ impl ConstraintScan<'_> {
         let mut pending = vec![(0_usize, rows.len())];
         while let Some((start, end)) = pending
             .pop()
-            .filter(|_| self.is_open(no) && !rows.is_empty())
+            .filter(|_| self.gaps.is_open(no) && !rows.is_empty())
         {
             let bytes: usize = values[start..end]
                 .iter()
@@ -332,20 +411,16 @@ impl ConstraintScan<'_> {
         Ok(())
     }
 
-    fn is_open(&self, constraint: usize) -> bool {
-        !self.unchecked.contains_key(&constraint)
-            && self.rejected.get(&constraint) < Some(&REJECTED_ROWS_MAX)
-    }
-
     /// Records a row on which the query fails, unless it also fails without rows.
     async fn reject(&mut self, probe: &Probe, row: &ConvertedRow) -> Result<()> {
         if let Err(error) = self.evaluator.select(&probe.query, &[]).await {
             return self.give_up(std::slice::from_ref(probe), error);
         }
         let no = probe.constraint;
-        *self.rejected.entry(no).or_default() += 1;
-        self.log
-            .push((no, no), &[], Entry::Rejected, || row.example(&probe.cells))
+        *self.gaps.rejected.entry(no).or_default() += 1;
+        lock(self.log).push((self.read, no, no), &[], Entry::Rejected, || {
+            row.example(&probe.cells)
+        })
     }
 
     fn log_key(&mut self, probe: &Probe, row: &ConvertedRow, key: &[Option<&[u8]>]) -> Result<()> {
@@ -362,46 +437,50 @@ impl ConstraintScan<'_> {
             Fit::Written => Entry::Row,
             _ => Entry::ConditionalRow,
         };
-        self.log
-            .push((probe.constraint, constraint.key_set), key, entry, || {
-                row.example(&probe.cells)
-            })
+        lock(self.log).push(
+            (self.read, probe.constraint, constraint.key_set),
+            key,
+            entry,
+            || row.example(&probe.cells),
+        )
     }
+}
 
-    async fn finish(mut self) -> Result<Vec<RangeResult>> {
-        let ctx = self.ctx;
-        let mut results = vec![RangeResult::default(); ctx.plan()?.tables.len()];
-        for no in 0..self.constraints.len() {
-            let constraint = &self.constraints[no];
-            if constraint.kind == ConstraintKind::ForeignKey && !self.is_open(constraint.key_set) {
-                let why = "the keys of its parent could not be evaluated";
-                self.unchecked.entry(no).or_insert_with(|| why.to_owned());
-            }
-            if let Some(why) = self.unchecked.get(&no) {
-                let title = format!("{}: {why}", constraint.title);
-                results[constraint.table.0 as usize]
-                    .problems
-                    .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
-            }
+async fn collect_results(
+    ctx: &TaskContext,
+    constraints: &[Constraint],
+    log: KeyLog,
+    mut gaps: Gaps,
+) -> Result<Vec<RangeResult>> {
+    let mut results = vec![RangeResult::default(); ctx.plan()?.tables.len()];
+    for (no, constraint) in constraints.iter().enumerate() {
+        if constraint.kind == ConstraintKind::ForeignKey && !gaps.is_open(constraint.key_set) {
+            let why = "the keys of its parent could not be evaluated";
+            gaps.unchecked.entry(no).or_insert_with(|| why.to_owned());
         }
-        for mut found in self.log.into_violations(&self.constraints).await? {
-            let constraint = &self.constraints[found.constraint];
-            if found.violation == Violation::MissingParent {
-                if self.unchecked.contains_key(&found.constraint) {
-                    continue;
-                }
-                if let Some((key, parent)) = &constraint.reference
-                    && missing_parents::fails_job(ctx, key, (constraint.table, *parent)).await?
-                {
-                    found.violation = Violation::LostParent;
-                }
-            }
-            let problems =
-                found
-                    .violation
-                    .to_problems(&constraint.title, found.rows, found.examples);
-            results[constraint.table.0 as usize].problems.push(problems);
+        if let Some(why) = gaps.unchecked.get(&no) {
+            let title = format!("{}: {why}", constraint.title);
+            results[constraint.table.0 as usize]
+                .problems
+                .push(Violation::Unchecked.to_problems(&title, 0, Vec::new()));
         }
-        Ok(results)
     }
+    for mut found in log.into_violations(constraints).await? {
+        let constraint = &constraints[found.constraint];
+        if found.violation == Violation::MissingParent {
+            if gaps.unchecked.contains_key(&found.constraint) {
+                continue;
+            }
+            if let Some((key, parent)) = &constraint.reference
+                && missing_parents::fails_job(ctx, key, (constraint.table, *parent)).await?
+            {
+                found.violation = Violation::LostParent;
+            }
+        }
+        let problems = found
+            .violation
+            .to_problems(&constraint.title, found.rows, found.examples);
+        results[constraint.table.0 as usize].problems.push(problems);
+    }
+    Ok(results)
 }

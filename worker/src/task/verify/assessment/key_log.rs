@@ -59,8 +59,8 @@ pub struct KeyLog {
     descriptions: BufWriter<File>,
     description_bytes: u128,
     hasher: RowHasher,
-    read: u128,
-    abandoned_reads: BTreeSet<u128>,
+    reads: u128,
+    incomplete_reads: BTreeSet<u128>,
 }
 
 impl KeyLog {
@@ -70,22 +70,25 @@ impl KeyLog {
             descriptions: BufWriter::new(tempfile::tempfile().map_err(temporary_file_error)?),
             description_bytes: 0,
             hasher: RowHasher::default(),
-            read: 0,
-            abandoned_reads: BTreeSet::new(),
+            reads: 0,
+            incomplete_reads: BTreeSet::new(),
         })
     }
 
-    /// Keeps or discards the entries since the last call.
-    pub fn end_read(&mut self, is_complete: bool) {
-        if !is_complete {
-            self.abandoned_reads.insert(self.read);
-        }
-        self.read += 1;
+    /// Returns the number of a new read, whose entries count only after [`KeyLog::complete_read`].
+    pub fn begin_read(&mut self) -> u128 {
+        self.reads += 1;
+        self.incomplete_reads.insert(self.reads);
+        self.reads
+    }
+
+    pub fn complete_read(&mut self, read: u128) {
+        self.incomplete_reads.remove(&read);
     }
 
     pub fn push(
         &mut self,
-        (constraint, key_set): (usize, usize),
+        (read, constraint, key_set): (u128, usize, usize),
         key: &[Option<&[u8]>],
         entry: Entry,
         example: impl FnOnce() -> Example,
@@ -101,7 +104,7 @@ impl KeyLog {
             Entry::Reference => Vec::new(),
             _ => rmp_serde::to_vec(&example()).map_err(temporary_file_error)?,
         };
-        let label = (self.read << 64) | ((constraint as u128) << 8) | entry as u128;
+        let label = (read << 64) | ((constraint as u128) << 8) | entry as u128;
         let location = (self.description_bytes << 32) | description.len() as u128;
         self.records.push([self.hasher.finish(), label, location]);
         self.description_bytes += description.len() as u128;
@@ -120,7 +123,7 @@ impl KeyLog {
         while let Some([key, ..]) = cursor.peek().await? {
             let mut group = Group::new();
             while let Some([_, label, location]) = cursor.next_with_key(key).await? {
-                if !self.abandoned_reads.contains(&(label >> 64)) {
+                if !self.incomplete_reads.contains(&(label >> 64)) {
                     let tallies = group.entry(((label as u64) >> 8) as usize).or_default();
                     tallies[usize::from(label as u8)].add(1, &[location]);
                 }
