@@ -1,7 +1,8 @@
 //! Decides which constraints of the target an assessment evaluates, and on which rows.
 //!
 //! An existing table contributes all its constraints, except unique keys that the source's integer
-//! keys imply. A table that the job creates contributes the unique keys whose values the job changes.
+//! keys imply. A table that the job creates contributes the unique keys whose values the job changes,
+//! and its translated CHECK constraints and generation expressions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -14,7 +15,8 @@ use crate::plan::data_loss::{Fidelity, Loss};
 use crate::plan::{Plan, TablePlan, mapping};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
-    CanonicalType as T, CellForm, Column, Engine, ForeignKey, PartitionRole, TableRef, TableSchema,
+    CanonicalType as T, CellForm, CheckConstraint, Column, Engine, ForeignKey, PartitionRole,
+    TableRef, TableSchema,
 };
 use crate::spec::job::JobSpec;
 
@@ -98,6 +100,8 @@ pub fn plan_constraints(plan: &Plan, spec: &JobSpec, existing: &[TableSchema]) -
         if let Some(found) = found {
             numbers.insert(found.place(), no);
             planner.add_checks(no, subject);
+        } else if plan.source.engine != plan.target.engine {
+            planner.add_translations(no, subject);
         }
     }
     let subject = |table| Subject {
@@ -257,21 +261,48 @@ impl Planner<'_> {
             || (!is_integer(source) && (is_parsed || cast.is_some()))
     }
 
+    fn add_check(&mut self, no: TableNo, subject: Subject<'_>, check: &CheckConstraint) {
+        let terms = Terms {
+            condition: format!("NOT ({}\n)", check.expression),
+            keys: Vec::new(),
+        };
+        if !self.is_moot(no, subject.table, &terms) {
+            let id = self.add(no, ConstraintKind::Check, check.clause(str::to_owned));
+            self.add_probe(id, subject, &terms, false);
+        }
+    }
+
+    /// A translated expression can fail on a row that the source stored in a lenient mode.
+    fn add_translations(&mut self, no: TableNo, subject: Subject<'_>) {
+        // Any further constraints limit lengths, which the scan of values covers.
+        let translated = self.plan.table(no).source.checks.len();
+        for check in subject.table.checks.iter().take(translated) {
+            self.add_check(no, subject, check);
+        }
+        for column in subject
+            .table
+            .columns
+            .iter()
+            .filter(|it| it.generated.is_some())
+        {
+            let id = self.add(
+                no,
+                ConstraintKind::Type,
+                format!("generated column {}", column.name),
+            );
+            let terms = Terms::from_columns(self.engine, std::slice::from_ref(&column.name));
+            self.add_probe(id, subject, &terms, false);
+        }
+    }
+
     fn add_checks(&mut self, no: TableNo, subject: Subject<'_>) {
         let source = &self.plan.table(no).source;
         let is_verbatim = self.plan.source.engine == self.engine
             && self.plan.table(no).rule.is_none()
             && source.columns == subject.table.columns;
         for check in &subject.table.checks {
-            let terms = Terms {
-                condition: format!("NOT ({}\n)", check.expression),
-                keys: Vec::new(),
-            };
-            if !(self.is_moot(no, subject.table, &terms)
-                || (is_verbatim && source.checks.contains(check)))
-            {
-                let id = self.add(no, ConstraintKind::Check, check.clause(str::to_owned));
-                self.add_probe(id, subject, &terms, false);
+            if !(is_verbatim && source.checks.contains(check)) {
+                self.add_check(no, subject, check);
             }
         }
         // Only the server knows the constraints of a domain, and the syntax of its other own types.

@@ -267,7 +267,7 @@ impl TablePlan {
         converter.time_zone().map(|zone| zone.name().to_owned())
     }
 
-    fn rows_with_time_zones(&self) -> TableSchema {
+    pub(crate) fn rows_with_time_zones(&self) -> TableSchema {
         let mut rows = self.rows().clone();
         for (row, target) in rows.columns.iter_mut().zip(&self.target.columns) {
             if let Some(zone) = self.time_zone_name(&target.name) {

@@ -4,6 +4,7 @@ use common::assessment::behavior::find_open_decisions;
 use common::assessment::decision::{Decision, JobSetting};
 use common::assessment::planning::one_time_copy;
 use common::base::error_code::Code;
+use common::plan::mapping::case_insensitive::CHECK_NAME;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::{Catalog, TableSchema};
 use common::spec::job::{JobSpec, TargetMode};
@@ -76,23 +77,17 @@ pub async fn try_on_target(decision: &mut Decision, input: &AssessmentInput, sec
     let Ok(target) = connector::open(&spec.target, secrets) else {
         return;
     };
-    let tables = Vec::from_iter(input.catalog.tables.iter().map(|it| it.schema.clone()));
     let source = Some(input.catalog.source.clone());
     let checks = target
-        .check(super::build_check_request(
-            &spec,
-            Role::Target,
-            &tables,
-            source,
-        ))
+        .check(super::build_check_request(&spec, Role::Target, &[], source))
         .await;
-    let is_refusal =
-        |it: &&Check| it.name == "case-insensitive" && it.grade == CheckOutcome::Failed;
-    if let Some(check) = checks.iter().find(is_refusal) {
-        decision.is_active = false;
+    let is_problem = |it: &&Check| it.name == CHECK_NAME && it.grade != CheckOutcome::Passed;
+    if let Some(check) = checks.iter().find(is_problem) {
+        decision.is_active &= check.grade != CheckOutcome::Failed;
         decision.advice += &format!(
-            "; not available yet: {}; {}",
+            "; {}: {}; {}",
             check.found,
+            check.means,
             check.fixes.join("; ")
         );
     }

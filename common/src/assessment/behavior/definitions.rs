@@ -12,9 +12,11 @@ use crate::cutover::reverse_replication_plan::{
 };
 use crate::plan::Plan;
 use crate::plan::data_loss::{LossAcceptance, OMISSION_CODES};
+use crate::plan::objects::port_objects;
 use crate::plan::preflight_result::CheckOutcome;
 use crate::schema::inventory::{Consequence, Disposition, Item, REVIEW_ADVICE, Reason};
 use crate::spec::job::{FollowMode, JobSpec};
+use crate::sql::translate::{Purpose, Server, Translator};
 
 /// Returns the titles of the omitted constraints, and of the omitted objects that applications use.
 pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
@@ -35,6 +37,42 @@ pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
         .filter(is_noticed)
         .map(Item::title)
         .collect()
+}
+
+/// Returns the titles of the definitions that are created, but are exact only for some values.
+fn definitions_with_caveats(spec: &JobSpec, plan: &Plan) -> Vec<String> {
+    let mut titles = Vec::new();
+    if !spec.makes_tables() || plan.source.engine == plan.target.engine {
+        return titles;
+    }
+    let translator = Translator::new(Server::from(&plan.source), Server::from(&plan.target));
+    for table in &plan.tables {
+        let (name, rows) = (table.source.full_name(), table.rows_with_time_zones());
+        let has_caveats = |sql: &str, purpose: Purpose| {
+            let translated = translator.expression(sql, purpose, &rows, &table.target);
+            translated.is_ok_and(|it| !it.caveats.is_empty())
+        };
+        let checks = rows
+            .checks
+            .iter()
+            .filter(|it| has_caveats(&it.expression, Purpose::Check));
+        titles.extend(checks.map(|it| format!("CHECK ({}) on {name}", it.expression)));
+        for (position, column) in rows.columns.iter().enumerate() {
+            if column
+                .generated
+                .iter()
+                .any(|it| has_caveats(&it.expression, Purpose::Generated(position)))
+            {
+                titles.push(format!("generated column {name}.{}", column.name));
+            }
+        }
+    }
+    for step in port_objects(plan, spec).steps {
+        if step.comparison.iter().any(|it| !it.caveats.is_empty()) {
+            titles.push(step.object.source.title());
+        }
+    }
+    titles
 }
 
 /// Returns what remains different in `plan`, which has all active settings.
@@ -62,6 +100,12 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
             Vec::from_iter(omitted_definitions(plan)),
             "the job does not create these definitions",
             REVIEW_ADVICE,
+        ),
+        (
+            "translation-caveat",
+            definitions_with_caveats(spec, plan),
+            "these translations differ from the source for some values",
+            "`sterna plan` and the job's report state the conditions",
         ),
         (
             "no-failback",

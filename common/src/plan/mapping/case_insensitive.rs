@@ -11,6 +11,9 @@ use crate::schema::{CanonicalType, CheckConstraint, Column, Engine, TableSchema}
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::TableRule;
 
+/// Name of the preflight check that the target provides the type.
+pub const CHECK_NAME: &str = "case-insensitive";
+
 /// What the setting `case_insensitive` does not preserve.
 pub const REMAINING_DIFFERENCES: &str = "accents, trailing spaces and the case of enum labels are significant on the target, its locale \
      decides the case of non-ASCII letters, and a parameter that the driver types as varchar, as \

@@ -8,7 +8,7 @@ use super::check_context::PostgresChecker;
 use crate::connection::quote::{ident, quote_literal};
 use crate::ddl::citext;
 
-pub const NAME: &str = "case-insensitive";
+pub const NAME: &str = common::plan::mapping::case_insensitive::CHECK_NAME;
 
 /// Checks the job's setting `case_insensitive`.
 pub async fn check(checker: &mut PostgresChecker<'_>) -> Result<Check> {
