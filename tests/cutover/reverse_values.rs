@@ -9,10 +9,10 @@ use super::fixture::CutoverFixture;
 use crate::faults::fixture::server_control::query_strings;
 
 /// Loads the application's own PostgreSQL schema and cuts over.
-async fn cut_over(source: &Database, target: &Database, accepted: &[&str]) -> CutoverFixture {
+async fn cut_over(source: &Database, target: &Database, more: &[&str]) -> CutoverFixture {
     let urls = (source.url.as_str(), target.url.as_str());
     let mut options = vec!["--target-mode", "truncate", "--set-replica-identity"];
-    options.extend(accepted.iter().flat_map(|loss| ["--accept", *loss]));
+    options.extend(more);
     let job = CutoverFixture::start_with(TestDir::new(), urls, "", &[], &options).await;
     job.switch("cutover").await;
     job
@@ -23,6 +23,14 @@ async fn until_rows(side: &Database, sql: &str, expected: &[&str]) {
         (query_strings(side, sql).await == expected).then_some(())
     })
     .await;
+}
+
+fn names_rows(status: &Value) -> bool {
+    let warnings = status["cutover"]["reverse"]["warnings"].to_string();
+    let warnings = warnings.replace("\\\"", "");
+    ["w = A", "id = 7", "id = 3"]
+        .iter()
+        .all(|key| warnings.contains(key))
 }
 
 async fn check_rounding(kind: Kind) {
@@ -40,7 +48,7 @@ async fn check_rounding(kind: Kind) {
     target
         .script("CREATE TABLE visit (seen timestamp, spent time, paid numeric)")
         .await;
-    let job = cut_over(&source, &target, &["reverse-rounding:*"]).await;
+    let job = cut_over(&source, &target, &["--accept=reverse-rounding:*"]).await;
     target
         .script(&format!("INSERT INTO visit VALUES {VALUES}"))
         .await;
@@ -82,22 +90,24 @@ async fn replication_resumes_when_unfit_rows_are_corrected() {
     }
     source.script("SET sql_mode = ''; ALTER TABLE stock ADD CHECK (n > 0); INSERT INTO stock VALUES (6, 1), (7, 1); \
              ALTER TABLE word MODIFY w varchar(9) COLLATE utf8mb4_general_ci; INSERT INTO word VALUES ('a'); \
-             INSERT INTO person VALUES (1, 0), (2, 0), (3, 0)").await;
-    let job = cut_over(&source, &target, &["zero-date:*", "date-range:*"]).await;
+             INSERT INTO person VALUES (1, 0), (2, 0), (3, 0); \
+             ALTER TABLE person ADD skipped datetime DEFAULT '2024-03-31 02:30:00'").await;
+    target
+        .script("ALTER TABLE person ADD skipped timestamptz")
+        .await;
+    let options = [
+        "--accept=zero-date:*",
+        "--accept=date-range:*",
+        "--accept=number-range:person.skipped",
+        "--time-zone=Europe/Berlin",
+    ];
+    let job = cut_over(&source, &target, &options).await;
     target
         .script(
             "INSERT INTO word VALUES ('0'), ('A'), ('b'); UPDATE stock SET n = 14 - 2 * id; \
              UPDATE person SET born = 'infinity' WHERE id = 3",
         )
         .await;
-    let names_rows = |status: &Value| {
-        let warnings = status["cutover"]["reverse"]["warnings"]
-            .to_string()
-            .replace("\\\"", "");
-        ["w = A", "id = 7", "id = 3"]
-            .iter()
-            .all(|key| warnings.contains(key))
-    };
     job.until("the keys of the unfit rows", names_rows).await;
     let refused = job.run(&["reverse", "--yes"]).await;
     assert!(
@@ -116,13 +126,12 @@ async fn replication_resumes_when_unfit_rows_are_corrected() {
         .await;
     job.until_ready("reverse").await;
     job.switch("reverse").await;
+    // Only the row that was updated loses its original values.
+    let born = "SELECT CAST(born AS char) FROM person ORDER BY id";
     for (sql, expected) in [
         ("SELECT w FROM word ORDER BY w", "0 a b"),
         ("SELECT CAST(n AS char) FROM stock ORDER BY id", "2 3"),
-        (
-            "SELECT CAST(born AS char) FROM person ORDER BY id",
-            "0000-00-00 2000-01-01",
-        ),
+        (born, "0000-00-00 2000-01-01"),
     ] {
         assert_eq!(query_strings(&source, sql).await.join(" "), expected);
     }
@@ -141,7 +150,7 @@ async fn sqlite_gets_the_notation_of_the_application() {
         INSERT INTO page VALUES ('2024-01-01 10:00:00.123450', '2024-01-01 10:00:00.000', NULL, 0, NULL, NULL),
         ('2024-01-02 10:00:00', NULL, NULL, 0, NULL, '{"bb":1,"a":2}')"#).await;
     target.script("CREATE TABLE page (at timestamptz PRIMARY KEY, ms timestamp, seen timestamp, live bool, u uuid, j jsonb)").await;
-    let job = cut_over(&source, &target, &["reverse-rounding:*"]).await;
+    let job = cut_over(&source, &target, &["--accept=reverse-rounding:*"]).await;
     target.script("UPDATE page SET seen = ms + '0.5s', live = true, u = md5('')::uuid, j = '[1]' WHERE j IS NULL").await;
     job.switch("reverse").await;
     let row = "SELECT printf('%s %s %s %s %s', at, ms, seen, u, j) FROM page WHERE live = 1";

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::target_value_checks::{ValueCheck, ValueFit};
 use crate::plan::TablePlan;
 use crate::plan::data_loss::Loss;
-use crate::row::conversion::is_all_zero_date;
+use crate::row::conversion::{Converter, is_all_zero_date};
 use crate::schema::EndpointFacts;
 use crate::spec::job::JobSpec;
 
@@ -15,6 +15,8 @@ use crate::spec::job::JobSpec;
 #[derive(Debug)]
 pub struct OriginalValues {
     checks: Vec<(usize, ValueCheck)>,
+    /// The forward and the reverse conversion, which together move a time that clocks skipped.
+    round_trips: Vec<(usize, Converter, Converter)>,
     restores_zero_dates: bool,
 }
 
@@ -23,6 +25,7 @@ impl OriginalValues {
     /// stores in another notation then differs, and is merely written again.
     pub fn take(table: &mut TablePlan, spec: &JobSpec, active: &EndpointFacts) -> OriginalValues {
         let (mut checks, mut verdicts) = (Vec::new(), std::mem::take(&mut table.columns));
+        let mut round_trips = Vec::new();
         let columns = table.rows().copied_columns().zip(table.written());
         for (at, ((row, original), verdict)) in columns.zip(&mut verdicts).enumerate() {
             if !row.canonical.rounds_to(&original.canonical) {
@@ -31,7 +34,12 @@ impl OriginalValues {
             if !std::mem::take(&mut verdict.unlike) {
                 continue;
             }
+            round_trips.extend(verdict.converter().and_then(|reverse| {
+                let forward = reverse.inverse(&table.source_column(row)?.canonical)?;
+                Some((at, forward, reverse))
+            }));
             let is_possible = |loss: &Loss| match loss {
+                Loss::NumberRange if row.canonical.is_dated() => true,
                 Loss::NumberRange | Loss::TextLength | Loss::NotAMember => !verdict.is_converted(),
                 _ => {
                     (*loss == Loss::ZeroDate || !verdict.is_converted())
@@ -46,6 +54,7 @@ impl OriginalValues {
         table.columns = verdicts;
         OriginalValues {
             checks,
+            round_trips,
             restores_zero_dates: spec.infinite_zero_dates,
         }
     }
@@ -65,6 +74,17 @@ impl OriginalValues {
             };
             let changed = changed.map(Cow::into_owned);
             cells[*at] = changed.map(Cow::Owned);
+        }
+        for (at, forward, reverse) in &self.round_trips {
+            let Some(cell) = cells[*at].take() else {
+                continue;
+            };
+            // A value that the conversion does not recognize was copied as NULL.
+            let Some(copied) = forward.apply(&cell).map(Cow::into_owned) else {
+                continue;
+            };
+            let returned = reverse.apply(&copied).map(Cow::into_owned);
+            cells[*at] = Some(returned.map_or(cell, Cow::Owned));
         }
         cells
     }

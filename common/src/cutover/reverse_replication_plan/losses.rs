@@ -94,6 +94,11 @@ pub(crate) fn may_round_values(table: &TablePlan) -> bool {
     mapped_columns(table).any(|column| column.is_rounded())
 }
 
+/// Returns whether the table can have values whose rounding the job does not accept.
+pub(crate) fn needs_rounding(table: &TablePlan) -> bool {
+    mapped_columns(table).any(|column| column.needs_rounding())
+}
+
 /// Builds the `way-back` check from the reverse replication plan. It lists the target values that
 /// the source could not store.
 pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
@@ -146,12 +151,7 @@ pub fn check_reverse_plan(planned: Result<Plan, Failure>) -> Check {
          applications keep running";
     if is_usual {
         let mut check = Check::warning(name, scope, Code::NotRepresentable, found).means(impact);
-        if plan
-            .tables
-            .iter()
-            .flat_map(mapped_columns)
-            .any(|it| it.needs_rounding())
-        {
+        if plan.tables.iter().any(needs_rounding) {
             check = check.fix("-- to round times and numbers as the source itself would, accept reverse-rounding:*");
         }
         check

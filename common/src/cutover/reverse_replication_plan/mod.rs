@@ -6,8 +6,8 @@ mod losses;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::losses::may_round_values;
 pub use self::losses::{check_reverse_plan, rounded_in_reverse};
+pub(crate) use self::losses::{may_round_values, needs_rounding};
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};

@@ -9,7 +9,7 @@ use super::record::SyncEvent;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::cdc::StaleCause;
-use crate::cutover::reverse_replication_plan::may_round_values;
+use crate::cutover::reverse_replication_plan::{may_round_values, needs_rounding};
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::table_sync::SyncMode;
 use crate::protocol::task::TaskKind;
@@ -137,14 +137,27 @@ impl Job {
 
     /// Describes each table that awaits a correction, with the row at fault and what to do.
     pub(crate) fn describe_unfit_tables(&self) -> impl Iterator<Item = String> + '_ {
-        self.tables
-            .having(|it| it.failed_syncs)
-            .filter_map(|(no, _)| {
-let name = self.plan.as_ref()?.table(no).source.full_name();
-match self.apart.aside.get(&no) {
-Some(it) => it.stale_cause().map(|_| format!("table {name} is {}; the inactive side is the target of this replication: correct or delete the row on the active side", it.why)),
-None => self.sync_cause(no).map(|_| format!("table {name} is being synced again after an unfit value; wait for the result")),
-}
-})
+        let tables = self.tables.having(|it| it.failed_syncs);
+        tables.filter_map(|(no, _)| self.describe_unfit_table(no))
+    }
+
+    fn describe_unfit_table(&self, no: TableNo) -> Option<String> {
+        let table = self.plan.as_ref()?.table(no);
+        let name = table.source.full_name();
+        let Some(suspension) = self.apart.aside.get(&no) else {
+            let state = "being synced again after an unfit value; wait for the result";
+            return self
+                .sync_cause(no)
+                .map(|_| format!("table {name} is {state}"));
+        };
+        let mut text = format!(
+            "table {name} is {}; the inactive side is the target of this replication: \
+             correct or delete the row on the active side",
+            suspension.why
+        );
+        if self.spec.reverse.iter().any(|it| it.feeds.is_source()) && needs_rounding(table) {
+            text.push_str(", or add --accept 'reverse-rounding:*' if rounding makes it fit");
+        }
+        suspension.stale_cause().map(|_| text)
     }
 }
