@@ -282,6 +282,16 @@ fn a_starting_resync_continues_after_a_target_switchover() {
     }
 }
 
+/// No story of the fixed sample draws `conversions`.
+#[test]
+fn conversions_and_own_objects_hold_through_a_failback() {
+    let outline = "mariadb postgres apply truncate conversions own-objects reload cutover failback";
+    let story = Story::from_outline(outline);
+    for verdict in run_all(vec![("conversions".to_owned(), story)], run_one) {
+        assert!(verdict.unwrap().events.contains(&story::Event::Failback));
+    }
+}
+
 /// Stories that showed a bug which is now fixed.
 #[test]
 fn fixed_bugs_stay_fixed() {
