@@ -91,7 +91,8 @@ async fn own_schema_needs_a_time_zone_and_rounding() {
 #[tokio::test(flavor = "multi_thread")]
 async fn settings_with_a_drawback_are_choices() {
     let source = "CREATE TABLE t (flag BOOLEAN, name TEXT COLLATE NOCASE UNIQUE, a TEXT, b TEXT);
-        INSERT INTO t VALUES ('t', 'É', char(97, 0), char(0)), ('f', 'é', '', '')";
+        INSERT INTO t VALUES ('t', 'É', char(97, 0), char(0)), ('f', 'é', '', '');
+        CREATE TABLE u (day DATE, ok BOOLEAN); INSERT INTO u VALUES ('2024-01-01', 1), ('', 2)";
     let job = Migration::new((Sqlite, source), (Postgres, "")).await;
     let report = job.assess(&[]).await;
     assert_eq!(
@@ -101,7 +102,9 @@ async fn settings_with_a_drawback_are_choices() {
             "type-change choice t.a,t.b",
             "boolean-words choice t.flag",
             "case-insensitive choice t.name",
-            "replica-identity fix t",
+            "declared-type note u.day,u.ok",
+            "like-case note t.flag,t.name,t.a,t.b,u.day",
+            "replica-identity fix t,u",
         ]
     );
     assert_eq!(report["data"]["decisions"][2]["prevents_failback"], true);

@@ -10,11 +10,12 @@ use super::report::GEOMETRY_AS_BYTES;
 use super::scan_result::Resolution;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::plan::Plan;
+use crate::plan::data_loss::Loss;
 use crate::schema::{CanonicalType as T, Engine, StoredForm};
 use crate::spec::job::JobSpec;
 
-/// Number of different descriptions or effects that a decision quotes.
-const TEXTS_MAX: usize = 3;
+/// Number of different clauses that a decision quotes.
+const TEXTS_MAX: usize = 6;
 
 /// Returns the decisions for `findings`, and takes from them the fixes that change a type family.
 pub fn group_findings(spec: &JobSpec, plan: &Plan, findings: &mut [Finding]) -> Vec<Decision> {
@@ -89,7 +90,11 @@ fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Opt
         let columns = subjects.iter().filter_map(|it| columns.get(it).copied());
         settings = casts_by_type(&Vec::from_iter(columns), to);
     }
-    let description = join_distinct(group.iter().map(|it| it.description.as_str()));
+    let description = match first.code.parse::<Loss>() {
+        // These descriptions differ mostly in their columns' types.
+        Ok(loss) if group.len() > 1 => loss.title().to_owned(),
+        _ => join_distinct(group.iter().map(|it| it.description.as_str())),
+    };
     let mut decision = Decision::new(first.code, subjects, description)?;
     decision.severity = first.severity;
     Some(match (&first.resolution, &first.choice) {
@@ -112,7 +117,7 @@ fn decide(group: &[&Finding], columns: &BTreeMap<String, ColumnPair<'_>>) -> Opt
 
 fn join_distinct<'a>(texts: impl Iterator<Item = &'a str>) -> String {
     let mut distinct = Vec::new();
-    for text in texts {
+    for text in texts.flat_map(|it| it.split("; ")) {
         if distinct.len() < TEXTS_MAX && !distinct.contains(&text) {
             distinct.push(text);
         }

@@ -18,9 +18,25 @@ pub fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decisio
     let linked = foreign_key_columns(plan);
     let (fit, mut others): (Vec<_>, Vec<_>) = columns.into_iter().partition(|it| {
         matches!(it.source.canonical, T::Int { .. } | T::Bit { .. })
+// Only other values make inspection overrule a boolean type.
+&& parse_canonical_type(plan.source.engine, &it.source.native_type) != Some(T::Bool)
             && holds_booleans(it, scanned)
             && !linked.contains(&(it.table.source.name.as_str(), it.source.name.as_str()))
     });
+    if fit.is_empty() && !plan.source.engine.facts().takes_any_value {
+        // Without stated types, the job would advise an assessment again.
+        others.retain(|it| !is_unopposed(scanned, it.table, &it.source.name));
+        let settings = others
+            .iter()
+            .map(|it| cast(it, &it.target.native_type))
+            .collect();
+        let decision = Decision::new(
+            "boolean",
+            others.iter().map(ColumnPair::name).collect(),
+            "these columns hold other values than 0 and 1",
+        )?;
+        return Some(decision.with_fix(settings, "they keep their type"));
+    }
     let types = BTreeSet::from_iter(fit.iter().map(|it| it.source.native_type.to_lowercase()));
     others.retain(|it| types.contains(&it.source.native_type.to_lowercase()));
     let mut advice = format!(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::columns::column_names;
-use super::values::time_zone;
+use super::values::{like_patterns, time_zone};
 use crate::assessment::decision::{Decision, JobSetting};
 use crate::assessment::finding::Severity;
 use crate::base::glob_pattern::escape;
@@ -25,9 +25,9 @@ pub fn omitted_definitions(plan: &Plan) -> BTreeSet<String> {
             reason,
             consequence,
         } => {
-            // Privileges never cross engines, which the check `omissions` reports.
+            // The check `omissions` reports privileges and schemas, which never cross engines.
             reason != Reason::NotRequested
-                && item.kind != "privileges"
+                && !["privileges", "schema"].contains(&item.kind.as_str())
                 && matches!(consequence, Consequence::Integrity | Consequence::Behavior)
         }
         _ => false,
@@ -111,7 +111,7 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
             "no-failback",
             obstacles,
             "changes cannot be replicated back to the source",
-            "a cutover needs --no-reverse",
+            "remove these rules, cast converted text to a text type, or cut over with --no-reverse",
         ),
     ];
     let notices = notices
@@ -120,6 +120,7 @@ pub fn remaining_differences(spec: &JobSpec, plan: &Plan) -> Vec<Decision> {
             Some(Decision::new(code, subjects, description)?.with_choice(Vec::new(), advice))
         });
     notices
+        .chain(like_patterns(plan))
         .chain(reverse_rounding(spec, plan))
         .chain(replica_identity(spec, plan))
         .collect()

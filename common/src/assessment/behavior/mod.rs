@@ -35,6 +35,8 @@ pub(super) fn column_decisions(
         booleans::numbers(spec, plan, scanned),
         booleans::words(spec, plan, scanned),
         values::letter_case(spec, plan, scanned),
+        values::added_case_folding(plan),
+        values::declared_types(spec, plan, scanned),
         values::float_digits(plan),
         values::json_type(spec, plan),
         values::precision(plan),

@@ -3,6 +3,7 @@
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
 use crate::assessment::decision::{Decision, JobSetting, list_names};
+use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
 use crate::plan::Plan;
 use crate::plan::mapping::case_insensitive::{REMAINING_DIFFERENCES, lost_columns};
@@ -98,7 +99,7 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
     }
     let mut description = "lookups become case-sensitive".to_owned();
     if !keys.is_empty() {
-        description += ", and unique keys accept values that differ only in case";
+        description += ", unique keys accept values that differ only in case, and foreign keys do not match them";
     }
     let decision = Decision::new("case-insensitive", [keys, others].concat(), description)?;
     let to = plan.target.engine.dialect().case_insensitive_type();
@@ -185,4 +186,67 @@ pub fn json_type(spec: &JobSpec, plan: &Plan) -> Option<Decision> {
         vec![cast],
         format!("they become {to}, as Django expects, and lose their spacing and key order"),
     ))
+}
+
+/// Names the columns that ignore case only on the target.
+pub fn added_case_folding(plan: &Plan) -> Option<Decision> {
+    let [from, to] = [&plan.source, &plan.target].map(|it| it.engine.dialect());
+    let names = column_names(plan, |it| {
+        is_text(it)
+            && to.folds_case(it.target)
+            && from.case_folding(&it.table.source, it.source).is_none()
+    });
+    let decision = Decision::new(
+        "case-sensitive",
+        names,
+        "lookups and unique keys ignore case only on the target",
+    )?;
+    Some(decision.with_choice(
+        Vec::new(),
+        "if the application relies on case, give these target columns a binary collation",
+    ))
+}
+
+/// A dynamically typed source ignores case in every LIKE, whatever the column's collation.
+pub fn like_patterns(plan: &Plan) -> Option<Decision> {
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let differs = from != to && from.facts().takes_any_value;
+    let names = column_names(plan, |it| {
+        differs && is_text(it) && !to.dialect().folds_case(it.target)
+    });
+    let decision = Decision::new("like-case", names, "LIKE ignores case only on the source")?;
+    Some(decision.with_choice(Vec::new(), "unless the application adapts its searches to the engine, cast the searched columns to a case-insensitive type"))
+}
+
+fn is_text(column: &ColumnPair<'_>) -> bool {
+    [column.source, column.target]
+        .iter()
+        .all(|it| matches!(it.canonical, T::Text { .. }))
+}
+
+/// Names the columns for which a dynamically typed source's values have overruled the declared type.
+pub fn declared_types(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decision> {
+    let engine = plan.source.engine;
+    if !spec.makes_tables() || !engine.facts().takes_any_value || engine == plan.target.engine {
+        return None;
+    }
+    let names = column_names(plan, |&ColumnPair { table, source, .. }| {
+        let is_overruled = match parse_canonical_type(engine, &source.native_type) {
+            // Words for true and false have their own decision.
+            Some(T::Bool) => {
+                source.canonical != T::Bool && !is_unopposed(scanned, table, &source.name)
+            }
+            Some(declared @ (T::Json | T::Uuid | T::Time { .. })) => {
+                source.canonical != declared && !source.canonical.rounds_to(&declared)
+            }
+            Some(declared) => declared.is_dated() && !source.canonical.is_dated(),
+            None => false,
+        };
+        is_overruled
+            && source.stored_as.is_none()
+            && find_source_cast(spec, table.rule.as_ref(), &source.name, source).is_none()
+    });
+    let description = "at least one value does not match the declared type, so the whole column becomes text or a number";
+    let advice = "correct such values, which an assessment with a `cast` to the declared type lists; or state the column's type with `cast` or `stored_as`";
+    Some(Decision::new("declared-type", names, description)?.with_choice(Vec::new(), advice))
 }
