@@ -59,7 +59,10 @@ class Application(ABC):
     account: str | None = None
     # The collation that the application's manual prescribes for MariaDB.
     collation = "utf8mb4_general_ci"
-    runs_on_translated_schema = True
+    # The source engines whose translated schema is enough to log in, create, list and delete.
+    translatable_engines: tuple[str, ...] = ("mysql", "sqlite")
+    # Whether any feature fails on a translated schema.
+    needs_own_schema = False
     # What a user must add for the application's own schema, because no assessment can know it.
     job_settings = ""
     job_options: tuple[str, ...] = ()
@@ -95,8 +98,8 @@ class Application(ABC):
     @abstractmethod
     def delete(self, browser: Browser, item: str) -> None: ...
 
-    def rebuild_search_index(self) -> None:
-        """Does nothing unless the application's search index is excluded from the job."""
+    def check_search(self, browser: Browser, titles: list[str]) -> None:
+        """Rebuilds a search index that the job excludes, and expects to find `titles`."""
 
     @contextmanager
     def _process(self, command: list[str]) -> Iterator[subprocess.Popen[bytes]]:

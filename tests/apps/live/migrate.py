@@ -121,8 +121,9 @@ class Migration:
     def switch(self, command: str, database: Database, stage: str) -> None:
         self.sterna(command, "--yes", "--wait")
         with self.application.serve(database) as browser:
-            self.application.rebuild_search_index()
             self.use(browser, stage)
+            if self.options.schema == "own":
+                self.application.check_search(browser, self.titles)
         self.sterna("verify")
 
     def run(self) -> None:
@@ -131,13 +132,13 @@ class Migration:
         with application.serve(source) as browser:
             application.populate(browser)
             self.use(browser, "before the copy")
-        can_run = self.options.schema == "own" or application.runs_on_translated_schema
+        can_run = self.options.schema == "own" or source.engine in application.translatable_engines
         if self.options.schema == "own":
             self.install(target)
             assert "own-schema" not in self.assess(application.job_options, application.job_settings)
         else:
             decisions = self.assess()
-            assert can_run or "own-schema" in decisions, decisions
+            assert "own-schema" in decisions or not application.needs_own_schema, decisions
         with self.replicate():
             with application.serve(source) as browser:
                 self.use(browser, "during CDC")

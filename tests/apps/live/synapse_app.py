@@ -11,7 +11,8 @@ API = "/_matrix/client/v3"
 
 
 class Synapse(Application):
-    runs_on_translated_schema = False
+    translatable_engines = ()
+    needs_own_schema = True
     job_settings = Path(__file__).with_name("synapse.toml").read_text()
     job_options = ("--exclude", "worker_read_write_locks*")
 

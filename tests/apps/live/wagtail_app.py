@@ -19,7 +19,8 @@ WAGTAIL_GRAVATAR_PROVIDER_URL = None
 
 
 class Wagtail(Application):
-    runs_on_translated_schema = False
+    translatable_engines = ("mysql",)
+    needs_own_schema = True
 
     def _manage(self, *arguments: str) -> list[str]:
         return [f"{self.installed}/python/bin/python", "manage.py", *arguments]
@@ -46,8 +47,11 @@ class Wagtail(Application):
         self.environment["DJANGO_SUPERUSER_PASSWORD"] = PASSWORD
         self.run(*self._manage("createsuperuser", "--noinput", "--username=ada", "--email=ada@example.invalid"))
 
-    def rebuild_search_index(self) -> None:
+    def check_search(self, browser: Browser, titles: list[str]) -> None:
         self.run(*self._manage("update_index"))
+        for word in {title.split()[-1] for title in titles}:
+            found = browser.get(f"/search/?query={word}")
+            assert all((title in found) == title.endswith(word) for title in titles)
 
     def log_in(self, browser: Browser) -> None:
         assert "Dashboard" in browser.submit("/admin/login/", {"username": "ada", "password": PASSWORD})
@@ -60,9 +64,7 @@ class Wagtail(Application):
     def list_items(self, browser: Browser) -> dict[str, str]:
         browser.get("/admin/reports/site-history/")
         pages = browser.call("GET", f"/admin/api/main/pages/?child_of={HOME_PAGE}")["items"]
-        found = browser.get("/search/?query=cutover")
         for page in pages:
-            assert (page["title"] in found) == ("cutover" in page["title"])
             # The editor reads the page's latest revision from a JSON column.
             assert page["title"] in browser.get(f"/admin/pages/{page['id']}/edit/")
         return {page["title"]: str(page["id"]) for page in pages}
