@@ -2,7 +2,7 @@
 
 use test_support::test_env::Kind::{Mariadb, Postgres, Sqlite};
 
-use super::fixture::{Migration, TRUNCATE, assert_true, until_true};
+use super::fixture::{Migration, TRUNCATE, assert_true, summarize, until_true};
 
 const TABLE: &str = "CREATE TABLE t (id integer PRIMARY KEY, begun bigint,
     took bigint GENERATED ALWAYS AS (ended - begun) STORED, ended bigint)";
@@ -56,4 +56,28 @@ async fn stored_values_are_not_replaced_by_generated_ones() {
     let job = Migration::new((Sqlite, source), (Postgres, TABLE)).await;
     let refused = job.run("clone", &TRUNCATE).await;
     assert!(refused.stderr.contains("ST3006"), "{refused}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rows_that_a_translation_rejects_or_changes_are_reported() {
+    let source = r#"CREATE TABLE t (id int PRIMARY KEY, n int, j json,
+            a text AS (json_value(j, '$.a')) VIRTUAL, CHECK (id % n < 5));
+        SET sql_mode = '';
+        INSERT INTO t (id, n, j) VALUES (1, 0, '{}'), (2, 1, '{"a": "\\u0000"}'),
+            (3, 1, '{"a": 1, "a": 2}'), (4, 1, '{"a": "\\u0001a", "b": "\\u0000"}')"#;
+    let job = Migration::new((Mariadb, source), (Postgres, "")).await;
+    let findings = summarize(&job.assess(&[]).await);
+    for expected in ["check-violated 1", "value-rejected 1"] {
+        assert!(
+            findings.iter().any(|it| it.ends_with(expected)),
+            "{findings:?}"
+        );
+    }
+    job.source.exec(&["DELETE FROM t WHERE id < 3"]).await;
+    let differing = job.run("clone", &[]).await;
+    assert_eq!(differing.code, 10, "{differing}");
+    job.source.exec(&["DELETE FROM t WHERE id = 3"]).await;
+    job.run("clone", &["--target-mode", "recreate"])
+        .await
+        .expect_ok();
 }

@@ -6,6 +6,9 @@ use sqlparser::tokenizer::Token;
 
 use crate::schema::{CanonicalType, Column, TableSchema};
 
+/// Ends the version string of a target database that cannot hold every character.
+pub const NOT_UTF8_SUFFIX: &str = " (not UTF-8)";
+
 /// The expression language of one engine.
 pub trait SqlDialect: Sync {
     fn grammar(&self) -> &'static dyn sqlparser::dialect::Dialect;
@@ -377,7 +380,9 @@ pub enum Operation {
     FieldLength,
     /// Replaces the characters of the second operand, none of which is ASCII, by those of the third.
     MapNonAscii,
+    /// Prepares a document for `JsonMember`. `FromJson` restores a part of it.
     ToJson,
+    FromJson,
     /// The member with a key, or the element at an index.
     JsonMember,
     /// The first element of an array, or any other value itself.

@@ -94,8 +94,10 @@ impl GeneratedColumns {
                     Ok((computed, caveats)) => {
                         plan.notes
                             .extend(caveats.iter().map(|it| format!("{name}.{column}: {it}")));
+                        plan.notes.extend(
+                            virtual_note(&name, column, source).filter(|_| !computed.stored),
+                        );
                         table.compute_on_target(position, source, computed);
-                        plan.notes.extend(virtual_note(&name, column, source));
                     }
                     Err(why) => {
                         let verdicts = table

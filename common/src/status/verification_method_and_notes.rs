@@ -7,7 +7,6 @@ use crate::base::id::TableNo;
 use crate::plan::TablePlan;
 use crate::row::batch::StoredAs;
 use crate::state::{CopyConsistency, Job, State, TableTotals};
-use crate::verify::column_checks::is_stored_generated;
 use crate::verify::schema_drift_and_failures;
 
 /// The data against which a target table was verified.
@@ -65,7 +64,7 @@ pub(super) fn uncompared_columns(job: &Job, table: &TablePlan) -> Vec<String> {
     let columns = skipped.filter_map(|(index, _)| table.written().nth(index));
     let recomputed = table.rows().columns.iter();
     let recomputed =
-        recomputed.filter(|it| is_stored_generated(it) && table.may_recompute(it, &job.spec));
+        recomputed.filter(|it| table.has_stored_result(it) && table.may_recompute(it, &job.spec));
     columns
         .chain(recomputed)
         .map(|column| column.name.clone())

@@ -103,6 +103,17 @@ impl TablePlan {
             })
     }
 
+    /// Returns whether a column of the rows is generated, and either side stores its values.
+    pub(crate) fn has_stored_result(&self, column: &Column) -> bool {
+        let is_virtual = column.generated.as_ref().is_some_and(|it| !it.stored);
+        is_stored_generated(column)
+            || (is_virtual
+                && self
+                    .target
+                    .column(&column.name)
+                    .is_some_and(is_stored_generated))
+    }
+
     /// Returns whether the target may compute other values for a generated column of the rows.
     pub(crate) fn may_recompute(&self, column: &Column, spec: &JobSpec) -> bool {
         let name = format!(
@@ -139,7 +150,7 @@ impl TablePlan {
     pub fn with_generated_values(&self, spec: &JobSpec) -> Option<TablePlan> {
         let mut plan = None;
         for column in &self.rows().columns {
-            if !is_stored_generated(column) || self.may_recompute(column, spec) {
+            if !self.has_stored_result(column) || self.may_recompute(column, spec) {
                 continue;
             }
             let mut targets = self.target.columns.iter();

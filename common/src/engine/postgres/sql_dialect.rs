@@ -4,8 +4,8 @@ use sqlparser::dialect::PostgreSqlDialect;
 
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::sql_dialect::{
-    Aggregate, CastType, Collation, Conditional, DateField, Function, Operation, Semantics,
-    SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
+    Aggregate, CastType, Collation, Conditional, DateField, Function, NOT_UTF8_SUFFIX, Operation,
+    Semantics, SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
 };
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
@@ -150,9 +150,11 @@ impl SqlDialect for PostgresSql {
         }
     }
 
-    fn template(&self, operation: Operation, _: &str) -> Option<&'static str> {
+    fn template(&self, operation: Operation, version: &str) -> Option<&'static str> {
         use Operation as O;
         Some(match operation {
+            // Both fail for a character that the encoding lacks, even if the result has none.
+            O::MapNonAscii | O::JsonMember if version.ends_with(NOT_UTF8_SUFFIX) => return None,
             O::TypedNull => "CAST(NULL AS {0})",
             O::NotDistinct => "({0} IS NOT DISTINCT FROM {1})",
             O::Greatest => "greatest({, })",
@@ -242,11 +244,16 @@ fn function_template(operation: Operation) -> Option<&'static str> {
         O::PadEnd => "rpad({0}, CAST({1} AS integer), {2})",
         O::SubstringIndex => SUBSTRING_INDEX,
         O::FieldLength => "length(split_part({, }))",
-        // `translate` is slow, and would replace single bytes in a SQL_ASCII database.
         O::MapNonAscii => {
-            "(CASE WHEN {0} !~ '[^ -~]' OR length('é') > 1 THEN {0} ELSE translate({, }) END)"
+            "(CASE WHEN octet_length({0}) = length({0}) THEN {0} ELSE translate({, }) END)"
         }
-        O::ToJson => "CAST({0} AS json)",
+        // The operators reject `\u0000` anywhere in a document, so it is escaped meanwhile.
+        O::ToJson => {
+            r"CAST(replace(replace({0}::text, '\u0001', '\u0001b'), '\u0000', '\u0001a') AS json)"
+        }
+        O::FromJson => {
+            r"CAST(replace(replace({0}::text, '\u0001a', '\u0000'), '\u0001b', '\u0001') AS json)"
+        }
         O::JsonMember => "({0} -> {1})",
         O::JsonFirst => "(CASE json_typeof({0}) WHEN 'array' THEN {0} -> 0 ELSE {0} END)",
         O::JsonScalar => JSON_SCALAR,

@@ -13,7 +13,7 @@ use crate::sql::translate::value::{Kind, Value};
 use crate::sql::translate::{Purpose, Result, refuse, unsupported};
 
 const UNUSUAL_DOCUMENTS: &str =
-    "JSON extraction can differ for a repeated or escaped key, and can fail for a NUL character";
+    "JSON extraction can differ for a repeated or escaped key, and can fail for a string with NUL";
 
 enum Step {
     Key(String),
@@ -146,6 +146,7 @@ impl<'a> Context<'a> {
             };
             found = self.apply(operation, &[&found, &selector], Kind::Opaque)?;
         }
+        let found = self.apply(Operation::FromJson, &[&found], Kind::Opaque)?;
         let text = match function {
             JsonFunction::Document => {
                 return self.apply(Operation::JsonSpaced, &[&found], Kind::Opaque);

@@ -168,8 +168,8 @@ fn check_encoding(checker: &PostgresChecker<'_>) -> Check {
             checker
                 .warning("encoding", Code::CheckFound, found)
                 .means(
-                    "the job fails if a row or a translated expression contains a character that \
-                     the target's encoding cannot represent",
+                    "the job fails if a row contains a character that the target's encoding \
+                     cannot represent",
                 )
                 .fix(format!(
                     "CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'"
