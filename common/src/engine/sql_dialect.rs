@@ -6,9 +6,6 @@ use sqlparser::tokenizer::Token;
 
 use crate::schema::{CanonicalType, Column, TableSchema};
 
-/// Ends the version string of a target database that cannot hold every character.
-pub const NOT_UTF8_SUFFIX: &str = " (not UTF-8)";
-
 /// The expression language of one engine.
 pub trait SqlDialect: Sync {
     fn grammar(&self) -> &'static dyn sqlparser::dialect::Dialect;
@@ -35,6 +32,11 @@ pub trait SqlDialect: Sync {
     fn storage(&self, column: &Column) -> Storage;
 
     fn collation(&self, table: &TableSchema, column: &Column) -> Collation;
+
+    /// Returns whether a column has a user-defined collation, whose rules are unknown.
+    fn has_custom_collation(&self, _: &Column) -> bool {
+        false
+    }
 
     /// Returns the non-ASCII letters that LOWER or UPPER changes in a column and their replacements,
     /// if they are known.
@@ -379,6 +381,7 @@ pub enum Operation {
     /// The operands are the text, a delimiter and the position of a field. A missing field is empty.
     FieldLength,
     /// Replaces the characters of the second operand, none of which is ASCII, by those of the third.
+    /// Both are JSON strings. A single-byte encoding uses the function that the fourth operand names.
     MapNonAscii,
     /// Prepares a document for `JsonMember`. `FromJson` restores a part of it.
     ToJson,

@@ -13,7 +13,7 @@ use crate::schema::{
     CanonicalType, Catalog, ExistingObjects, GeneratedExpression, Omission, TableSchema,
 };
 
-use crate::sql::translate::{Purpose, Server, Translator, mark_time_zone};
+use crate::sql::translate::{Purpose, Server, TimeZones, Translator};
 use crate::transform::table_schema::{TransformedTables, fill_generated_expressions};
 
 /// The expressions of one table's generated columns, by source name.
@@ -184,11 +184,11 @@ fn translate(
 ) -> Result<(GeneratedExpression, Vec<String>), String> {
     let (target, column) = (&table.target, &table.target.columns[position]);
     let translated = translator
-        .expression(
+        .zoned_expression(
             &source.expression,
             Purpose::Generated(position),
-            &table.rows_with_time_zones(),
-            target,
+            (table.rows(), target),
+            &table.time_zones(table.rows(), target),
         )
         .map_err(|reason| reason.to_string())?;
     let inputs = || translated.columns.iter();
@@ -269,14 +269,12 @@ impl TablePlan {
         converter.time_zone().map(|zone| zone.name().to_owned())
     }
 
-    pub(crate) fn rows_with_time_zones(&self) -> TableSchema {
-        let mut rows = self.rows().clone();
-        for (row, target) in rows.columns.iter_mut().zip(&self.target.columns) {
-            if let Some(zone) = self.time_zone_name(&target.name) {
-                mark_time_zone(row, &zone);
-            }
-        }
-        rows
+    /// Returns the zones for two sides of this table whose columns correspond by position.
+    pub(crate) fn time_zones(&self, source: &TableSchema, target: &TableSchema) -> TimeZones {
+        let pairs = source.columns.iter().zip(&target.columns);
+        pairs
+            .filter_map(|(from, to)| Some((from.name.clone(), self.time_zone_name(&to.name)?)))
+            .collect()
     }
 
     /// Returns whether the job changes a column in a way that translated expressions do not undo.

@@ -47,9 +47,11 @@ fn definitions_with_caveats(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     }
     let translator = Translator::new(Server::from(&plan.source), Server::from(&plan.target));
     for table in &plan.tables {
-        let (name, rows) = (table.source.full_name(), table.rows_with_time_zones());
+        let (name, rows) = (table.source.full_name(), table.rows());
+        let zones = table.time_zones(rows, &table.target);
         let has_caveats = |sql: &str, purpose: Purpose| {
-            let translated = translator.expression(sql, purpose, &rows, &table.target);
+            let translated =
+                translator.zoned_expression(sql, purpose, (rows, &table.target), &zones);
             translated.is_ok_and(|it| !it.caveats.is_empty())
         };
         let checks = rows

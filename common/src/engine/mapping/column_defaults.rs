@@ -9,7 +9,7 @@ use crate::row::canonical_text::{
 };
 use crate::row::json_normalization;
 use crate::schema::{CanonicalType, Column, ColumnDefault, Engine, Omission, TableSchema};
-use crate::sql::translate::Purpose;
+use crate::sql::translate::{Purpose, TimeZones};
 
 /// Maps the defaults of a table whose columns have their target types.
 pub fn map_defaults(
@@ -23,39 +23,58 @@ pub fn map_defaults(
         let Some(default) = table.columns[position].default.take().or_else(implicit) else {
             continue;
         };
-        let column = &table.columns[position];
-        let translate = |sql| translate_default(sql, position, source, table, context);
-        let (shown, mapped) = match &default {
-            ColumnDefault::Expression(text) if is_null(text) => continue,
-            ColumnDefault::Expression(text) => (text.clone(), translate(text)),
-            ColumnDefault::CurrentTimestamp { .. } => (
-                "CURRENT_TIMESTAMP".to_owned(),
-                translate("CURRENT_TIMESTAMP"),
-            ),
-            ColumnDefault::Literal(text) => (
-                format!("'{}'", text.replace('\'', "''")),
-                convert_constant(&default, column, context),
-            ),
-            ColumnDefault::Bytes(digits) => (
-                format!("x'{digits}'"),
-                convert_constant(&default, column, context),
-            ),
-        };
-        match mapped {
-            Ok(mapped) => table.columns[position].default = Some(mapped),
-            Err(reason) => {
-                let note = format!(
-                    "{}.{}: the default {shown} is not migrated, because {reason}",
-                    source.name, column.name
-                );
-                mapping.omit(Omission::column_clause(
-                    "default",
-                    &source.full_name(),
-                    &column.name,
-                    &format!("DEFAULT {shown}"),
-                    note,
-                ));
-            }
+        map_default(
+            (position, default),
+            source,
+            table,
+            &TimeZones::new(),
+            context,
+            mapping,
+        );
+    }
+}
+
+/// Gives the target column at `position` the equivalent of a default, or reports its omission.
+pub(crate) fn map_default(
+    (position, default): (usize, ColumnDefault),
+    source: &TableSchema,
+    table: &mut TableSchema,
+    zones: &TimeZones,
+    context: &MappingContext<'_>,
+    mapping: &mut MappingDiagnostics,
+) {
+    let column = &table.columns[position];
+    let translate = |sql| translate_default(sql, position, source, table, zones, context);
+    let (shown, mapped) = match &default {
+        ColumnDefault::Expression(text) if is_null(text) => return,
+        ColumnDefault::Expression(text) => (text.clone(), translate(text)),
+        ColumnDefault::CurrentTimestamp { .. } => (
+            "CURRENT_TIMESTAMP".to_owned(),
+            translate("CURRENT_TIMESTAMP"),
+        ),
+        ColumnDefault::Literal(text) => (
+            format!("'{}'", text.replace('\'', "''")),
+            convert_constant(&default, column, context),
+        ),
+        ColumnDefault::Bytes(digits) => (
+            format!("x'{digits}'"),
+            convert_constant(&default, column, context),
+        ),
+    };
+    match mapped {
+        Ok(mapped) => table.columns[position].default = Some(mapped),
+        Err(reason) => {
+            let note = format!(
+                "{}.{}: the default {shown} is not migrated, because {reason}",
+                source.name, column.name
+            );
+            mapping.omit(Omission::column_clause(
+                "default",
+                &source.full_name(),
+                &column.name,
+                &format!("DEFAULT {shown}"),
+                note,
+            ));
         }
     }
 }
@@ -72,12 +91,15 @@ fn translate_default(
     position: usize,
     source: &TableSchema,
     table: &TableSchema,
+    zones: &TimeZones,
     context: &MappingContext<'_>,
 ) -> Result<ColumnDefault, String> {
-    let translated =
-        context
-            .translator()
-            .expression(sql, Purpose::Default(position), source, table);
+    let translated = context.translator().zoned_expression(
+        sql,
+        Purpose::Default(position),
+        (source, table),
+        zones,
+    );
     let translated = translated.map_err(|reason| reason.to_string())?;
     Ok(match table.columns[position].canonical {
         // ON UPDATE becomes a trigger, which is planned with the other schema objects.

@@ -4,8 +4,8 @@ use sqlparser::dialect::PostgreSqlDialect;
 
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::sql_dialect::{
-    Aggregate, CastType, Collation, Conditional, DateField, Function, NOT_UTF8_SUFFIX, Operation,
-    Semantics, SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
+    Aggregate, CastType, Collation, Conditional, DateField, Function, Operation, Semantics,
+    SqlDialect, Storage, TextFunction, TimeFunction, Typing, Zone,
 };
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
@@ -39,6 +39,11 @@ const SEMANTICS: Semantics = Semantics {
 
 const LEADING_NUMBER: &str = "CAST(coalesce(substring({0} FROM \
     '^ *[-+]?(?:[0-9]+[.]?[0-9]*|[.][0-9]+)(?:[eE][-+]?[0-9][0-9]?[0-9]?)?'), left({0}, 0) || '0') AS numeric)";
+
+/// `left` defers decoding the letters until a row needs them, because not every encoding has them.
+const MAP_NON_ASCII: &str = "(CASE WHEN octet_length({0}) = length({0}) \
+    THEN {3}({0} COLLATE \"default\") COLLATE \"C\" ELSE translate({0}, \
+    (left({0}, 0) || {1})::json #>> ARRAY[]::text[], (left({0}, 0) || {2})::json #>> ARRAY[]::text[]) END)";
 
 const SUBSTRING_INDEX: &str = "array_to_string(CASE \
     WHEN {2} >= 0 THEN (string_to_array({0}, {1}))[:least({2}, length({0}) + 1)] \
@@ -150,11 +155,22 @@ impl SqlDialect for PostgresSql {
         }
     }
 
-    fn template(&self, operation: Operation, version: &str) -> Option<&'static str> {
+    /// The catalog omits the schema of a visible collation, so predefined ones are known by name.
+    fn has_custom_collation(&self, column: &Column) -> bool {
+        let name = column
+            .collation
+            .as_deref()
+            .unwrap_or("default")
+            .trim_matches('"');
+        let stem = name.split(['.', '@']).next().unwrap_or_default();
+        let is_locale = matches!(stem.as_bytes(), [_, _, b'_', b'A'..=b'Z', b'A'..=b'Z']);
+        let is_standard = ["C", "POSIX", "default", "ucs_basic", "unicode"].contains(&stem);
+        !(is_locale || is_standard || name.starts_with("pg_") || name.ends_with("-x-icu"))
+    }
+
+    fn template(&self, operation: Operation, _: &str) -> Option<&'static str> {
         use Operation as O;
         Some(match operation {
-            // Both fail for a character that the encoding lacks, even if the result has none.
-            O::MapNonAscii | O::JsonMember if version.ends_with(NOT_UTF8_SUFFIX) => return None,
             O::TypedNull => "CAST(NULL AS {0})",
             O::NotDistinct => "({0} IS NOT DISTINCT FROM {1})",
             O::Greatest => "greatest({, })",
@@ -244,16 +260,10 @@ fn function_template(operation: Operation) -> Option<&'static str> {
         O::PadEnd => "rpad({0}, CAST({1} AS integer), {2})",
         O::SubstringIndex => SUBSTRING_INDEX,
         O::FieldLength => "length(split_part({, }))",
-        O::MapNonAscii => {
-            "(CASE WHEN octet_length({0}) = length({0}) THEN {0} ELSE translate({, }) END)"
-        }
-        // The operators reject `\u0000` anywhere in a document, so it is escaped meanwhile.
-        O::ToJson => {
-            r"CAST(replace(replace({0}::text, '\u0001', '\u0001b'), '\u0000', '\u0001a') AS json)"
-        }
-        O::FromJson => {
-            r"CAST(replace(replace({0}::text, '\u0001a', '\u0000'), '\u0001b', '\u0001') AS json)"
-        }
+        O::MapNonAscii => MAP_NON_ASCII,
+        // The operators reject NUL, or a character that the encoding lacks, anywhere in a document.
+        O::ToJson => r"CAST(replace(replace({0}::text, '\b', '\bb'), '\u', '\ba') AS json)",
+        O::FromJson => r"CAST(replace(replace({0}::text, '\ba', '\u'), '\bb', '\b') AS json)",
         O::JsonMember => "({0} -> {1})",
         O::JsonFirst => "(CASE json_typeof({0}) WHEN 'array' THEN {0} -> 0 ELSE {0} END)",
         O::JsonScalar => JSON_SCALAR,

@@ -49,6 +49,7 @@ fn find_lost<'a>(
         from != to
             && is_text(to, target)
             && !to.dialect().folds_case(target)
+            && !to.sql_dialect().has_custom_collation(target)
             && ignores_case(from, source, rule, column)
     });
     lost.map(|(column, _)| column).collect()
@@ -181,7 +182,10 @@ pub(super) fn note_differences(
     };
     let mut keys = Vec::new();
     for (column, target) in source.columns.iter().zip(&table.columns) {
-        if !to.dialect().folds_case(target) {
+        if to.sql_dialect().has_custom_collation(target) && ignores_case(from, source, rule, column)
+        {
+            mapping.notes.push(format!("{}.{}: the source ignores case; check that the target's user-defined collation does too", source.name, column.name));
+        } else if !to.dialect().folds_case(target) {
             // The labels of an enum are not free text.
             let is_free_text = matches!(column.canonical, CanonicalType::Text { .. });
             sensitive

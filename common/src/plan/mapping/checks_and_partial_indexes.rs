@@ -3,8 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use super::conversions::time_zones;
 use crate::engine::{MappingContext, MappingDiagnostics, identifiers};
 use crate::schema::{CanonicalType, CheckConstraint, Index, Omission, PartialIndex, TableSchema};
+use crate::spec::job::JobSpec;
 use crate::sql::condition::{index_keys, where_clause};
 use crate::sql::translate::{Purpose, TranslatedExpression};
 
@@ -16,6 +18,7 @@ pub fn map_check_constraints(
     sources: &[&TableSchema],
     tables: &mut [TableSchema],
     context: &MappingContext<'_>,
+    spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
     // MySQL requires CHECK constraint names to be unique per database.
@@ -25,30 +28,36 @@ pub fn map_check_constraints(
     for (source, table) in sources.iter().zip(tables).filter(is_rebuilt) {
         let mut checks = Vec::new();
         for check in std::mem::take(&mut table.checks) {
-            let expression =
-                match translate(&check.expression, Purpose::Check, source, table, context) {
-                    Ok(translated) => {
-                        let title = format!(
-                            "{}: the CHECK constraint {}",
-                            source.full_name(),
-                            describe_check(&check)
-                        );
-                        let caveats = translated.caveats.iter();
-                        mapping
-                            .notes
-                            .extend(caveats.map(|it| format!("{title} is migrated, but {it}")));
-                        translated.sql
-                    }
-                    Err(reason) => {
-                        let note = format!(
-                            "{}: the CHECK constraint {} is not migrated, because {reason}",
-                            source.full_name(),
-                            describe_check(&check)
-                        );
-                        mapping.omit(Omission::check(source, &check, note));
-                        continue;
-                    }
-                };
+            let expression = match translate(
+                &check.expression,
+                Purpose::Check,
+                source,
+                table,
+                context,
+                spec,
+            ) {
+                Ok(translated) => {
+                    let title = format!(
+                        "{}: the CHECK constraint {}",
+                        source.full_name(),
+                        describe_check(&check)
+                    );
+                    let caveats = translated.caveats.iter();
+                    mapping
+                        .notes
+                        .extend(caveats.map(|it| format!("{title} is migrated, but {it}")));
+                    translated.sql
+                }
+                Err(reason) => {
+                    let note = format!(
+                        "{}: the CHECK constraint {} is not migrated, because {reason}",
+                        source.full_name(),
+                        describe_check(&check)
+                    );
+                    mapping.omit(Omission::check(source, &check, note));
+                    continue;
+                }
+            };
             let mut name = check.name;
             identifiers::shorten_identifier(
                 &mut name,
@@ -74,8 +83,12 @@ fn translate(
     source: &TableSchema,
     table: &TableSchema,
     context: &MappingContext<'_>,
+    spec: &JobSpec,
 ) -> Result<TranslatedExpression, String> {
-    let translated = context.translator().expression(sql, purpose, source, table);
+    let zones = time_zones(context, spec, source, table);
+    let translated = context
+        .translator()
+        .zoned_expression(sql, purpose, (source, table), &zones);
     let translated = translated.map_err(|reason| reason.to_string())?;
     let acts = |action: &str| !matches!(action, "" | "NO ACTION" | "RESTRICT");
     let is_changed = |name: &&String| {
@@ -105,11 +118,12 @@ pub fn map_partial_indexes(
     source: &TableSchema,
     table: &mut TableSchema,
     context: &MappingContext<'_>,
+    spec: &JobSpec,
     mapping: &mut MappingDiagnostics,
 ) {
     for index in std::mem::take(&mut table.indexes) {
         let title = format!("index {} of {}", index.name, source.full_name());
-        match map_index(&index, source, table, context) {
+        match map_index(&index, source, table, context, spec) {
             Ok((mapped, caveats)) => {
                 let caveats = caveats.iter().filter(|_| index.unique);
                 mapping
@@ -132,6 +146,7 @@ fn map_index(
     source: &TableSchema,
     table: &TableSchema,
     context: &MappingContext<'_>,
+    spec: &JobSpec,
 ) -> Result<(Index, BTreeSet<String>), String> {
     let (mut mapped, mut caveats) = (index.clone(), BTreeSet::new());
     if !index.columns.is_empty() {
@@ -139,11 +154,18 @@ fn map_index(
     }
     let mut partial = mapped.partial.take().unwrap_or_default();
     if partial.columns.is_empty() {
-        (partial.keys, caveats) = translate_keys(index, source, table, context)?;
+        (partial.keys, caveats) = translate_keys(index, source, table, context, spec)?;
     }
     let condition = match &index.partial {
         Some(PartialIndex { condition, .. }) if context.to.facts().keys.partial => {
-            let translated = translate(condition, Purpose::IndexPredicate, source, table, context);
+            let translated = translate(
+                condition,
+                Purpose::IndexPredicate,
+                source,
+                table,
+                context,
+                spec,
+            );
             translated
                 .map_err(|reason| format!("in the condition {condition}, {reason}"))?
                 .sql
@@ -173,6 +195,7 @@ fn translate_keys(
     source: &TableSchema,
     table: &TableSchema,
     context: &MappingContext<'_>,
+    spec: &JobSpec,
 ) -> Result<(Vec<String>, BTreeSet<String>), String> {
     let column = |key: &str| {
         let name = context.from.syntax().unquote(key);
@@ -206,7 +229,7 @@ fn translate_keys(
             read.push(column.name.clone());
             context.to.facts().lexis.quoted(&column.name)
         } else {
-            let translated = translate(key, purpose, source, table, context)
+            let translated = translate(key, purpose, source, table, context, spec)
                 .map_err(|reason| format!("in the key {key}, {reason}"))?;
             caveats.extend(translated.caveats);
             read.extend(translated.columns);

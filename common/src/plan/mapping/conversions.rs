@@ -1,6 +1,6 @@
 //! Chooses the built-in conversion and the source encoding of a column.
 
-use super::casts::{TableOrigin, find_clauses, find_time_zone};
+use super::casts::{TableOrigin, find_clauses, find_origin, find_time_zone};
 use crate::engine::MappingContext;
 use crate::engine::mapping::column_defaults::implicit_default;
 use crate::engine::value_storage::SpecialType;
@@ -14,6 +14,7 @@ use crate::schema::{
 };
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::TableRule;
+use crate::sql::translate::TimeZones;
 
 /// Returns the conversion between two columns, or `None` if the values keep their type or only the
 /// target server can convert them. `declared` is the type that the target's type name denotes.
@@ -92,6 +93,24 @@ pub(crate) fn choose_converter(
     find_clauses(spec, origin, source)
         .contains(&CastClause::ShortestDecimal)
         .then_some(converter)
+}
+
+/// Returns the zones that change a table's values, before its columns have verdicts.
+pub(super) fn time_zones(
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+    source: &TableSchema,
+    target: &TableSchema,
+) -> TimeZones {
+    let origin = find_origin(spec, source);
+    let pairs = source.columns.iter().zip(&target.columns);
+    pairs
+        .filter(|&(from, to)| needs_time_zone((context.from, from), (context.to, to)))
+        .filter_map(|(from, _)| {
+            let zone = find_time_zone(spec, &origin, from).filter(|it| !it.is_utc())?;
+            Some((from.name.clone(), zone.name().to_owned()))
+        })
+        .collect()
 }
 
 /// Returns whether a time zone changes the values that are copied from one column to the other.

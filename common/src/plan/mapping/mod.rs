@@ -19,7 +19,6 @@ mod tests;
 mod type_compatibility;
 pub mod types_doc_page;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 pub(crate) use self::casts::find_source_cast;
@@ -34,6 +33,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::Pattern;
 pub use crate::engine::flavors_differ;
 
+use crate::engine::mapping::column_defaults::map_default;
 use crate::engine::mapping::indexes_and_keys::ReferencingTables;
 use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
@@ -42,7 +42,6 @@ use crate::schema::{
     TableSchema,
 };
 use crate::spec::job::JobSpec;
-use crate::sql::translate::mark_time_zone;
 
 /// The result of [`map_tables`].
 #[derive(Debug, Default)]
@@ -271,9 +270,7 @@ fn map_tables_within_engine(
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     let dialect = context.to.dialect();
     dialect.translate(&mut mapped, source, target, mapping);
-    let marked = with_time_zones(sources, &mapped, context, spec);
-    let sources = &Vec::from_iter(marked.iter().map(|table| &**table));
-    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
+    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, spec, mapping);
     mapped
 }
 
@@ -347,41 +344,49 @@ fn map_across_engines(
         .collect::<Vec<_>>();
     name_validation::map_schemas(sources, &mut mapped, context, spec, mapping);
     case_insensitive::assign_types(sources, &mut mapped, context, spec);
-    let marked = with_time_zones(sources, &mapped, context, spec);
-    let sources = &Vec::from_iter(marked.iter().map(|table| &**table));
     for (source, table) in sources.iter().zip(&mut mapped) {
-        checks_and_partial_indexes::map_partial_indexes(source, table, context, mapping);
+        checks_and_partial_indexes::map_partial_indexes(source, table, context, spec, mapping);
         context.from.dialect().left_out(source, mapping);
     }
-    let dialect = context.to.dialect();
-    dialect.finish(sources, &mut mapped, context, mapping);
-    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, mapping);
+    finish_tables(sources, &mut mapped, context, spec, mapping);
+    checks_and_partial_indexes::map_check_constraints(sources, &mut mapped, context, spec, mapping);
     case_insensitive::add_length_checks(&mut mapped, context.to);
     comments::map_comments(&mut mapped, context.to, mapping);
     mapped
 }
 
-/// Returns the source tables for the SQL translator, which must know each column's time zone.
-fn with_time_zones<'a>(
-    sources: &[&'a TableSchema],
-    targets: &[TableSchema],
+/// Adapts keys, defaults and names. A dialect knows no time zones, so the defaults of the columns that
+/// have one are mapped here.
+fn finish_tables(
+    sources: &[&TableSchema],
+    tables: &mut [TableSchema],
     context: &MappingContext<'_>,
     spec: &JobSpec,
-) -> Vec<Cow<'a, TableSchema>> {
-    let mut tables = Vec::new();
-    for (source, target) in sources.iter().zip(targets) {
-        let mut table = Cow::Borrowed(*source);
-        for (position, (from, to)) in source.columns.iter().zip(&target.columns).enumerate() {
-            if needs_time_zone((context.from, from), (context.to, to))
-                && let Some(zone) = find_time_zone(spec, &find_origin(spec, source), from)
-                && !zone.is_utc()
-            {
-                mark_time_zone(&mut table.to_mut().columns[position], zone.name());
+    mapping: &mut MappingDiagnostics,
+) {
+    let mut withheld = Vec::new();
+    for (no, (source, table)) in sources.iter().zip(tables.iter_mut()).enumerate() {
+        let zones = conversions::time_zones(context, spec, source, table);
+        for (position, (from, to)) in source.columns.iter().zip(&mut table.columns).enumerate() {
+            if let Some(default) = to.default.take_if(|_| zones.contains_key(&from.name)) {
+                withheld.push((no, (position, default), zones.clone()));
             }
         }
-        tables.push(table);
     }
-    tables
+    context
+        .to
+        .dialect()
+        .finish(sources, tables, context, mapping);
+    for (no, default, zones) in withheld {
+        map_default(
+            default,
+            sources[no],
+            &mut tables[no],
+            &zones,
+            context,
+            mapping,
+        );
+    }
 }
 
 /// Returns the table with its columns mapped to target types. Keys and defaults are not yet

@@ -11,7 +11,7 @@ use crate::schema::ported_object::{ObjectStatus, PortedObject, TargetObject};
 use crate::schema::{CanonicalType, CellForm, Column, Engine, SchemaObject, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::sql::translate::{
-    ColumnComparison, Relations, Server, TranslatedView, Translator, Untranslatable, mark_time_zone,
+    ColumnComparison, Relations, Server, TranslatedView, Translator, Untranslatable,
 };
 
 /// A view or some columns of a table on both sides. Columns correspond by position.
@@ -196,17 +196,14 @@ fn table_relations(plan: &Plan, spec: &JobSpec, views: &[&PortedObject]) -> Rela
         .iter()
         .filter(|table| named.contains(&table.source.name.to_lowercase()))
     {
-        let (mut source, target) = corresponding_columns(table, |_| true);
-        for (from, to) in source.columns.iter_mut().zip(&target.columns) {
-            if let Some(zone) = table.time_zone_name(&to.name) {
-                mark_time_zone(from, &zone);
-            }
-        }
-        if source.columns.len() == table.source.columns.len() {
-            relations.add(&source, &target);
-        } else {
-            relations.add_partial(&source, &target);
-        }
+        let (source, target) = corresponding_columns(table, |_| true);
+        let is_partial = source.columns.len() != table.source.columns.len();
+        relations.add_table(
+            &source,
+            &target,
+            is_partial,
+            table.time_zones(&source, &target),
+        );
     }
     relations
 }

@@ -3,7 +3,7 @@
 
 use sqlparser::ast::Expr;
 
-use super::columns::{fraction, split_time_zone};
+use super::columns::fraction;
 use super::comparison::Usage;
 use super::context::Context;
 use super::conversion::no_conversion;
@@ -114,8 +114,8 @@ impl<'a> Context<'a> {
             Some(random) => self.random(random)?,
             None => self.expr(expr)?,
         };
-        if let (Some(zone), _) = split_time_zone(source) {
-            return self.assign_in_zone(&value, zone, (source, target));
+        if let Some(zone) = self.time_zones.get(&source.name).cloned() {
+            return self.assign_in_zone(&value, &zone, (source, target));
         }
         match (&value.clock, Kind::from_canonical(&target.canonical)) {
             (Some(clock), Kind::DateTime | Kind::Timestamp) => {

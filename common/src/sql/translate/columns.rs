@@ -14,24 +14,6 @@ use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 /// The significant digits that a double holds without loss.
 pub const DOUBLE_DIGITS: u16 = 15;
 
-/// Starts the comment of a marked column. The zone, a NUL character and the comment follow.
-const TIME_ZONE_MARK: &str = "\0time zone ";
-
-/// Tells the translator that the job converts a source column in a time zone. [`Column`] is a stored
-/// format without a field for this, so only a temporary copy may be marked.
-pub fn mark_time_zone(column: &mut Column, zone: &str) {
-    column.comment = format!("{TIME_ZONE_MARK}{zone}\0{}", column.comment);
-}
-
-/// Returns the zone with which a column is marked, and its comment.
-pub fn split_time_zone(column: &Column) -> (Option<&str>, &str) {
-    let marked = column.comment.strip_prefix(TIME_ZONE_MARK);
-    match marked.and_then(|rest| rest.split_once('\0')) {
-        Some((zone, comment)) => (Some(zone), comment),
-        None => (None, &column.comment),
-    }
-}
-
 /// Returns the parts of a column name.
 pub fn column_name(expr: &Expr) -> Option<&[Ident]> {
     match expr {
@@ -149,7 +131,7 @@ impl Context<'_> {
             source: source.clone(),
             target: target.clone(),
             storage: from.storage(source),
-            time_zone: split_time_zone(source).0.map(str::to_owned),
+            time_zone: self.time_zones.get(&source.name).cloned(),
             source_collation: Collation::BINARY,
             target_collation: Collation::BINARY,
             case_folding: None,
@@ -351,7 +333,7 @@ impl Context<'_> {
             *value = self.round_quotient(value)?;
             let like = |column: &Column| Column {
                 charset: column.charset.clone(),
-                comment: split_time_zone(column).1.to_owned(),
+                comment: column.comment.clone(),
                 stored_as: column.stored_as,
                 collation: column.collation.clone(),
                 ..Column::new(name, &column.native_type, column.canonical.clone())

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use sqlparser::ast::Ident;
 
 use super::parse::{self, NESTING_MAX, too_complex};
-use super::relations::Relations;
+use super::relations::{Relations, TimeZones};
 use super::scope::Scope;
 use super::value::{Evaluated, Fidelity, Kind, Output, Value};
 use super::{Purpose, Result, Server, Translator, refuse};
@@ -37,6 +37,8 @@ pub struct Context<'a> {
     pub purpose: Option<Purpose>,
     /// The source and target table of a scalar expression.
     pub table: Option<(&'a TableSchema, &'a TableSchema)>,
+    /// The zones of the table whose columns are being read.
+    pub time_zones: TimeZones,
     pub columns_read: Vec<String>,
     pub relations: &'a Relations,
     /// The schema of unqualified relations.
@@ -76,6 +78,7 @@ impl<'a> Context<'a> {
             input,
             purpose,
             table: None,
+            time_zones: TimeZones::new(),
             columns_read: Vec::new(),
             relations,
             schema: None,

@@ -279,7 +279,9 @@ impl<'a> Context<'a> {
                 source,
                 target,
                 is_partial,
+                time_zones,
             } => {
+                self.time_zones.clone_from(time_zones);
                 self.scope
                     .partial_tables
                     .extend(is_partial.then(|| alias.clone()));

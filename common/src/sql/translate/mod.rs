@@ -32,9 +32,9 @@ mod zero_division;
 
 use std::collections::BTreeSet;
 
-pub(crate) use self::columns::mark_time_zone;
 use self::context::Context;
 pub use self::relations::Relations;
+pub(crate) use self::relations::TimeZones;
 use self::value::Output;
 use crate::schema::{Column, EndpointFacts, Engine, TableRef, TableSchema};
 
@@ -184,10 +184,22 @@ impl<'a> Translator<'a> {
         source: &TableSchema,
         target: &TableSchema,
     ) -> Result<TranslatedExpression> {
+        self.zoned_expression(sql, purpose, (source, target), &TimeZones::new())
+    }
+
+    /// Like [`Translator::expression`], for a table whose columns the job may convert in a time zone.
+    pub(crate) fn zoned_expression(
+        &self,
+        sql: &str,
+        purpose: Purpose,
+        tables: (&TableSchema, &TableSchema),
+        time_zones: &TimeZones,
+    ) -> Result<TranslatedExpression> {
         let expr = parse::expression(sql, self.from.engine)?;
         let relations = Relations::default();
         let mut context = Context::new(*self, sql, &relations, Some(purpose));
-        context.table = Some((source, target));
+        context.table = Some(tables);
+        context.time_zones.clone_from(time_zones);
         context.table_expression(&expr, purpose)
     }
 }

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use super::TranslatedView;
 use crate::schema::{TableRef, TableSchema};
 
+/// The time zone in which the job converts each column of a table, by its source name.
+pub(crate) type TimeZones = BTreeMap<String, String>;
+
 #[derive(Debug, Default)]
 pub struct Relations {
     source_schema: Option<String>,
@@ -25,6 +28,7 @@ pub(super) enum Definition {
         source: Box<TableSchema>,
         target: Box<TableSchema>,
         is_partial: bool,
+        time_zones: TimeZones,
     },
     View(TranslatedView),
 }
@@ -41,23 +45,30 @@ impl Relations {
 
     /// Adds a table. The columns of `source` and `target` correspond by position.
     pub fn add(&mut self, source: &TableSchema, target: &TableSchema) {
-        self.add_table(source, target, false);
+        self.add_table(source, target, false, TimeZones::new());
     }
 
     /// Adds a table that has further columns on the source, which no view may read.
     pub fn add_partial(&mut self, source: &TableSchema, target: &TableSchema) {
-        self.add_table(source, target, true);
+        self.add_table(source, target, true, TimeZones::new());
     }
 
     pub fn add_view(&mut self, source: TableRef, target: TableRef, view: &TranslatedView) {
         self.insert(source, target, Definition::View(view.clone()));
     }
 
-    fn add_table(&mut self, source: &TableSchema, target: &TableSchema, is_partial: bool) {
+    pub(crate) fn add_table(
+        &mut self,
+        source: &TableSchema,
+        target: &TableSchema,
+        is_partial: bool,
+        time_zones: TimeZones,
+    ) {
         let definition = Definition::Table {
             source: Box::new(source.clone()),
             target: Box::new(target.clone()),
             is_partial,
+            time_zones,
         };
         self.insert(source.place(), target.place(), definition);
     }

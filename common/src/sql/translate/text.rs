@@ -134,8 +134,16 @@ impl Context<'_> {
         }
         if let Some((from, to)) = self.exact_case_mapping(upper) {
             let folded = self.apply(ascii, &[&text], Kind::Text)?;
-            let (from, to) = (self.string(&from)?, self.string(&to)?);
-            return self.apply(Operation::MapNonAscii, &[&folded, &from, &to], Kind::Text);
+            let (from, to) = (
+                self.string(&ascii_json(&from))?,
+                self.string(&ascii_json(&to))?,
+            );
+            let name = Value::new(if upper { "upper" } else { "lower" }, Kind::Opaque);
+            return self.apply(
+                Operation::MapNonAscii,
+                &[&folded, &from, &to, &name],
+                Kind::Text,
+            );
         }
         let mut converted = self.build(native, &[&text], Kind::Text)?;
         if !self.is_same_engine() {
@@ -293,6 +301,12 @@ impl Context<'_> {
         let operands = Vec::from_iter([&text, start].into_iter().chain(length));
         self.build("substr({, })", &operands, Kind::Text)
     }
+}
+
+/// Writes text as a JSON string that is valid in every encoding.
+fn ascii_json(text: &str) -> String {
+    let escapes = String::from_iter(text.encode_utf16().map(|unit| format!("\\u{unit:04x}")));
+    format!("\"{escapes}\"")
 }
 
 fn is_position(value: &Value) -> bool {
