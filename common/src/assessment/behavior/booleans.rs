@@ -40,7 +40,8 @@ pub fn numbers(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Decisio
     let types = BTreeSet::from_iter(fit.iter().map(|it| it.source.native_type.to_lowercase()));
     others.retain(|it| types.contains(&it.source.native_type.to_lowercase()));
     let mut advice = format!(
-        "they become {to}; remove this if the application's SQL compares them with 0 and 1"
+        "they become {to}; remove this if the application's SQL compares them with 0 and 1, or if it may \
+         store other numbers, which stop CDC"
     );
     if !others.is_empty() {
         let names = list_names(&Vec::from_iter(others.iter().map(ColumnPair::name)));
