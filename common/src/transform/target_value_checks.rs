@@ -78,6 +78,10 @@ impl ValueCheck {
 
     /// Describes the values that the check finds, and what becomes of one if the loss is accepted.
     pub(super) fn describe(&self) -> (&'static str, &'static str) {
+        if self.loss == Loss::NumberRange && self.target_type == CanonicalType::Bool {
+            let values = "numbers other than 0 and 1 in a column that is, or is cast to, boolean";
+            return (values, self.loss.accepted());
+        }
         let converter = self
             .conversion
             .as_ref()
