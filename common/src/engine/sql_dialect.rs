@@ -38,6 +38,11 @@ pub trait SqlDialect: Sync {
         false
     }
 
+    /// Returns the collation that comes closest to ignoring only case.
+    fn case_insensitive_collation(&self, _version: &str) -> Option<&'static str> {
+        None
+    }
+
     /// Returns the non-ASCII letters that LOWER or UPPER changes in a column and their replacements,
     /// if they are known.
     fn case_mapping(&self, _: &Column, _upper: bool) -> Option<(String, String)> {

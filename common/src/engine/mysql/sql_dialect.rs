@@ -182,6 +182,14 @@ impl SqlDialect for MysqlSql {
         }
     }
 
+    fn case_insensitive_collation(&self, version: &str) -> Option<&'static str> {
+        Some(match (is_mariadb(version), parse_version(version)) {
+            (true, number) if number >= (10, 10) => "utf8mb4_uca1400_nopad_as_ci",
+            (false, (8.., _)) => "utf8mb4_0900_as_ci",
+            _ => "utf8mb4_general_ci",
+        })
+    }
+
     fn case_mapping(&self, column: &Column, upper: bool) -> Option<(String, String)> {
         let (charset, name) = column.collation.as_deref()?.split_once('_')?;
         let generation = match name.replace("nopad_", "").as_str() {

@@ -82,6 +82,24 @@ fn ignores_case(
             .is_some()
 }
 
+/// Returns the collation with which reverse replication creates a column that ignores case, so that the
+/// application behaves the same after a failback.
+pub(super) fn reverse_collation(
+    source: &Column,
+    context: &MappingContext<'_>,
+    spec: &JobSpec,
+) -> Option<String> {
+    let is_needed = spec.reverse.iter().any(|it| it.feeds.is_source())
+        && context.from.dialect().folds_case(source);
+    let collation = is_needed.then(|| {
+        context
+            .to
+            .sql_dialect()
+            .case_insensitive_collation(context.version)
+    })?;
+    collation.map(str::to_owned)
+}
+
 /// Refuses the setting where it would have no effect.
 pub(super) fn validate(
     context: &MappingContext<'_>,

@@ -421,6 +421,7 @@ fn map_columns(
         }
         match context.to.dialect().column(source, referring, column) {
             Some((canonical, native)) => {
+                column.collation = case_insensitive::reverse_collation(column, context, spec);
                 column.canonical = canonical;
                 column.native_type = native;
             }
