@@ -111,3 +111,23 @@ async fn count_of_seconds_is_verified_against_microseconds() {
     std::fs::write(job.job_path(), file).expect("writable");
     job.run_job("verify", &[]).await.expect_ok();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn own_column_keeps_its_zone_when_the_precision_changes() {
+    let source = "CREATE TABLE t (id int PRIMARY KEY, at datetime)";
+    let target = "CREATE TABLE t (id int PRIMARY KEY, at timestamptz)";
+    let job = Migration::new((Mariadb, source), (Postgres, target)).await;
+    let options = [
+        NEW_YORK,
+        ["--target-mode", "truncate"],
+        ["--drift", "apply"],
+    ];
+    let live = job.follow("", &options.concat()).await;
+    let changes = [
+        "ALTER TABLE t MODIFY at datetime(3)",
+        "INSERT INTO t VALUES (1, '2024-01-01 12:00:00.5')",
+    ];
+    job.source.exec(&changes).await;
+    until_true(&job.target, "at = '2024-01-01 17:00:00.5Z' FROM t").await;
+    live.complete().await;
+}

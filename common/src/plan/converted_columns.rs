@@ -5,7 +5,9 @@ use std::borrow::Cow;
 use super::data_loss::{ColumnVerdict, Loss};
 use super::{Plan, TablePlan};
 use crate::row::conversion::CastClause;
-use crate::schema::{CanonicalType, CellForm, Column, Engine, StoredForm, TableSchema};
+use crate::schema::{
+    CanonicalType, CellForm, Column, ColumnDefault, Engine, StoredForm, TableSchema,
+};
 use crate::spec::job::JobSpec;
 
 impl Plan {
@@ -133,6 +135,14 @@ impl TablePlan {
             }
         }
         rows
+    }
+
+    /// Returns the constant default of a target column's source, converted like its values.
+    pub fn converted_default(&self, from: Engine, target_name: &str) -> Option<ColumnDefault> {
+        let mut columns = self.rows().copied_columns().zip(&self.columns);
+        let (row, verdict) = columns.find(|(_, verdict)| verdict.column == target_name)?;
+        super::mapping::converted_default(from, self.source_column(row)?, verdict)
+            .map(ColumnDefault::Literal)
     }
 
     /// Returns the source name of a column of [`TablePlan::rows`]. A computed column keeps its own.

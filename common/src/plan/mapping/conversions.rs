@@ -331,7 +331,11 @@ pub(super) fn convert_defaults(
     converted
 }
 
-fn converted_default(engine: Engine, column: &Column, verdict: &ColumnVerdict) -> Option<String> {
+pub(crate) fn converted_default(
+    engine: Engine,
+    column: &Column,
+    verdict: &ColumnVerdict,
+) -> Option<String> {
     let implicit = implicit_default(column, engine);
     let default = column.default.as_ref().or(implicit.as_ref());
     let stored = match default.filter(|_| verdict.is_converted())? {

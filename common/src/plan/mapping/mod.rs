@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 pub(crate) use self::casts::find_source_cast;
 pub use self::casts::{TableOrigin, find_cast, find_origin, find_time_zone};
 pub use self::column_fidelity::refresh_accepted_losses;
-pub(crate) use self::conversions::choose_converter;
+pub(crate) use self::conversions::{choose_converter, converted_default};
 pub use self::conversions::{has_unknown_encoding, needs_time_zone};
 pub(crate) use self::existing_tables::find_existing_table;
 use super::data_loss::{ColumnVerdict, LossAcceptance};

@@ -74,10 +74,32 @@ fn extends_enum_type(own: &Column, old: &Column, new: &Column) -> bool {
         && before.iter().all(|it| after.contains(it))
 }
 
+/// If the source changes only the precision of a timestamp, and just one of `own` and the mapping has a
+/// time zone, returns `own` with enough precision.
+fn with_own_time_type(own: &Column, old: &Column, new: &Column) -> Option<Column> {
+    use CanonicalType::{DateTime, Timestamp};
+    let mut column = own.clone();
+    let ((Timestamp { fraction }, DateTime { .. }, DateTime { fraction: needed })
+    | (DateTime { fraction }, Timestamp { .. }, Timestamp { fraction: needed })) =
+        (&mut column.canonical, &old.canonical, &new.canonical)
+    else {
+        return None;
+    };
+    if *fraction < *needed && old.canonical != new.canonical {
+        let parts = own.native_type.split_once(&format!("({fraction})"));
+        let (name, rest) = parts.unwrap_or((own.native_type.as_str(), ""));
+        column.native_type = format!("{name}({needed}){rest}");
+        *fraction = *needed;
+    }
+    Some(column)
+}
+
 fn patched_column(engine: Engine, own: &Column, old: &Column, new: &Column) -> Column {
     let mut column = own.clone();
     if extends_enum_type(own, old, new) {
         column.canonical.clone_from(&new.canonical);
+    } else if let Some(kept) = with_own_time_type(own, old, new) {
+        column = kept;
     } else if (&old.native_type, &old.canonical) != (&new.native_type, &new.canonical) {
         column.native_type.clone_from(&new.native_type);
         column.canonical.clone_from(&new.canonical);

@@ -217,8 +217,17 @@ impl<'a> Planner<'a> {
             return Ok(mapped);
         }
         let origins = target_origins(self.ctx, &old, &mapped, &self.trace.changed[&no])?;
-        let target = patched_definition(engine, &own, &old.target, &mapped.target, &origins);
+        let mut target = patched_definition(engine, &own, &old.target, &mapped.target, &origins);
         let planned = self.plan_onto(no, &target)?;
+        // A changed default was mapped for the default type, which may need another conversion.
+        for (column, new) in target.columns.iter_mut().zip(&mapped.target.columns) {
+            let earlier = old_name(&origins, &new.name).and_then(|name| old.target.column(name));
+            if earlier.is_some_and(|it| it.default != new.default)
+                && let Some(default) = planned.converted_default(plan.source.engine, &column.name)
+            {
+                column.default = Some(default);
+            }
+        }
         Ok(TablePlan { target, ..planned })
     }
 
