@@ -34,19 +34,19 @@ fn names_rows(status: &Value) -> bool {
 }
 
 async fn check_rounding(kind: Kind) {
-    const VALUES: &str = "('2024-12-31 23:59:59.5', '10:00:00.996', 1.005), ('2024-01-01 10:00:00.4', '10:00:00.004', -2.345)";
+    const VALUES: &str = "('2024-12-31 23:59:59.5', '10:00:00.996', 1.005, 1.1403), ('2024-01-01 10:00:00.4', '10:00:00.004', -2.345, 0.125)";
     let Some(env) = TestEnv::new(&[kind, Kind::Postgres]).await else {
         return;
     };
     let source = env.database(kind, "src").await;
     let target = env.database(Kind::Postgres, "tgt").await;
     // The server shows what it would store. Without a key, every later change must match exactly.
-    source.script(&format!("CREATE TABLE visit (seen datetime, spent time(2), paid decimal(6,2)); INSERT INTO visit VALUES {VALUES}")).await;
-    let rows = "SELECT CAST(concat_ws(' ', seen, spent, paid) AS char) FROM visit ORDER BY seen";
+    source.script(&format!("CREATE TABLE visit (seen datetime, spent time(2), paid decimal(6,2), rate double(8,2)); INSERT INTO visit VALUES {VALUES}")).await;
+    let rows = "SELECT CAST(concat_ws(' ', seen, spent, paid, rate + 0e0) AS char) FROM visit ORDER BY seen";
     let stored = query_strings(&source, rows).await;
     source.script("DELETE FROM visit").await;
     target
-        .script("CREATE TABLE visit (seen timestamp, spent time, paid numeric)")
+        .script("CREATE TABLE visit (seen timestamp, spent time, paid numeric, rate float8)")
         .await;
     let job = cut_over(&source, &target, &["--accept=reverse-rounding:*"]).await;
     target
@@ -146,17 +146,18 @@ async fn sqlite_gets_the_notation_of_the_application() {
     let source = env.database(Kind::Sqlite, "src").await;
     let target = env.database(Kind::Postgres, "tgt").await;
     source.exec(&["PRAGMA journal_mode = WAL"]).await;
-    source.script(r#"CREATE TABLE page (at datetime PRIMARY KEY, ms datetime, seen datetime, live bool, u char(32), j text);
-        INSERT INTO page VALUES ('2024-01-01 10:00:00.123450', '2024-01-01 10:00:00.000', NULL, 0, NULL, NULL),
-        ('2024-01-02 10:00:00', NULL, NULL, 0, NULL, '{"bb":1,"a":2}')"#).await;
-    target.script("CREATE TABLE page (at timestamptz PRIMARY KEY, ms timestamp, seen timestamp, live bool, u uuid, j jsonb)").await;
+    source.script(r#"CREATE TABLE page (at datetime PRIMARY KEY, ms datetime, seen datetime, live bool, u char(32), j text, n decimal);
+        INSERT INTO page VALUES ('2024-01-01 10:00:00.123450', '2024-01-01 10:00:00.000', NULL, 0, NULL, NULL, 1.5),
+        ('2024-01-02 10:00:00', NULL, NULL, 0, NULL, '{"bb":1,"a":2}', 9007199254740993)"#).await;
+    target.script("CREATE TABLE page (at timestamptz PRIMARY KEY, ms timestamp, seen timestamp, live bool, u uuid, j jsonb, n numeric)").await;
     let job = cut_over(&source, &target, &["--accept=reverse-rounding:*"]).await;
-    target.script("UPDATE page SET seen = ms + '0.5s', live = true, u = md5('')::uuid, j = '[1]' WHERE j IS NULL").await;
+    target.script("UPDATE page SET seen = ms + '0.5s', live = true, n = 1 / 3.0, u = md5('')::uuid, j = '[1]' WHERE j IS NULL").await;
     job.switch("reverse").await;
     let row = "SELECT printf('%s %s %s %s %s', at, ms, seen, u, j) FROM page WHERE live = 1";
     let expected = "2024-01-01 10:00:00.123450 2024-01-01 10:00:00.000 2024-01-01 10:00:00.500000 \
         d41d8cd98f00b204e9800998ecf8427e [1]";
     assert_eq!(query_strings(&source, row).await, [expected]);
+    job.until_ready("cutover").await;
     job.run(&["verify"]).await.expect_ok();
     job.complete().await;
 }

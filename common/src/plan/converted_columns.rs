@@ -87,10 +87,12 @@ impl TablePlan {
 
     /// Gives the rows the types of their converted values, which are written and verified.
     pub(super) fn apply_conversions(&mut self, from: Engine) {
-        self.target
-            .columns
-            .iter_mut()
-            .for_each(|it| it.stored_as = None);
+        // Unless it was inherited from the source, `Number` describes an existing target column.
+        for column in &mut self.target.columns {
+            column
+                .stored_as
+                .take_if(|form| *form != StoredForm::Number || from.facts().takes_any_value);
+        }
         if !self.columns.iter().any(ColumnVerdict::is_converted) {
             return;
         }

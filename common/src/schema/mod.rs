@@ -179,6 +179,16 @@ pub struct Column {
 }
 
 impl Column {
+    /// Returns D for a floating-point type that is declared with `(M,D)`.
+    pub(crate) fn float_scale(&self) -> Option<u8> {
+        let is_float = matches!(
+            self.canonical,
+            CanonicalType::Float32 | CanonicalType::Float64
+        );
+        let (_, rest) = self.native_type.split_once(',').filter(|_| is_float)?;
+        rest.split_once(')')?.0.trim().parse().ok()
+    }
+
     /// Creates a nullable column without a default or any other attribute.
     pub fn new(name: &str, native_type: &str, canonical: CanonicalType) -> Column {
         Column {

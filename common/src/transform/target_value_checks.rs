@@ -11,7 +11,7 @@ use crate::row::canonical_text::{
 };
 use crate::row::conversion::temporal::next_time;
 use crate::row::conversion::{Converter, is_all_zero_date};
-use crate::schema::{CanonicalType, Column};
+use crate::schema::{CanonicalType, Column, StoredForm};
 
 /// The nonzero values of MySQL's YEAR type.
 const YEAR_RANGE: std::ops::RangeInclusive<i128> = 1_901..=2_155;
@@ -43,6 +43,10 @@ pub struct ValueCheck {
     conversion: Option<Converter>,
     /// Whether the check precedes the conversion, and finds the values that it does not convert exactly.
     precedes_conversion: bool,
+    /// The number of decimal places to which the target rounds a floating-point number.
+    float_scale: Option<u8>,
+    /// Whether the target stores a decimal as a 64-bit integer or a double.
+    is_inexact_decimal: bool,
 }
 
 impl ValueCheck {
@@ -120,6 +124,8 @@ impl ValueCheck {
             target_type: target.canonical.clone(),
             conversion: None,
             precedes_conversion: false,
+            float_scale: target.float_scale(),
+            is_inexact_decimal: target.stored_as == Some(StoredForm::Number),
         })
     }
 
@@ -186,7 +192,14 @@ impl ValueCheck {
                 Cow::Borrowed(_) => ValueFit::Fits,
                 Cow::Owned(text) => ValueFit::Becomes(Some(Cow::Owned(text.into_bytes()))),
             },
-            Loss::NumberRange => check_number(cell, &self.source_type, &self.target_type),
+            Loss::NumberRange if self.is_inexact_decimal => match parse::<i64>(cell) {
+                Some(_) => ValueFit::Fits,
+                None => check_number(cell, &self.source_type, &CanonicalType::Float64),
+            },
+            Loss::NumberRange => match self.float_scale {
+                Some(scale) => check_float_scale(cell, scale, &self.source_type, &self.target_type),
+                None => check_number(cell, &self.source_type, &self.target_type),
+            },
             Loss::TextLength => check_length(cell, &self.target_type),
             Loss::NotAMember => {
                 null_if(!is_member(cell, &self.target_type) || !is_member(cell, &self.source_type))
@@ -318,6 +331,35 @@ fn check_number<'a>(cell: &'a [u8], row: &CanonicalType, target: &CanonicalType)
             }
         }
         _ => ValueFit::Fits,
+    }
+}
+
+fn parse<V: std::str::FromStr>(cell: &[u8]) -> Option<V> {
+    std::str::from_utf8(cell).ok()?.parse().ok()
+}
+
+/// Rounds to `scale` decimal places in the server's own arithmetic, which turns 1.14 into
+/// 1.1400000000000001.
+fn check_float_scale<'a>(
+    cell: &'a [u8],
+    scale: u8,
+    row: &CanonicalType,
+    target: &CanonicalType,
+) -> ValueFit<'a> {
+    // NaN and infinity have their own check.
+    let Some(given) = parse::<f64>(cell).filter(|it| it.is_finite()) else {
+        return check_number(cell, row, target);
+    };
+    let held_as = |number: f64| match target {
+        CanonicalType::Float32 => f64::from(number as f32),
+        _ => number,
+    };
+    let (whole, unit) = (given.floor(), 10_u128.pow(u32::from(scale).min(38)) as f64);
+    let stored = held_as(whole + ((given - whole) * unit).round_ties_even() / unit);
+    if stored == held_as(given) {
+        check_number(cell, row, target)
+    } else {
+        ValueFit::Becomes(Some(stored.to_string().into_bytes().into()))
     }
 }
 

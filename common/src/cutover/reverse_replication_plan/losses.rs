@@ -9,7 +9,7 @@ use crate::base::glob_pattern::escape;
 use crate::plan::data_loss::{ColumnVerdict, Loss, LossAcceptance};
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::plan::{Plan, TablePlan, naming};
-use crate::schema::{CanonicalType, Column};
+use crate::schema::{CanonicalType, Column, StoredForm};
 use crate::spec::job::JobSpec;
 
 /// Losses that affect only rare values. The check lists them without raising a warning.
@@ -90,8 +90,15 @@ pub fn rounded_in_reverse(spec: &JobSpec, plan: &Plan) -> Vec<String> {
 }
 
 /// Returns whether reverse replication may round a value of the table.
-pub(crate) fn may_round_values(table: &TablePlan) -> bool {
+fn may_round_values(table: &TablePlan) -> bool {
     mapped_columns(table).any(|column| column.is_rounded())
+}
+
+/// Returns whether the former source may store a value otherwise than it was written: rounded, or
+/// with the members of a set in another order.
+pub(crate) fn may_change_values(table: &TablePlan) -> bool {
+    let is_set = |column: &Column| matches!(column.canonical, CanonicalType::Set { .. });
+    mapped_columns(table).any(|it| it.is_rounded() || (is_set(it.target) && !is_set(it.row)))
 }
 
 /// Returns whether the table can have values whose rounding the job does not accept.
@@ -179,7 +186,9 @@ impl MappedColumn<'_> {
             _ => Some(0),
         };
         let scales = scale(self.row).zip(scale(self.target));
-        let has_digits = self.verdict.is_converted() || scales.is_none_or(|(from, to)| from > to);
+        let has_digits = self.verdict.is_converted()
+            || self.target.stored_as == Some(StoredForm::Number)
+            || scales.is_none_or(|(from, to)| from > to);
         let mut losses = self.verdict.losses.iter();
         losses
             .find(|it| has_digits && it.loss == Loss::NumberRange)

@@ -7,7 +7,7 @@ mod losses;
 use std::collections::BTreeSet;
 
 pub use self::losses::{check_reverse_plan, rounded_in_reverse};
-pub(crate) use self::losses::{may_round_values, needs_rounding};
+pub(crate) use self::losses::{may_change_values, needs_rounding};
 use super::{CutoverOptions, ReverseReplication, Side};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, TableNo};

@@ -12,7 +12,7 @@ use crate::engine::{MappingContext, MappingDiagnostics, type_name_parser};
 use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss, PossibleLoss};
 use crate::plan::naming;
 use crate::row::conversion::Converter;
-use crate::schema::{CanonicalType, Column, EndpointFacts, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::ColumnRule;
 use crate::transform::uuid_format::UuidFormat;
@@ -53,6 +53,7 @@ impl TablePair<'_> {
             assessed
                 .losses
                 .extend(self.text_losses(source, target, encoding.is_some()));
+            assessed.losses.extend(self.storage_rounding(target));
             assessed.losses.sort();
             assessed.losses.dedup();
             if assessed.impossible {
@@ -153,6 +154,17 @@ impl TablePair<'_> {
             conversion: Some(conversion),
             ..ColumnAssessment::default()
         }
+    }
+
+    /// Returns the loss of a column that stores fewer digits than its canonical type has.
+    fn storage_rounding(&self, target: &Column) -> Option<Loss> {
+        let MappingContext { from, to, .. } = self.context;
+        let rounds = if to.facts().takes_any_value {
+            target.stored_as == Some(StoredForm::Number)
+        } else {
+            target.float_scale().is_some()
+        };
+        (from != to && rounds).then_some(Loss::NumberRange)
     }
 
     /// Returns the losses of text that depend on more than the two types.

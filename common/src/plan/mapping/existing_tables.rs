@@ -3,7 +3,7 @@
 
 use crate::engine::{IdentifierRules, MappingDiagnostics, type_name_parser};
 use crate::schema::table_index::TableIndex;
-use crate::schema::{Column, EndpointFacts, Engine, TableSchema};
+use crate::schema::{CanonicalType, Column, EndpointFacts, Engine, StoredForm, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::transform::uuid_format::UuidFormat;
 
@@ -28,6 +28,32 @@ fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &Iden
         if let Some(own) = own {
             column.native_type.clone_from(&own.native_type);
             column.canonical.clone_from(&own.canonical);
+        }
+    }
+}
+
+/// On a dynamically typed target, marks the wide decimals whose existing columns do not keep their
+/// text, but convert it to an integer or a double.
+fn adopt_inexact_decimals(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
+    let is_decimal = |it: &Column| {
+        matches!(
+            it.canonical,
+            CanonicalType::Decimal { .. } | CanonicalType::Numeric
+        )
+    };
+    let is_text = |it: &Column| engine.dialect().is_called_text(it);
+    for column in table
+        .columns
+        .iter_mut()
+        .filter(|it| is_decimal(it) && is_text(it))
+    {
+        let own = found
+            .columns
+            .iter()
+            .find(|own| engine.facts().names.alike(&own.name, &column.name));
+        if let Some(own) = own.filter(|own| is_decimal(own) && !is_text(own)) {
+            column.native_type.clone_from(&own.native_type);
+            column.stored_as = Some(StoredForm::Number);
         }
     }
 }
@@ -83,6 +109,7 @@ pub fn adopt_existing_table(
     let names = &facts.names;
     if facts.takes_any_value {
         adopt_uuid_formats(table, found, names);
+        adopt_inexact_decimals(table, found, target.engine);
         return false;
     }
     let (mut problems, mut strict) = (Vec::new(), Vec::new());
@@ -102,7 +129,6 @@ pub fn adopt_existing_table(
                     own.name
                 ));
             }
-
             None => problems.push(format!("column {} is missing", column.name)),
         }
     }

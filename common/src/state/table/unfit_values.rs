@@ -9,7 +9,7 @@ use super::record::SyncEvent;
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis, TableNo};
 use crate::cdc::StaleCause;
-use crate::cutover::reverse_replication_plan::{may_round_values, needs_rounding};
+use crate::cutover::reverse_replication_plan::{may_change_values, needs_rounding};
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::table_sync::SyncMode;
 use crate::protocol::task::TaskKind;
@@ -55,9 +55,11 @@ impl State {
     /// inactive side still has the unrounded ones, which later changes would not match.
     pub(crate) fn sync_rounded_tables(&mut self, old: JobId, new: JobId) {
         let old = &self.jobs[&old];
-        let (Some(plan), Some(checkpoint), true) =
-            (&old.plan, &old.followed, old.spec.rounds_in_reverse())
-        else {
+        let (Some(plan), Some(checkpoint), true) = (
+            &old.plan,
+            &old.followed,
+            old.spec.reverse.iter().any(|it| it.feeds.is_source()),
+        ) else {
             return;
         };
         let written = &checkpoint.touched | &plan.final_sync_tables();
@@ -66,7 +68,7 @@ impl State {
             .filter_map(|no| plan.tables.get(no.0 as usize));
         let names = BTreeSet::from_iter(
             tables
-                .filter(|it| may_round_values(it))
+                .filter(|it| may_change_values(it))
                 .map(|it| it.target.full_name()),
         );
         let job = self.existing_job(new);

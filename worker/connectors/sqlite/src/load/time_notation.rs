@@ -9,7 +9,7 @@ use crate::connection::session::{SqliteSession, args, quote};
 
 const SAMPLE_ROWS: u32 = 1_000;
 
-/// Reads the notation of the target columns that have a stored form. Without any fraction in the
+/// Reads the notation of the target columns that hold the application's times. Without any fraction in the
 /// sample, it is that of Django and Rails: six digits, or none for a whole second.
 pub async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Result<()> {
     let (name, key) = (quote(&table.target.name), table.change_key());
@@ -17,7 +17,7 @@ pub async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Resul
         .target
         .columns
         .iter_mut()
-        .filter(|it| it.stored_as.is_some())
+        .filter(|it| it.stored_as == Some(StoredForm::Iso8601Local))
     {
         // Rows are looked up in this notation, so an example is worth a scan.
         let identifies_rows = key.is_empty() || key.contains(&column.name);
