@@ -57,8 +57,6 @@ class Application(ABC):
 
     # The operating system account, for an application that refuses to run as root.
     account: str | None = None
-    # The collation that the application's manual prescribes for MariaDB.
-    collation = "utf8mb4_general_ci"
     # The source engines whose translated schema is enough to log in, create, list and delete.
     translatable_engines: tuple[str, ...] = ("mysql", "sqlite")
     # Whether any feature fails on a translated schema.

@@ -34,7 +34,6 @@ ENABLED = false
 
 class Gitea(Application):
     account = "nobody" if os.getuid() == 0 else None
-    collation = "utf8mb4_bin"
 
     def _gitea(self, *arguments: str) -> list[str]:
         return [f"{self.installed}/gitea/bin/gitea", "-w", str(self.directory), "-c", "app.ini", *arguments]

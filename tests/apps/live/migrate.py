@@ -61,7 +61,7 @@ class Migration:
         """Installs the application's schema. Installers are slow, so their result is cached."""
         cached = self.options.installed / "databases" / f"{self.options.application}.{database.engine}"
         if database.engine == "mysql":
-            database.execute(f"ALTER DATABASE CHARACTER SET utf8mb4 COLLATE {self.application.collation}")
+            database.execute("ALTER DATABASE CHARACTER SET utf8mb4")
         if cached.exists():
             database.load(cached)
         else:
