@@ -112,7 +112,10 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
         return Some(decision.with_choice(Vec::new(), advice));
     };
     let settings = vec![JobSetting::CaseInsensitive(to.to_owned())];
-    let advice = format!("they become {to}; {REMAINING_DIFFERENCES}");
+    let advice = format!(
+        "they become {to}; {REMAINING_DIFFERENCES}; omit this if the application inspects its \
+         column types, as Gitea does"
+    );
     Some(if opposed.is_empty() {
         decision.with_fix(settings, advice)
     } else {
