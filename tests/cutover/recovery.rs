@@ -141,7 +141,7 @@ async fn unblock_reopens_the_source_without_the_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn lost_reverse_replication_is_reported_and_retains_no_wal() {
+async fn an_unfit_value_is_reported_and_retains_no_wal() {
     let engines = [Engine::Mariadb, Engine::PostgresPrepared];
     let (pair, mut fixture) = Box::pin(start(engines, "", None)).await;
     fixture.switch("cutover").await;
@@ -151,16 +151,25 @@ async fn lost_reverse_replication_is_reported_and_retains_no_wal() {
         .await;
     fixture
         .process()
-        .wait_output("reverse replication stopped", short_wait())
+        .wait_output("table bill is stale (unfit_value)", short_wait())
         .await;
-    let slots =
-        "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database()";
-    until("the slot to be dropped", short_wait(), || async {
-        query_strings(&pair.target, slots)
-            .await
-            .is_empty()
-            .then_some(())
-    })
+    pair.target.exec(&["UPDATE bill SET price = 2"]).await;
+    let written = query_strings(&pair.target, "SELECT pg_current_wal_lsn()::text").await;
+    let slots = &format!(
+        "SELECT slot_name::text FROM pg_replication_slots WHERE database = current_database() AND \
+         confirmed_flush_lsn < '{}'",
+        written[0]
+    );
+    until(
+        "the slot to pass the stale table's changes",
+        short_wait(),
+        || async {
+            query_strings(&pair.target, slots)
+                .await
+                .is_empty()
+                .then_some(())
+        },
+    )
     .await;
     let dir = fixture.complete().await;
     pair.tear_down().await;
