@@ -237,6 +237,12 @@ pub fn replication_job_spec(
         (false, true) => {}
         (false, false) => restrict_spec(&mut stream, plan, &tables),
     }
+    // A database file receives no new columns.
+    if let Some(name) = spec.case_insensitive_type()
+        && !plan.source.engine.facts().is_file
+    {
+        stream.set_case_insensitive_type(name);
+    }
     if stream.mirrors_schema() {
         replicate_ddl(&mut stream, spec);
     }

@@ -82,22 +82,20 @@ fn ignores_case(
             .is_some()
 }
 
-/// Returns the collation with which reverse replication creates a column that ignores case, so that the
-/// application behaves the same after a failback.
+/// Applies the setting in the other direction, as reverse replication does: a new column of the
+/// case-insensitive type gets this collation.
 pub(super) fn reverse_collation(
     source: &Column,
     context: &MappingContext<'_>,
     spec: &JobSpec,
 ) -> Option<String> {
-    let is_needed = spec.reverse.iter().any(|it| it.feeds.is_source())
-        && context.from.dialect().folds_case(source);
-    let collation = is_needed.then(|| {
-        context
-            .to
-            .sql_dialect()
-            .case_insensitive_collation(context.version)
-    })?;
-    collation.map(str::to_owned)
+    let is_needed =
+        spec.case_insensitive_type().is_some() && context.from.dialect().folds_case(source);
+    let collation = context
+        .to
+        .sql_dialect()
+        .case_insensitive_collation(context.version);
+    collation.filter(|_| is_needed).map(str::to_owned)
 }
 
 /// Refuses the setting where it would have no effect.
@@ -109,6 +107,20 @@ pub(super) fn validate(
     let Some(wanted) = spec.case_insensitive_type() else {
         return;
     };
+    let has_collation = context
+        .to
+        .sql_dialect()
+        .case_insensitive_collation(context.version)
+        .is_some();
+    if has_collation
+        && context
+            .from
+            .dialect()
+            .case_insensitive_type()
+            .is_some_and(|name| name.eq_ignore_ascii_case(wanted))
+    {
+        return;
+    }
     let problem = match context.to.dialect().case_insensitive_type() {
         _ if context.from == context.to => "it applies only between different engines".to_owned(),
         Some(name) if name.eq_ignore_ascii_case(wanted) => return,
