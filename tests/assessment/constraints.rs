@@ -132,12 +132,18 @@ async fn translated_expressions_of_new_tables_are_evaluated() {
     let source = "CREATE TABLE t (n int CHECK (n > 0), state text CHECK (state IN ('a')));
         CREATE TABLE u (n int, twice tinyint AS (n * 2) STORED);
         SET check_constraint_checks = 0, sql_mode = '';
-        INSERT INTO t VALUES (0, 'A'), (1, 'a'); INSERT INTO u (n) VALUES (1), (99999)";
+        INSERT INTO t VALUES (0, 'A'), (1, 'a'); INSERT INTO u (n) VALUES (1), (99999);
+        CREATE TABLE land (code char(2) PRIMARY KEY); INSERT INTO land VALUES ('US');
+        CREATE TABLE v (land char(2) REFERENCES land (code)); INSERT INTO v VALUES ('US'), ('us')";
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
     let report = job.assess(&[]).await;
     assert_eq!(
         violations(&report),
-        ["t check-violated blocking 1", "u value-rejected blocking 1"]
+        [
+            "t check-violated blocking 1",
+            "u value-rejected blocking 1",
+            "v missing-parent warning 1"
+        ]
     );
     let decisions = report["data"]["decisions"].as_array().expect("a list");
     assert!(

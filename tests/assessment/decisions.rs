@@ -29,8 +29,7 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
             stars tinyint(1), level tinyint(1) DEFAULT 3, name varchar(9) UNIQUE, at datetime,
             twice int AS (stars * 2) STORED, sum bigint AS (crc32(at)) VIRTUAL);
         INSERT INTO t (id, seen, stars, level, name) SELECT seq, 0, 1, 1, seq FROM seq_1_to_5000;
-        UPDATE t SET stars = 2, name = 'Ann' WHERE id = 4999; ANALYZE TABLE t;
-        CREATE TABLE schema_migrations (version int PRIMARY KEY)";
+        UPDATE t SET stars = 2, name = 'Ann' WHERE id = 4999; ANALYZE TABLE t";
     let job = Migration::new((Mariadb, source), (Postgres, "")).await;
     let report = job.assess(&["--partition-size", "64KiB"]).await;
     assert_eq!(report["exit_code"], 0);
@@ -41,7 +40,6 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
             "case-insensitive fix t.name",
             "generated-column note t.sum",
             "omitted-definition note generated column t.sum",
-            "own-schema note schema_migrations",
         ]
     );
     let cloned = job.run_job("clone", &[]).await;
@@ -61,6 +59,23 @@ async fn written_job_preserves_behavior_and_a_plain_clone_warns() {
         "{plain}"
     );
     assert_true(&job.target, &["bool_and(live = 1) FROM t"]).await;
+
+    job.source
+        .exec(&["CREATE TABLE schema_migrations (version int PRIMARY KEY)"])
+        .await;
+    let managed = job
+        .run(
+            "check",
+            &["--data", "-o", "json", "--target-mode", "recreate"],
+        )
+        .await;
+    let found = decisions(&managed.json());
+    for expected in [
+        "case-insensitive choice t.name",
+        "own-schema note schema_migrations",
+    ] {
+        assert!(found.iter().any(|it| it == expected), "{found:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

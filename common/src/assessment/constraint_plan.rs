@@ -2,7 +2,7 @@
 //!
 //! An existing table contributes all its constraints, except unique keys that the source's integer
 //! keys imply. A table that the job creates contributes the unique keys whose values the job changes,
-//! and its translated CHECK constraints and generation expressions.
+//! its translated expressions, and the foreign keys that become case-sensitive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
@@ -12,6 +12,8 @@ use super::row_query::{RowQuery, Terms, find_column, quoted, unwritten_value, wi
 use crate::base::id::TableNo;
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::plan::data_loss::{Fidelity, Loss};
+use crate::plan::mapping::case_insensitive::lost_columns;
+use crate::plan::naming::ParentTableIndex;
 use crate::plan::{Plan, TablePlan, mapping};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
@@ -122,6 +124,9 @@ pub fn plan_constraints(plan: &Plan, spec: &JobSpec, existing: &[TableSchema]) -
             let parent = mapping::find_existing_table(&named, &index, &plan.target);
             planner.add_foreign_key(subject(table), key, parent.map(subject));
         }
+    }
+    if spec.makes_tables() {
+        planner.add_case_sensitive_keys();
     }
     planner.finish()
 }
@@ -315,6 +320,35 @@ impl Planner<'_> {
                 let id = self.add(no, ConstraintKind::Type, title);
                 let terms = Terms::from_columns(self.engine, std::slice::from_ref(&column.name));
                 self.add_probe(id, subject, &terms, false);
+            }
+        }
+    }
+
+    /// Adds the foreign keys of created tables whose parent columns stop ignoring case.
+    fn add_case_sensitive_keys(&mut self) {
+        let plan = self.plan;
+        let subject = |no: TableNo| Subject {
+            table: &plan.table(no).target,
+            planned: Some(no),
+            is_existing: false,
+        };
+        let numbered = || (0u32..).map(TableNo).zip(&plan.tables);
+        let numbers = BTreeMap::from_iter(numbered().map(|(no, it)| (it.target.place(), no)));
+        let targets = Vec::from_iter(plan.tables.iter().map(|it| &it.target));
+        let parents = ParentTableIndex::among(&targets);
+        for (no, child) in numbered() {
+            for key in &child.target.foreign_keys {
+                let Some(parent) = parents.of(key, &child.target) else {
+                    continue;
+                };
+                let parent = numbers[&parent.place()];
+                let lost = lost_columns(plan, plan.table(parent));
+                if lost
+                    .iter()
+                    .any(|it| key.references_columns.contains(&it.column))
+                {
+                    self.add_foreign_key(subject(no), key, Some(subject(parent)));
+                }
             }
         }
     }

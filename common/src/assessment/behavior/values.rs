@@ -2,6 +2,7 @@
 
 use super::columns::{ColumnPair, casts_by_type, column_names};
 use super::evidence::{Scanned, is_unopposed};
+use super::own_schema;
 use crate::assessment::decision::{Decision, JobSetting, list_names};
 use crate::engine::type_name_parser::parse_canonical_type;
 use crate::engine::value_storage::SpecialType;
@@ -117,7 +118,11 @@ pub fn letter_case(spec: &JobSpec, plan: &Plan, scanned: &Scanned) -> Option<Dec
          column types, as Gitea does"
     );
     Some(if opposed.is_empty() {
-        decision.with_fix(settings, advice)
+        // An application that manages its schema may reject a type that it does not know.
+        match own_schema::advise(spec, plan) {
+            Some(_) => decision.with_choice(settings, advice),
+            None => decision.with_fix(settings, advice),
+        }
     } else {
         let names = list_names(&opposed);
         decision.with_choice(settings, format!("{advice}; keys of {names} may become equal, so assess the job again with this setting"))

@@ -385,7 +385,7 @@ impl TargetKey<'_> {
         };
         let is_whole =
             |no: TableNo| !plan.table(no).has_filter() && !plan.is_shared(plan.table(no));
-        let may_fail = if spec.purpose.is_migration() {
+        let may_fail = if spec.purpose.is_migration() || spec.purpose == JobPurpose::Assess {
             !plan.has_created(spec, child)
         } else {
             // A failure would replace the report of the differences.
