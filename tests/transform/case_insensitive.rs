@@ -67,7 +67,11 @@ async fn mariadb_columns_ignore_case_from_copy_to_failback() {
     ];
     assert_rejected(target, &rejected).await;
     target
-        .exec(&["UPDATE member SET email = 'Bob' WHERE email = 'bob'"])
+        .exec(&[
+            "UPDATE member SET email = 'Bob' WHERE email = 'bob'",
+            "CREATE TABLE tag (id int PRIMARY KEY, name citext UNIQUE)",
+            "INSERT INTO tag VALUES (1, 'New')",
+        ])
         .await;
     fixture.until_ready("reverse").await;
     fixture.switch("reverse").await;
@@ -75,6 +79,8 @@ async fn mariadb_columns_ignore_case_from_copy_to_failback() {
         query_strings(source, emails).await,
         ["Anna", "Bob", "Caroline"]
     );
+    let lookup = "SELECT name FROM tag WHERE name = 'new'";
+    assert_eq!(query_strings(source, lookup).await, ["New"]);
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
