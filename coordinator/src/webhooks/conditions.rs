@@ -135,7 +135,7 @@ fn observe(
 ) -> Condition {
     let follow = || status::replication_status(state, id, Some(view));
     let condition = match event {
-        NotifyEvent::Failed => failure(job),
+        NotifyEvent::Failed => failure(job).or_else(|| unfit_rows(job)),
         NotifyEvent::Differences => differences(job),
         _ if job.phase.is_ended() => None,
         NotifyEvent::Stalled => stall(state, id, job, view),
@@ -154,6 +154,17 @@ fn failure(job: &Job) -> Option<Condition> {
     let code = { failure.filter(|_| job.phase == Phase::Failed || is_failed_reload) }?.code;
     let text = format!("has failed: [{code}] {}", code.title());
     Some(Condition::Occurred(job.phase_since, text))
+}
+
+fn unfit_rows(job: &Job) -> Option<Condition> {
+    let text = "cannot replicate a row, which prevents a switch until the row is corrected";
+    (job.spec.reverse.is_some() && job.phase == Phase::Following).then(|| {
+        if job.has_unfit_tables() {
+            Condition::Present(text.to_owned())
+        } else {
+            Condition::Absent
+        }
+    })
 }
 
 fn differences(job: &Job) -> Option<Condition> {

@@ -30,6 +30,13 @@ impl JobSpec {
     }
 }
 
+impl TablePlan {
+    /// Returns whether an accepted rounding can make distinct values of a column of the rows equal.
+    pub fn rounds_column(&self, name: &str) -> bool {
+        mapped_columns(self).any(|it| it.row.name == name && it.is_rounded())
+    }
+}
+
 /// Returns what the reverse replication of job `spec` accepts, under the target's names. Only
 /// rounding carries over: any other loss would discard what an application has written since.
 pub(super) fn reverse_acceptances(
@@ -37,6 +44,10 @@ pub(super) fn reverse_acceptances(
     plan: &Plan,
     tables: &[&TablePlan],
 ) -> Vec<LossAcceptance> {
+    // The Raft logs of older versions expect a job without these acceptances.
+    let is_carried = |it: &LossAcceptance| {
+        plan.strategy.syncs_tables && it.loss == Loss::NumberRange && !it.is_implied()
+    };
     let carried =
         Vec::from_iter(
             spec.accept
@@ -46,7 +57,7 @@ pub(super) fn reverse_acceptances(
                         loss: Loss::NumberRange,
                         column: pattern.to_owned(),
                     }),
-                    None => (it.loss == Loss::NumberRange && !it.is_implied()).then(|| it.clone()),
+                    None => is_carried(it).then(|| it.clone()),
                 }),
         );
     let generated = spec

@@ -94,7 +94,9 @@ pub fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
     let mut obstacles = Vec::new();
     for table in &plan.tables {
         let changes = irreversible_changes(table, plan);
-        if !changes.is_empty() && !spec.excludes(&table.source.full_name()) {
+        // The Raft logs of older versions expect the refusal.
+        let is_excluded = || plan.strategy.syncs_tables && spec.excludes(&table.source.full_name());
+        if !changes.is_empty() && !is_excluded() {
             obstacles.extend(changes);
         }
     }

@@ -24,6 +24,12 @@ impl State {
     pub(crate) fn request_resync(&mut self, id: JobId) -> Result<Applied, Rejected> {
         let id = self.syncing_job(id)?;
         let job = self.job_mut(id)?;
+        // A resync cannot skip a table, so the row would end all replication.
+        if let Some(unfit) = job.describe_unfit_tables().next()
+            && job.phase == Phase::Following
+        {
+            return Err(Rejected::WrongState(unfit));
+        }
         // This command also overrides the safeguards of a sync of single tables.
         let is_stopped = job.sync_mode() == Some(SyncMode::KeptPosition)
             && job.phase == Phase::Failed

@@ -137,6 +137,11 @@ impl Job {
         self.tables.record_all(SyncEvent::RetryDue);
     }
 
+    /// Returns whether a row that the inactive side cannot store keeps a table from being replicated.
+    pub fn has_unfit_tables(&self) -> bool {
+        self.describe_unfit_tables().next().is_some()
+    }
+
     /// Describes each table that awaits a correction, with the row at fault and what to do.
     pub(crate) fn describe_unfit_tables(&self) -> impl Iterator<Item = String> + '_ {
         let tables = self.tables.having(|it| it.failed_syncs);

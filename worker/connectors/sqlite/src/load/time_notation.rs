@@ -8,6 +8,8 @@ use connector_base::Result;
 use crate::connection::session::{SqliteSession, args, quote};
 
 const SAMPLE_ROWS: u32 = 1_000;
+/// The rows searched for an example if the column identifies rows, which are looked up in its notation.
+const KEY_SAMPLE_ROWS: u32 = 100_000;
 
 /// Reads the notation of the target columns that hold the application's times. Without any fraction in the
 /// sample, it is that of Django and Rails: six digits, or none for a whole second.
@@ -19,19 +21,18 @@ pub async fn sample(session: &mut SqliteSession, table: &mut TablePlan) -> Resul
         .iter_mut()
         .filter(|it| it.stored_as == Some(StoredForm::Iso8601Local))
     {
-        // Rows are looked up in this notation, so an example is worth a scan.
         let identifies_rows = key.is_empty() || key.contains(&column.name);
-        let value = quote(&column.name);
-        let filter = if identifies_rows {
-            format!("WHERE instr({value}, '.')")
+        let rows = if identifies_rows {
+            KEY_SAMPLE_ROWS
         } else {
-            String::new()
+            SAMPLE_ROWS
         };
+        let value = quote(&column.name);
         // The result is negative if whole seconds have a fraction too.
         let sql = format!(
             "SELECT coalesce(-max(length(f)) FILTER (WHERE trim(f, '0') = ''), max(length(f)) FILTER (WHERE f \
              LIKE '%0'), min(length(f))) FROM (SELECT substr(v, instr(v, '.') + 1) AS f FROM (SELECT {value} AS v FROM \
-             {name} {filter} LIMIT {SAMPLE_ROWS}) WHERE instr(v, '.'))"
+             {name} LIMIT {rows}) WHERE instr(v, '.') LIMIT {SAMPLE_ROWS})"
         );
         let digits = session.query_i64(&sql, args([])).await?.unwrap_or(6);
         column.always_has_fraction = digits < 0;

@@ -71,10 +71,14 @@ impl UniqueColumns {
             .iter()
             .map(position)
             .collect::<Option<_>>()?;
-        let indexes = displacing_indexes(&plan.source).filter_map(|index| {
-            let columns = index.columns.iter().map(|column| position(&column.name));
-            columns.collect::<Option<Vec<usize>>>()
-        });
+        let is_exact =
+            |index: &&Index| !index.columns.iter().any(|it| plan.rounds_column(&it.name));
+        let indexes = displacing_indexes(&plan.source)
+            .filter(is_exact)
+            .filter_map(|index| {
+                let columns = index.columns.iter().map(|column| position(&column.name));
+                columns.collect::<Option<Vec<usize>>>()
+            });
         let indexes = indexes.filter(|columns| *columns != key).collect();
         let keeps_values = plan.rule.is_none() && plan.irreversible_columns().next().is_none();
         (keeps_values && !key.is_empty()).then_some(UniqueColumns { key, indexes })

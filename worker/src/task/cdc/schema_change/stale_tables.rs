@@ -195,10 +195,14 @@ fn is_unfit_row(
     is_conflict: bool,
 ) -> Result<bool> {
     let spec = &ctx.job.spec;
-    // Unless rounded keys explain it, any other mismatch shows another writer.
+    // Unless merged values can explain it, a mismatch shows another writer.
+    let may_collide = table.may_merge_keys(spec) || table.target.indexes.iter().any(|it| it.unique);
     let is_explained = failure.code != Code::ReplayMismatch
-        || is_conflict
-        || (spec.rounds_in_reverse() && table.may_merge_keys(spec));
+        || (is_conflict && may_collide)
+        || table
+            .change_key()
+            .iter()
+            .any(|name| table.rounds_column(name));
     Ok(is_explained && ctx.plan()?.awaits_correction(spec, table, failure))
 }
 
