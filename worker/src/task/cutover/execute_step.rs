@@ -137,7 +137,7 @@ async fn disarm(ctx: &TaskContext, step: &CutoverTask, side: Side) -> Result<Tas
     if step.is_first {
         return Ok(TaskResult::Done);
     }
-    let mut items = existing_objects::refresh_after_switch(ctx, side).await?;
+    let mut items = existing_objects::refresh_after_switch(ctx, step, side).await?;
     if side == Side::Target && plan.strategy.cutover_keys.is_some() {
         match alter_cutover_keys(ctx, plan, KeyOperation::Validate, &step.dropped).await {
             Err(error) if error.class == ErrorClass::Permanent => {

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use common::base::error_code::ErrorClass;
+use common::base::limits::CUTOVER_PREPARE_MS;
 use common::cutover::{CutoverTask, Side};
 use common::plan::{Plan, TablePlan};
 use common::schema::inventory::{Item, Reason};
@@ -15,6 +16,9 @@ use connector_base::{Result, Role};
 use super::named_sequences;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+
+/// The time for which refreshes may delay a failback, which is often urgent.
+const FAILBACK_DELAY_MAX_MS: u64 = 30_000;
 
 /// Updates the target of a job that completes without a cutover, and returns what remains outdated.
 /// `altered` is the current plan if CDC has changed it.
@@ -59,6 +63,10 @@ pub async fn update_at_completion(
 pub async fn refresh_before_switch(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Item>> {
     let plan = ctx.plan()?;
     let mut request = view_refresh(ctx, step.to, &plan.tables);
+    request.budget_ms = match step.to {
+        Side::Source => FAILBACK_DELAY_MAX_MS,
+        Side::Target => CUTOVER_PREPARE_MS / 2,
+    };
     if step.mirrored || (step.is_first && plan.strategy.creates_objects(&ctx.job.spec)) {
         request.migrated = migrated_views(plan);
     }
@@ -66,7 +74,16 @@ pub async fn refresh_before_switch(ctx: &TaskContext, step: &CutoverTask) -> Res
 }
 
 /// Refreshes the active side's views of the tables that were synced while writes were stopped.
-pub async fn refresh_after_switch(ctx: &TaskContext, side: Side) -> Result<Vec<Item>> {
+/// Completion repeats this, because it cancels the task that follows a switch.
+pub async fn refresh_after_switch(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    side: Side,
+) -> Result<Vec<Item>> {
+    let was_aborted = step.drops_only_triggers() && step.to != side;
+    if was_aborted {
+        return Ok(Vec::new());
+    }
     let plan = ctx.plan()?;
     let synced = Vec::from_iter(
         plan.final_sync_tables()
@@ -74,6 +91,8 @@ pub async fn refresh_after_switch(ctx: &TaskContext, side: Side) -> Result<Vec<I
             .map(|no| plan.table(no)),
     );
     let mut request = view_refresh(ctx, side, synced);
+    // The next switch waits for this task.
+    request.budget_ms = FAILBACK_DELAY_MAX_MS;
     (request.is_in_use, request.migrated) = (true, migrated_views(plan));
     refresh(ctx, request).await
 }
@@ -120,7 +139,21 @@ async fn refresh(ctx: &TaskContext, request: ViewRefresh) -> Result<Vec<Item>> {
         Role::Source => ctx.source()?,
         Role::Target => ctx.target()?,
     };
-    ctx.meter
+    match ctx
+        .meter
         .timed(WaitOn::Target, database.refresh_views(request))
         .await
+    {
+        Err(error) if error.class == ErrorClass::Permanent => {
+            let note = format!(
+                "materialized views were not refreshed: {}",
+                error.failure.what
+            );
+            Ok(vec![
+                Item::omitted_definition("rows of materialized views", "", Reason::Rejected)
+                    .with_note(note),
+            ])
+        }
+        refreshed => refreshed,
+    }
 }

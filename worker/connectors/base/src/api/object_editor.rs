@@ -95,6 +95,8 @@ pub struct ViewRefresh {
     pub is_in_use: bool,
     /// Whether to fill the views that were created without rows.
     pub populates: bool,
+    /// The time for all views together. Those that do not finish remain outdated.
+    pub budget_ms: u64,
     pub lease: LeaseCheck,
 }
 
@@ -106,6 +108,7 @@ impl ViewRefresh {
             migrated: Vec::new(),
             is_in_use: false,
             populates: false,
+            budget_ms: common::base::limits::DDL_DEADLINE_MS,
             lease,
         }
     }

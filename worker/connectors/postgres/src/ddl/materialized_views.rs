@@ -1,5 +1,7 @@
 //! Refreshes the existing materialized views that read a job's tables, each after those that it reads.
 
+use std::time::{Duration, Instant};
+
 use common::base::limits;
 use common::schema::TableRef;
 use common::schema::inventory::{Item, Reason};
@@ -92,6 +94,7 @@ pub async fn refresh(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Ite
     }
     let mut session = host.open_new(request.role, PgPurpose::Ddl).await?;
     session.run(APPLICATION_SETTINGS).await?;
+    let deadline = Instant::now() + Duration::from_millis(request.budget_ms);
     for view in &views {
         request.lease.still_ours().await?;
         let input = outdated
@@ -102,12 +105,12 @@ pub async fn refresh(host: &PgEndpoint, request: &ViewRefresh) -> Result<Vec<Ite
                 Reason::MissingDependency,
                 format!("it reads {}", input.name),
             )),
-            None => refresh_view(&mut session, view, request.is_in_use).await?,
+            None => refresh_view(&mut session, view, request.is_in_use, deadline).await?,
         };
         if let Some((reason, why)) = obstacle {
             let name = &view.name;
             let note = format!(
-                "materialized view {name} is outdated ({why}): run REFRESH MATERIALIZED VIEW {name} as its owner"
+                "materialized view {name} was not refreshed and may be outdated ({why}): run REFRESH MATERIALIZED VIEW {name} as its owner"
             );
             outdated.push(
                 Item::omitted_definition("rows of materialized view", name, reason).with_note(note),
@@ -122,6 +125,7 @@ async fn refresh_view(
     session: &mut PgSession,
     view: &MaterializedView,
     is_in_use: bool,
+    deadline: Instant,
 ) -> Result<Option<(Reason, String)>> {
     let mode = match (
         (is_in_use || view.is_shared) && view.is_populated,
@@ -134,6 +138,19 @@ async fn refresh_view(
             return Ok(Some((Reason::Unsupported, why.to_owned())));
         }
     };
+    let left_ms = deadline
+        .saturating_duration_since(Instant::now())
+        .as_millis();
+    if left_ms == 0 {
+        return Ok(Some((
+            Reason::Rejected,
+            "earlier views took too long".to_owned(),
+        )));
+    }
+    // Unlike the client's deadline, the server's leaves the session usable.
+    session
+        .run(&format!("SET statement_timeout = {}", left_ms.max(1_000)))
+        .await?;
     let sql = format!("REFRESH MATERIALIZED VIEW {mode}{}", view.name);
     match session.run_within(&sql, limits::DDL_DEADLINE_MS).await {
         Ok(_) => Ok(None),
