@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use common::plan::{Plan, TablePlan};
+use common::row::conversion::temporal::parse_iso8601;
 use common::schema::{
     CanonicalType, CheckConstraint, Column, ColumnDefault, Engine, ForeignKey, Index, ObjectStage,
     SchemaObject, TableRef, TableSchema,
@@ -277,6 +278,14 @@ pub fn default_expression(value: &ColumnDefault, canonical: &CanonicalType) -> S
                 _ => 1,
             };
             format!("B'{:0width$b}'", number.parse::<u64>().unwrap_or(0))
+        }
+        // Canonical text is in UTC, and a user may run the statement in another time zone.
+        ColumnDefault::Literal(literal)
+            if matches!(canonical, CanonicalType::Timestamp { .. })
+                && literal.contains(':')
+                && parse_iso8601(literal).is_some_and(|time| !time.has_offset) =>
+        {
+            quote_literal(&format!("{literal}+00"))
         }
         ColumnDefault::Literal(literal) => quote_literal(literal),
         ColumnDefault::Bytes(digits) => format!("'\\x{digits}'::bytea"),
