@@ -168,6 +168,10 @@ impl Planner<'_> {
             Terms::from_columns(engine, &table.primary_key).with_table_clause(engine, table);
         let mut keys = vec![("primary key".to_owned(), primary, false)];
         for index in table.indexes.iter().filter(|it| it.unique) {
+            // The connector reports an exclusion constraint as unchecked.
+            if index.native.iter().any(|it| it.contains("EXCLUDE USING ")) {
+                continue;
+            }
             let compares_nulls = index
                 .native
                 .iter()
