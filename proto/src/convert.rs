@@ -9,6 +9,7 @@ use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
 use common::protocol::messages::{
     Ack, Directive, Directives, UnitProgress, WaitTimes, WorkOrder, WorkUnitOutcome, WorkerReport,
 };
+use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::row::digest::Digest;
 use common::schema::{KeyBound, KeyRange};
 use common::state::WorkerHello;
@@ -475,14 +476,24 @@ impl v1::Directives {
         self
     }
 
+    /// Sets the throttle directives and the extension, which share one field.
+    pub fn with_extension(
+        mut self,
+        throttle: &ThrottleDirectives,
+        extension: &DirectivesExtension,
+    ) -> v1::Directives {
+        self.throttle = crate::to_extended_json(throttle, extension);
+        self
+    }
+
+    pub fn extension(&self) -> Result<DirectivesExtension> {
+        decode_or_default(&self.throttle)
+    }
+
     /// Decodes the throttle directives. Returns no limits if the field is empty, as it is from
     /// older leaders.
     pub fn orders(&self) -> Result<ThrottleDirectives> {
-        if self.throttle.is_empty() {
-            Ok(ThrottleDirectives::default())
-        } else {
-            from_json("throttle", &self.throttle)
-        }
+        decode_or_default(&self.throttle)
     }
 }
 
@@ -492,12 +503,31 @@ impl v1::Report {
         self
     }
 
+    /// Sets the throttle report and the extension, which share one field.
+    pub fn with_extension(
+        mut self,
+        throttle: &ThrottleReport,
+        extension: &ReportExtension,
+    ) -> v1::Report {
+        self.throttle = crate::to_extended_json(throttle, extension);
+        self
+    }
+
+    pub fn extension(&self) -> Result<ReportExtension> {
+        decode_or_default(&self.throttle)
+    }
+
     /// Decodes the throttle report. Returns `None` for older workers, which send none.
     pub fn obeyed(&self) -> Result<Option<ThrottleReport>> {
-        if self.throttle.is_empty() {
-            Ok(None)
-        } else {
-            from_json("throttle", &self.throttle).map(Some)
-        }
+        decode_or_default(&self.throttle)
+    }
+}
+
+/// Decodes a `throttle` field, which older processes leave empty.
+fn decode_or_default<T: DeserializeOwned + Default>(throttle: &[u8]) -> Result<T> {
+    if throttle.is_empty() {
+        Ok(T::default())
+    } else {
+        from_json("throttle", throttle)
     }
 }

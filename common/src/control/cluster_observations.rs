@@ -10,6 +10,7 @@ use crate::base::id::{JobId, Millis, WorkerId};
 use crate::cdc::{ChangeCounts, FollowProgress};
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::messages::{UnitProgress, WorkerReport};
+use crate::protocol::session_extension::ReportExtension;
 use crate::state::Phase;
 use crate::throttle::ClusterThrottle;
 
@@ -83,6 +84,16 @@ impl ClusterView {
             loading,
         };
         self.workers.insert(worker, seen);
+    }
+
+    /// Records the extension of a worker's latest report.
+    pub fn record_extension(&mut self, worker: WorkerId, extension: ReportExtension) {
+        self.throttles.extensions.insert(worker, extension);
+    }
+
+    /// Returns the latest extension of each registered worker that has reported to this leader.
+    pub fn report_extensions(&self) -> &BTreeMap<WorkerId, ReportExtension> {
+        &self.throttles.extensions
     }
 
     /// Records a CDC task's progress and removes tasks that have stopped reporting.

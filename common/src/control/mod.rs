@@ -4,6 +4,7 @@ pub mod cluster_observations;
 pub mod failure_detector;
 pub mod leader_command_batch;
 pub mod parallelism;
+pub mod placement;
 pub mod planning;
 pub mod progress_tracker;
 pub mod scheduler;

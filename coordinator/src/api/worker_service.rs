@@ -193,7 +193,7 @@ impl ReportReceiver {
                 message = reports.message() => message,
             };
             let read = |message: v1::Report| {
-                let throttle = message.obeyed()?;
+                let throttle = message.obeyed()?.zip(Some(Box::new(message.extension()?)));
                 WorkerReport::try_from(message).map(|report| (Box::new(report), throttle))
             };
             let (report, throttle) = match message.map(|message| message.map(read)) {

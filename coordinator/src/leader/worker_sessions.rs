@@ -15,6 +15,7 @@ use common::control::failure_detector::{FailureDetector, WorkerHealth};
 use common::control::two_phase_commit;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{self, Directives, WorkerReport};
+use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::state::{Command, State, WorkerHello};
 use common::throttle::{ThrottleDirectives, ThrottleReport};
 use proto::v1;
@@ -44,8 +45,8 @@ pub(crate) enum SessionEvent {
     Report {
         session: SessionId,
         report: Box<WorkerReport>,
-        /// The worker's throttle report. `None` for workers of older versions.
-        throttle: Option<ThrottleReport>,
+        /// The worker's throttle report and its extension. `None` for workers of older versions.
+        throttle: Option<(ThrottleReport, Box<ReportExtension>)>,
     },
     Disconnected {
         session: SessionId,
@@ -69,6 +70,7 @@ struct WorkerSession {
 struct DirectivesSummary {
     units: Vec<(Lease, bool)>,
     throttle: ThrottleDirectives,
+    extension: DirectivesExtension,
 }
 
 /// Directives that are ready to be sent to one session.
@@ -85,7 +87,7 @@ pub(crate) struct LeaderState {
     /// The latest unprocessed report of each session. Reports carry the complete state, so a new
     /// one replaces earlier ones.
     unread: BTreeMap<SessionId, Box<WorkerReport>>,
-    throttle_reports: BTreeMap<SessionId, ThrottleReport>,
+    throttle_reports: BTreeMap<SessionId, (ThrottleReport, Box<ReportExtension>)>,
     detector: FailureDetector,
     /// Workers that shut down cleanly. Their work can be reassigned without waiting for leases to
     /// expire.
@@ -232,8 +234,9 @@ impl LeaderState {
             session.stopping = is_clean_shutdown(report);
             session.acked_seq = report.seq;
         }
-        if let Some(throttle) = self.throttle_reports.remove(&id) {
+        if let Some((throttle, extension)) = self.throttle_reports.remove(&id) {
             view.throttles.hear(now, worker, throttle);
+            view.record_extension(worker, *extension);
         }
         view.see(worker, report);
     }
@@ -285,9 +288,11 @@ impl LeaderState {
                 session.worker = None;
                 continue;
             }
+            let extension = DirectivesExtension::default();
             let outline = DirectivesSummary {
                 units: messages::directive_summary(state, worker),
                 throttle: view.throttles.orders(state, worker),
+                extension,
             };
             if let Some((at, sent)) = &session.sent
                 && *sent == outline
@@ -310,7 +315,9 @@ impl LeaderState {
             let directives = v1::Directives::pack(directives, resource);
             due.push(PendingDirectives {
                 session: *id,
-                directives: Arc::new(directives.with_orders(&outline.throttle)),
+                directives: Arc::new(
+                    directives.with_extension(&outline.throttle, &outline.extension),
+                ),
                 summary: outline,
             });
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::protocol::messages::{Directives, WorkerReport};
+use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::state::WorkerHello;
 use common::throttle::ThrottleReport;
 use connector_base::shared::commit_and_stop_signals::UnitStopReason;
@@ -206,10 +207,11 @@ impl LeaderSession {
     /// Applies directives from the leader. Returns `None` if they have an older term, otherwise
     /// whether a report must be sent immediately.
     fn apply_directives(&mut self, message: v1::Directives) -> Option<bool> {
-        let throttling = message.orders();
-        let read =
-            throttling.and_then(|throttling| Ok((Directives::try_from(message)?, throttling)));
-        let (directives, throttling) = match read {
+        let read = message.orders().and_then(|throttling| {
+            let extension = message.extension()?;
+            Ok((Directives::try_from(message)?, throttling, extension))
+        });
+        let (directives, throttling, extension) = match read {
             Ok(read) => read,
             Err(error) => {
                 tracing::error!(%error, "cannot decode the leader's directives; this worker's version may be too \
@@ -235,6 +237,7 @@ impl LeaderSession {
         self.parts
             .stats
             .send_if_modified(|stats| stats.worker.replace(worker) != Some(worker));
+        self.apply_extension(&extension);
         // Update the throttles first, so that new work units start with the new limits.
         let shared = &self.parts.shared;
         shared.throttles.update(directives.term, &throttling.paces);
@@ -252,6 +255,8 @@ impl LeaderSession {
             .acknowledge(directives.heard, directives.keep_ms, validity);
         Some(has_updates)
     }
+
+    fn apply_extension(&mut self, extension: &DirectivesExtension) {}
 
     /// Handles one event that is independent of the leader: a work unit event, a shutdown request,
     /// a load measurement or a timer tick. Cancel safe.
@@ -352,7 +357,7 @@ impl LeaderSession {
             let resource = contexts.target_url(job, &uid);
             (uid, resource)
         });
-        packed.with_obeyed(&ThrottleReport {
+        let throttle = ThrottleReport {
             held: self
                 .parts
                 .shared
@@ -362,7 +367,14 @@ impl LeaderSession {
             servers: own_statement_counts::counts_by_server(),
             connections: Some(self.parts.shared.connection_monitor.reports()),
             process: own_statement_counts::process_id(),
-        })
+        };
+        packed.with_extension(&throttle, &self.report_extension())
+    }
+
+    fn report_extension(&self) -> ReportExtension {
+        let mut extension = ReportExtension::default();
+        extension.policy_error = self.parts.shared.policy.load_error();
+        extension
     }
 
     fn publish_stats(&self, leader: Option<&str>) {

@@ -22,6 +22,7 @@ use super::reasons::{Kind, ThrottleReason};
 use super::work_assignment_limits::SchedulingLimits;
 use super::worker_messages::{ThrottleDirectives, ThrottleReport};
 use crate::base::id::{JobId, Millis, WorkerId};
+use crate::protocol::session_extension::ReportExtension;
 use crate::state::{Command, EventKind, Job, State};
 
 /// Minimum duration of a throttle reason before it is written to the Raft log, and minimum interval
@@ -48,6 +49,8 @@ pub struct ClusterThrottle {
     statement_rates: StatementRates,
     controllers: BTreeMap<JobId, ThrottleController>,
     pub(crate) connections: ConnectionBudgets,
+    /// The extension of each worker's latest throttle report.
+    pub(crate) extensions: BTreeMap<WorkerId, ReportExtension>,
 }
 
 /// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
@@ -104,6 +107,8 @@ impl ClusterThrottle {
             .retain(|worker, _| reports.contains_key(worker));
         self.statement_rates
             .retain(|worker, _| reports.contains_key(worker));
+        self.extensions
+            .retain(|worker, _| state.worker(*worker).is_some());
         self.connections.update(state, now);
         let unknown = self.has_unreported_shares(state, now);
         let mut groups: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();

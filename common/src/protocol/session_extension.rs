@@ -1,0 +1,23 @@
+//! The data of a worker's session that the released reports and directives cannot hold.
+//!
+//! Each extension shares one JSON object with the throttling message of its direction, so its keys
+//! must differ from that message's. An older process ignores the keys and sends none, which yields
+//! the default. Every message carries the complete current state.
+
+use serde::{Deserialize, Serialize};
+
+/// Further data that a worker sends to the leader with each report.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ReportExtension {
+    /// Why the worker's policy file cannot be loaded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy_error: Option<String>,
+}
+
+/// Further data that the leader sends to a worker with its directives.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DirectivesExtension {}
