@@ -11,6 +11,7 @@ mod lifecycle;
 pub(super) mod outage;
 pub(super) mod phase;
 mod ported_objects;
+mod reservation;
 mod rewrite_plan;
 mod sent_notifications;
 mod task_batches;

@@ -1,0 +1,50 @@
+//! Derives from the replicated state which CDC jobs are admitted.
+//!
+//! The assignment of a job's inspection is its admission, so a queued job has no plan, retains no
+//! log and has not changed its target.
+
+use crate::base::id::JobId;
+use crate::cdc::FollowMode;
+use crate::protocol::lease::Epoch;
+use crate::protocol::task::TaskKind;
+use crate::state::{Job, Phase, State};
+
+impl State {
+    /// Returns whether a worker slot and connections are reserved for the job. Its reverse
+    /// replication uses the same reservation. A planned job that is paused or has failed keeps it,
+    /// because the source still retains the log.
+    pub(crate) fn holds_reservation(&self, id: JobId) -> bool {
+        let job = self.job(id).filter(|job| job.needs_reservation());
+        job.is_some_and(|job| match job.phase {
+            Phase::Checking => job.has_started_inspection(),
+            Phase::Failed => job.plan.is_some(),
+            phase => !phase.is_ended(),
+        })
+    }
+
+    /// Returns the jobs that hold a reservation, oldest first.
+    pub(crate) fn admitted_jobs(&self) -> impl Iterator<Item = (JobId, &Job)> {
+        self.jobs().filter(|(id, _)| self.holds_reservation(*id))
+    }
+}
+
+impl Job {
+    /// Returns whether the job must be admitted before it can run anything.
+    pub(crate) fn awaits_admission(&self) -> bool {
+        self.phase == Phase::Checking
+            && self.needs_reservation()
+            && self.restored.is_none()
+            && !self.has_started_inspection()
+    }
+
+    fn needs_reservation(&self) -> bool {
+        self.spec.follow == FollowMode::Live
+            && self.spec.purpose.is_migration()
+            && self.parent().is_none()
+    }
+
+    fn has_started_inspection(&self) -> bool {
+        self.live_tasks()
+            .any(|task| matches!(task.kind, TaskKind::Inspect { .. }) && task.epoch > Epoch(0))
+    }
+}
