@@ -6,6 +6,7 @@ use std::io::{BufRead as _, IsTerminal as _};
 use common::base::error_code::{Code, Failure};
 use common::spec::job::{JobSpec, TargetMode};
 use common::status::JobStatus;
+use common::status::completion::describe_dropped_tables;
 use connector_base::shared::connection::secrets::Secrets;
 use worker::preflight::{self, OverwrittenTable};
 
@@ -63,29 +64,13 @@ fn overwrite_prompt(spec: &JobSpec, tables: &[OverwrittenTable]) -> String {
 /// Asks for confirmation if completing the job will drop target tables that no longer exist on the
 /// source.
 pub async fn confirm_completion(status: &JobStatus) -> Result<()> {
-    let Some(question) = dropped_tables_prompt(status) else {
+    let Some(effect) = describe_dropped_tables(status) else {
         return Ok(());
     };
-    let answer = ask_confirmation(&question).await;
+    let answer = ask_confirmation(&format!("{effect} Continue? Type yes:")).await;
     let fix = "to drop the tables, answer yes or add --yes; to keep them, run the job with \
          `--dropped keep`";
     answer.map_err(|failure| failure.fix(fix))
-}
-
-fn dropped_tables_prompt(status: &JobStatus) -> Option<String> {
-    let to_drop = { status.tables.iter() }.filter(|table| table.goes);
-    let to_drop: Vec<String> = to_drop
-        .map(|table| format!("  {}\n", table.target))
-        .collect();
-    (!to_drop.is_empty()).then(|| {
-        format!(
-            "These tables were dropped or renamed on the source. Completing the job will drop \
-             them in {}:\n\
-             {}Their rows will be lost. Continue? Type yes:",
-            status.target,
-            to_drop.concat()
-        )
-    })
 }
 
 /// Prints `question` and returns an error unless the user answers yes. Succeeds without asking if

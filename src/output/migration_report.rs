@@ -10,6 +10,7 @@ use common::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary};
 use common::schema::ported_object::PortState;
 use common::spec::job::VerifyMode;
 use common::state::CopyConsistency;
+use common::status::completion::describe_retired;
 use common::status::{JobStatus, JobStatusExtension, TableStatus, VerificationBasis};
 use serde_json::json;
 
@@ -79,12 +80,6 @@ fn retired_side(status: &JobStatus, states: &JobStatusExtension) -> Option<Side>
         attempt.to == Side::Source
     });
     (active == Side::Target || has_failed_back || states.has_failed_back).then(|| active.other())
-}
-
-/// States what completion leaves on the inactive side. Only a switch stops the application's writes,
-/// so only a switch can make both sides equal.
-pub fn describe_retired(side: Side) -> String {
-    format!("the {side} may lack rows, tables and other changes made since the last switch")
 }
 
 /// Returns the lines that name the omitted items.

@@ -8,6 +8,7 @@ pub mod net_changes;
 pub mod refresh_planned_objects;
 pub mod row_projection;
 mod stale_table;
+pub mod table_counts;
 mod untraced_cascades;
 
 use std::collections::{BTreeMap, BTreeSet};

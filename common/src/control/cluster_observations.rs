@@ -87,7 +87,14 @@ impl ClusterView {
     }
 
     /// Records the extension of a worker's latest report.
-    pub fn record_extension(&mut self, worker: WorkerId, extension: ReportExtension) {
+    pub fn record_extension(&mut self, worker: WorkerId, mut extension: ReportExtension) {
+        for (job, page) in std::mem::take(&mut extension.table_counts) {
+            self.throttles
+                .table_counts
+                .entry(job)
+                .or_default()
+                .merge(page);
+        }
         self.throttles.extensions.insert(worker, extension);
     }
 

@@ -6,6 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::id::JobId;
+use crate::cdc::table_counts::TableCounts;
+
 /// Further data that a worker sends to the leader with each report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -14,6 +17,9 @@ pub struct ReportExtension {
     /// Why the worker's policy file cannot be loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy_error: Option<String>,
+    /// One page of the counts of each CDC task, oldest task first. The leader keeps earlier pages.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub table_counts: Vec<(JobId, TableCounts)>,
 }
 
 /// Further data that the leader sends to a worker with its directives.

@@ -6,6 +6,7 @@
 pub mod awaited_ddl;
 mod bottleneck;
 pub(crate) mod cdc;
+pub mod completion;
 mod cutover;
 mod event_json;
 mod failure_json;
@@ -14,6 +15,7 @@ mod resync;
 mod stall;
 mod table_states;
 mod throttle;
+pub mod verification_job;
 mod verification_method_and_notes;
 mod verify_results_and_exit_code;
 

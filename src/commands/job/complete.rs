@@ -1,15 +1,15 @@
 //! `sterna complete`: finishes a CDC job. After a cutover, first lists what will be removed and
 //! kept on each side, and asks for confirmation.
 
-use common::cutover::Side;
 use common::state::Phase;
 use common::status::JobStatus;
+use common::status::completion::describe_cleanup;
 
 use super::pause_resume_cancel;
 use crate::cli::{CompleteArgs, GlobalArgs, OutputFormat};
 use crate::cluster_client::ClusterClient;
 use crate::output::error::Result;
-use crate::output::{self, confirmation, migration_report};
+use crate::output::{self, confirmation};
 
 pub async fn run(args: CompleteArgs, client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let job = &args.job.job;
@@ -51,30 +51,5 @@ fn describe_forced_completion(status: &JobStatus) -> String {
         "the job is already being completed{why}\n\
          if a side has been unreachable for about ten minutes, its write block is left in \
          place and may still block applications; all other cleanup is retried"
-    )
-}
-
-fn describe_cleanup(status: &JobStatus, lift: bool) -> String {
-    let authority = status.authority.unwrap_or_default();
-    let other = authority.other();
-    let consequence = match authority {
-        Side::Source => "this job can no longer cut over",
-        Side::Target => "failback will no longer be possible",
-    };
-    let write_block = if lift {
-        format!("and on the {other}, which accepts writes again but no longer receives changes")
-    } else {
-        format!(
-            "but not on the {other}, where it prevents accidental writes (use --lift to \
-             remove it)"
-        )
-    };
-    let retired = migration_report::describe_retired(other);
-    format!(
-        "the {authority} remains the active side, and {consequence}\n\
-         {retired}\n\
-         to be removed: any replication slot or capture triggers on the {authority}, and \
-         Sterna's metadata tables on both sides\n\
-         to be removed: the write block on the {authority}, {write_block}"
     )
 }

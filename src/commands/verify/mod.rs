@@ -5,10 +5,10 @@ mod on_cluster;
 pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
-use common::cdc::{DriftMode, FollowMode};
 use common::schema::inventory::Inventory;
-use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, TargetMode, VerifyMode};
+use common::spec::job::{JobPurpose, JobSpec};
 use common::status::JobStatus;
+use common::status::verification_job::to_verify_spec;
 use common::verify::VerifyOptions;
 
 use crate::cli::{GlobalArgs, OutputFormat, TargetModeArg, VerifyArgs};
@@ -84,37 +84,6 @@ fn verify_options(args: &VerifyArgs) -> VerifyOptions {
                 args.job.target_mode,
                 Some(TargetModeArg::Truncate | TargetModeArg::Append)
             ),
-    }
-}
-
-/// Converts a job into the verification job for the same tables, resetting the options that apply
-/// only to copying. A job that loads existing tables of another engine is not responsible for their
-/// schema.
-fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
-    let loads_existing_tables = spec.purpose.is_migration()
-        && !spec.makes_tables()
-        && !spec.has_rows()
-        && spec.source.engine() != spec.target.engine();
-    options.rows_only |= loads_existing_tables && !options.rows_alone;
-    // A job with a filter may also have adopted tables that it shares.
-    let may_share = spec.shares_tables() || (spec.has_rows() && spec.has_filters());
-    JobSpec {
-        purpose: JobPurpose::Verify(options),
-        target_mode: if may_share {
-            TargetMode::Append
-        } else {
-            TargetMode::default()
-        },
-        verify: VerifyMode::default(),
-        allow_changing_source: false,
-        snapshot: Default::default(),
-        follow: FollowMode::Off,
-        drift: DriftMode::default(),
-        dropped: DroppedTablePolicy::default(),
-        from: None,
-        adopt: false,
-        auto_resync: false,
-        ..spec
     }
 }
 
@@ -198,6 +167,7 @@ fn report_result(
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use common::spec::job::{FollowMode, TargetMode};
 
     use super::*;
     use crate::cli::{Cli, Command};

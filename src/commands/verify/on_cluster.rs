@@ -4,14 +4,15 @@
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
-use common::base::id::JobUid;
 use common::cutover::reverse_replication_plan;
 use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
-use common::state::{Intent, Phase};
 use common::status::JobStatus;
+use common::status::verification_job::{
+    derive_verify_spec, last_number, reverse_job_name, verify_job_name,
+};
 use tokio::time::{Instant, sleep};
 
-use super::{report_result, to_verify_spec, validate_spec, verify_options};
+use super::{report_result, validate_spec, verify_options};
 use crate::cli::{GlobalArgs, VerifyArgs};
 use crate::cluster_client::{ClusterClient, new_uid, poll_interval};
 use crate::config::job_builder;
@@ -22,7 +23,6 @@ use crate::signals::{Signals, StopSignal};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of job names to try, in case other clients submit verifications concurrently.
 const NAME_ATTEMPTS: usize = 8;
-const NAME_MAX: usize = 64;
 
 pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
     let client = ClusterClient::for_cluster(global)?;
@@ -69,13 +69,16 @@ async fn submit_and_wait(
         // The named job is itself a verification, so show its report again.
         JobPurpose::Verify(_) => spec,
         JobPurpose::Migrate | JobPurpose::Repair(_) | JobPurpose::Assess => {
-            let is_cut_over = job.phase == Phase::CutOver;
-            let (stream, spec) = if is_cut_over {
-                Box::pin(reverse_replication_job(client, &job)).await?
-            } else {
-                (job.clone(), spec)
+            let (stream, mut spec) = match reverse_job_name(&job)? {
+                Some(name) => (
+                    Box::pin(client.job_status(name)).await?,
+                    reverse_replication_plan::verification_spec(Box::pin(client.spec(name)).await?),
+                ),
+                None => (job.clone(), spec),
             };
-            let derived = derive_verify_spec(&stream, spec, args, is_cut_over)?;
+            job_builder::apply_options(&args.job, &mut spec);
+            let derived = derive_verify_spec(&job, &stream, spec, verify_options(args))?;
+            validate_spec(&derived)?;
             submit_or_attach(
                 client,
                 &job.job,
@@ -89,66 +92,6 @@ async fn submit_and_wait(
     *submitted = Some(spec.name.clone());
     let status = wait_for_end(client, &spec.name, args.timeout, progress).await?;
     Ok((status, spec))
-}
-
-/// Returns the status of the reverse replication job of a job that was cut over, and the options
-/// for comparing the active side with the inactive side.
-async fn reverse_replication_job(
-    client: &ClusterClient,
-    job: &JobStatus,
-) -> Result<(JobStatus, JobSpec)> {
-    let cutover = job.cutover.as_ref();
-    let Some(stream) = cutover.and_then(|cutover| cutover.reverse.as_ref()) else {
-        let what = format!(
-            "job {} was cut over without reverse replication, so its source is no longer \
-             updated and is expected to differ",
-            job.job
-        );
-        return Err(Failure::new(Code::WrongState, what).fix("sterna verify SOURCE TARGET"));
-    };
-    let (status, spec) = (
-        client.job_status(&stream.job).await?,
-        client.spec(&stream.job).await?,
-    );
-    let spec = JobSpec {
-        name: job.job.clone(),
-        ..reverse_replication_plan::verification_spec(spec)
-    };
-    Ok((status, spec))
-}
-
-/// Builds the verification job for the tables of job `job`. Fails if that job is still copying or
-/// its replication is paused.
-fn derive_verify_spec(
-    job: &JobStatus,
-    mut spec: JobSpec,
-    args: &VerifyArgs,
-    is_cut_over: bool,
-) -> Result<JobSpec> {
-    let following = job.phase == Phase::Following;
-    if !following && !job.phase.is_ended() {
-        let what = format!(
-            "job {} is in phase {}: its target is not ready to be verified",
-            job.job, job.phase
-        );
-        let fix = format!("sterna wait -j {}", job.job);
-        return Err(Failure::new(Code::WrongState, what).fix(fix));
-    }
-    if following && job.intent == Intent::Pause {
-        let what = format!(
-            "job {} is paused, so its target is not receiving the source's changes",
-            job.job
-        );
-        let fix = format!("sterna resume -j {}", job.job);
-        return Err(Failure::new(Code::WrongState, what).fix(fix));
-    }
-    let mut options = verify_options(args);
-    options.rows_alone = is_cut_over;
-    options.following = following.then(|| JobUid(job.uid.clone()));
-    job_builder::apply_options(&args.job, &mut spec);
-    let spec = to_verify_spec(spec, options);
-    validate_spec(&spec)?;
-    Ok(spec)
 }
 
 /// Submits the verification as `NAME-verify-N`, unless an identical one is already running.
@@ -194,24 +137,6 @@ pub(super) async fn submit_or_attach(
     Err(Failure::new(Code::JobExists, what))
 }
 
-/// Returns a name such as `shop-verify-3`, shortening the job name to fit the length limit.
-fn verify_job_name(parent: &str, number: u64) -> String {
-    let tail = format!("-verify-{number}");
-    // Names are ASCII.
-    let head: String = parent.chars().take(NAME_MAX - tail.len()).collect();
-    format!("{head}{tail}")
-}
-
-/// Returns the highest N among the names of the form `NAME-verify-N` for job `parent`, or 0 if there is
-/// none.
-fn last_number(parent: &str, names: &[&str]) -> u64 {
-    let number = |name: &&str| {
-        let number = name.rsplit_once("-verify-")?.1.parse::<u64>().ok()?;
-        (verify_job_name(parent, number) == **name).then_some(number)
-    };
-    names.iter().filter_map(number).max().unwrap_or(0)
-}
-
 pub(super) async fn wait_for_end(
     client: &ClusterClient,
     name: &str,
@@ -255,26 +180,4 @@ pub(super) fn report_detached(name: &str, stop: StopSignal, global: &GlobalArgs)
     let color = crate::logging::use_color(global);
     error::report_failure(&failure, stop.exit_code(), global.output, color);
     stop.exit_code()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn job_names_are_numbered_within_the_length_limit() {
-        let names = [
-            "shop",
-            "shop-verify-2",
-            "shop-verify-10",
-            "shopping-verify-99",
-            "shop-verify-x",
-        ];
-        assert_eq!(last_number("shop", &names), 10);
-        assert_eq!(last_number("other", &names), 0);
-        let long = "x".repeat(64);
-        let name = verify_job_name(&long, 12);
-        assert_eq!(name.len(), NAME_MAX);
-        assert_eq!(last_number(&long, &[&name]), 12);
-    }
 }

@@ -373,6 +373,7 @@ impl LeaderSession {
 
     fn report_extension(&self) -> ReportExtension {
         let mut extension = ReportExtension::default();
+        extension.table_counts = self.parts.runner.table_counts();
         extension.policy_error = self.parts.shared.policy.load_error();
         extension
     }

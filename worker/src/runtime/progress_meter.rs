@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::cdc::FollowProgress;
+use common::cdc::table_counts::TableCounts;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{UnitProgress, WaitTimes};
 use connector_base::shared::clock::now_ms;
@@ -54,6 +55,8 @@ pub struct ProgressMeter {
     /// Wait times, indexed by [`WaitOn`].
     wait_times: Mutex<[WaitTime; 3]>,
     cdc: Mutex<CdcMeter>,
+    /// The committed counts of a CDC task, and the last table that was reported.
+    table_counts: Mutex<Option<(TableCounts, u32)>>,
     blocker: Mutex<Option<String>>,
 }
 
@@ -81,6 +84,21 @@ impl ProgressMeter {
     /// [`ProgressMeter::update_lag`].
     pub fn update_cdc(&self, change: impl FnOnce(&mut FollowProgress)) {
         change(lock_unpoisoned(&self.cdc).progress.get_or_insert_default());
+    }
+
+    pub fn update_table_counts<T>(&self, change: impl FnOnce(&mut TableCounts) -> T) -> T {
+        change(
+            &mut lock_unpoisoned(&self.table_counts)
+                .get_or_insert_default()
+                .0,
+        )
+    }
+
+    /// Returns the counts of the next `limit` tables, if the work unit counts changes.
+    pub fn table_counts(&self, limit: usize) -> Option<TableCounts> {
+        let mut guard = lock_unpoisoned(&self.table_counts);
+        let (counts, cursor) = guard.as_mut()?;
+        Some(counts.next_page(cursor, limit))
     }
 
     /// Calls `change` with the lag tracker and the current time.

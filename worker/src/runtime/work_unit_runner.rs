@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use common::base::id::{JobId, JobUid};
 use common::base::limits;
+use common::cdc::table_counts::TableCounts;
 use common::protocol::lease::{Epoch, Lease, WorkUnit as UnitNo};
 use common::protocol::messages::{
     Ack, Directive, UnitProgress, WorkOrder, WorkUnitOutcome, reconcile,
@@ -310,6 +311,20 @@ impl UnitRunner {
         running
             .map(|(lease, unit)| unit.meter.progress(*lease))
             .collect()
+    }
+
+    /// Returns one page of the counts of each CDC task, or all counts of a task that has ended.
+    pub fn table_counts(&self) -> Vec<(JobId, TableCounts)> {
+        const PAGE_TABLES: usize = 128;
+        let pages = self.units.iter().filter_map(|(lease, unit)| {
+            let limit = if unit.running {
+                PAGE_TABLES
+            } else {
+                usize::MAX
+            };
+            Some((lease.job, unit.meter.table_counts(limit)?))
+        });
+        pages.collect()
     }
 
     /// Returns the unique id of each job that has a work unit on this worker.

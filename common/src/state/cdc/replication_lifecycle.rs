@@ -116,6 +116,19 @@ impl State {
         self.log(Some(id), event);
     }
 
+    /// Fails the job of a work unit, and records the unit's table.
+    pub(crate) fn fail_in_unit(&mut self, lease: Lease, failure: Failure) {
+        let job = self.existing_job(lease.job);
+        let table = match lease.unit {
+            WorkUnit::Partition(no) => job.failed_table(no, &failure),
+            WorkUnit::Task(no) => job.task(no).and_then(|task| task.kind.table()),
+        };
+        self.fail(lease.job, self.annotate_failure(lease, failure));
+        if let Some(job) = self.jobs.get_mut(&lease.job) {
+            job.failed_on = table.filter(|_| job.failure.is_some());
+        }
+    }
+
     /// Adds context to a work unit's failure: a reload remedy for work on one table, or what
     /// remains on the source after a failed cleanup.
     pub(crate) fn annotate_failure(&self, lease: Lease, mut failure: Failure) -> Failure {

@@ -269,7 +269,7 @@ impl State {
         match reload {
             _ if !is_fatal => {}
             Some(reload) => self.abort_table_swap(lease.job, reload, failure),
-            None => self.fail(lease.job, self.annotate_failure(lease, failure)),
+            None => self.fail_in_unit(lease, failure),
         }
         Ok(Applied::Done)
     }

@@ -123,6 +123,7 @@ impl State {
             self.continue_on_new_target(id, &failure);
         }
         let job = self.existing_job(id);
+        job.failed_on = None;
         let phase = job.failed_in.take().unwrap_or(Phase::Checking);
         if let Some(ending) = job.unfinished.take() {
             job.failure = None;

@@ -116,6 +116,9 @@ pub struct Job {
     pub failure: Option<Failure>,
     /// The phase in which a failed job stopped and will resume.
     pub failed_in: Option<Phase>,
+    /// The table whose work unit failed the job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) failed_on: Option<TableNo>,
     /// An ending whose cleanup failed. Some metadata may already be gone, so the job can only retry
     /// that ending.
     #[serde(default)]
@@ -351,6 +354,7 @@ impl Job {
             ending: None,
             failure: None,
             failed_in: None,
+            failed_on: None,
             unfinished: None,
             submitted_at: at,
             phase_since: at,

@@ -22,6 +22,7 @@ use super::reasons::{Kind, ThrottleReason};
 use super::work_assignment_limits::SchedulingLimits;
 use super::worker_messages::{ThrottleDirectives, ThrottleReport};
 use crate::base::id::{JobId, Millis, WorkerId};
+use crate::cdc::table_counts::TableCounts;
 use crate::protocol::session_extension::ReportExtension;
 use crate::state::{Command, EventKind, Job, State};
 
@@ -51,6 +52,8 @@ pub struct ClusterThrottle {
     pub(crate) connections: ConnectionBudgets,
     /// The extension of each worker's latest throttle report.
     pub(crate) extensions: BTreeMap<WorkerId, ReportExtension>,
+    /// The last counts that the extensions had for each job.
+    pub(crate) table_counts: BTreeMap<JobId, TableCounts>,
 }
 
 /// Returns the job whose limits apply to `id`: the parent job for a reload, otherwise the job
@@ -107,6 +110,7 @@ impl ClusterThrottle {
             .retain(|worker, _| reports.contains_key(worker));
         self.statement_rates
             .retain(|worker, _| reports.contains_key(worker));
+        self.table_counts.retain(|job, _| state.job(*job).is_some());
         self.extensions
             .retain(|worker, _| state.worker(*worker).is_some());
         self.connections.update(state, now);

@@ -247,6 +247,11 @@ pub const SCHEMA_HISTORY_LANE: u32 = 0xfffb;
 /// The reserved lane number whose row stores the privileges that a job must remember.
 pub const SAVED_ACCESS_LANE: u32 = 0xfffe;
 
+/// The lane that stores the change counts of all tables.
+pub const TABLE_COUNTS_LANE: u32 = 0xffe0;
+/// The lane that stores the counts that have changed since [`TABLE_COUNTS_LANE`] was written.
+pub const RECENT_COUNTS_LANE: u32 = 0xffe1;
+
 /// The lane that records which rows of extension tables the job has written.
 pub const EXTENSION_DATA_LANE: u32 = 0xfff5;
 

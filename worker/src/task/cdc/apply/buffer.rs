@@ -194,6 +194,7 @@ impl<'a> ApplyBuffer<'a> {
         }
         self.session.rollback().await.ok()?;
         self.checkpoints.pending = self.checkpoint().clone();
+        self.checkpoints.counter.rewind();
         // A resync stores its snapshots in the checkpoint instead of the ledger.
         self.keyless = KeylessSnapshots::new(self.ctx, BTreeMap::new(), self.checkpoint()).ok()?;
         self.rereader = Rereader::new(self.strict);
@@ -350,7 +351,7 @@ impl<'a> ApplyBuffer<'a> {
             return Err(table_errors::shared_table_truncated(&table.plan));
         }
         let (pending, old_is_key) = (&mut self.checkpoints.pending, batch.old_is_key);
-        let checked = !batch.unchecked;
+        let (checked, counted) = (!batch.unchecked, pending.counts);
         self.rereader.keep_source_keys(table, &batch);
         let causes = unfiltered_changes(&self.cascades.foreign_keys, table, &batch)?;
         let images = self
@@ -359,7 +360,8 @@ impl<'a> ApplyBuffer<'a> {
             .and_then(|batch| table.row_changes(&batch, &mut pending.counts))
             .and_then(|images| self.deferred.reorder(table, images, old_is_key));
         let images = images.map_err(|error| self.session.table_error(no, error))?;
-        self.checkpoints.pending.touched.insert(no);
+        pending.touched.insert(no);
+        self.checkpoints.counter.add(no, counted, pending.counts);
         let mut images = images.into_iter();
         for (cause, is_kept) in causes {
             let image = if is_kept { images.next() } else { None };

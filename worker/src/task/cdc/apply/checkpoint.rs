@@ -17,6 +17,7 @@ use connector_base::{CdcSource, Result, StreamRequest, TargetApplier};
 use super::background_commit;
 use super::checkpoint_rows::CheckpointRows;
 use super::source_clock::SourceClock;
+use super::table_counter::TableCounter;
 use super::target_session::{ApplySession, connect_at_checkpoint};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::schema_change::state::SchemaState;
@@ -39,6 +40,7 @@ pub struct Checkpointer {
     /// Whether the next commit must store `schema`.
     is_schema_changed: bool,
     rows: CheckpointRows,
+    pub counter: TableCounter,
     /// Whether the next commit must look for changed plans. Only [`Self::commit`] stores new ones.
     may_have_new_plans: bool,
 }
@@ -78,7 +80,13 @@ impl Checkpointer {
             pending.clock = pending.clock.or(Some(sample.sampled_at));
             clock = Some(sample);
         }
+        // A reload's table swap runs in a task of the main job, whose table numbers differ.
+        let meter = match spec.reload {
+            Some(_) => Arc::default(),
+            None => Arc::clone(&ctx.meter),
+        };
         Ok(Self {
+            counter: TableCounter::resume(meter, &stored.lanes, committed.counts.rows()),
             committed,
             pending,
             start: from.position.order,
@@ -218,6 +226,11 @@ impl Checkpointer {
                 .map(|baseline| (WRITE_BASELINE_LANE, baseline)),
         );
         checkpoints.extend(self.route.take());
+        checkpoints.extend(
+            self.counter
+                .start_commit()
+                .filter(|_| !self.is_for_archive()),
+        );
         let is_pruned = self.schema.prune(order);
         if std::mem::take(&mut self.is_schema_changed) || is_pruned {
             checkpoints.push(self.schema.lane()?);
@@ -229,6 +242,7 @@ impl Checkpointer {
         let mut altered = std::mem::take(&mut self.committed.altered);
         altered.append(&mut head.altered);
         self.committed = Checkpoint { altered, ..head };
+        self.counter.record_committed();
     }
 
     /// Commits the target transaction together with the pending checkpoint. No background commit
@@ -240,6 +254,7 @@ impl Checkpointer {
         session.in_transaction = false;
         session.uncommitted_bytes = 0;
         self.committed.clone_from(&self.pending);
+        self.counter.record_committed();
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ pub(super) mod missed_cascades;
 mod orphan_row_cleanup;
 mod reused_keys;
 mod source_clock;
+mod table_counter;
 mod table_errors;
 pub(super) mod target_session;
 mod text_keys;
