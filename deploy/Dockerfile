@@ -13,13 +13,15 @@ RUN cargo build --locked --profile dist --bin sterna \
     && install -d -m 0750 /out/var
 
 FROM debian:bookworm-slim
-# Trusted CA certificates for object stores, HTTP hooks and throttle checks.
+# Trusted CA certificates for object stores, HTTP hooks and throttle checks. The shipped cutover
+# hooks need psql and socat.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates \
+    && apt-get install -y --no-install-recommends ca-certificates postgresql-client socat \
     && rm -rf /var/lib/apt/lists/*
 RUN groupadd --gid 10001 sterna \
     && useradd --uid 10001 --gid 10001 --no-create-home --shell /usr/sbin/nologin sterna
 COPY --from=build /out/sterna /usr/local/bin/sterna
+COPY deploy/switch/pgbouncer deploy/switch/haproxy /usr/local/lib/sterna/
 COPY --from=build --chown=10001:10001 /out/var /var/lib/sterna
 # Numeric, so that Kubernetes can verify runAsNonRoot. The Helm chart uses the same IDs.
 USER 10001:10001
