@@ -69,8 +69,8 @@ metrics! {
     JobStalled = "sterna_job_stalled", Gauge: "1 while the job has work but has made no progress for its stall_after time; exported by the \
          leader only";
     JobDifferences = "sterna_job_differences_found", Gauge: "1 if the job or its last cutover attempt ended because verification found differences";
-    JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write";
-    ReverseReplicationStopped = "sterna_reverse_replication_stopped", Gauge: "1 if reverse replication has failed, is paused or omits a table, which prevents failback; \
+    JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write; 0 for both if unknown";
+    ReverseReplicationStopped = "sterna_reverse_replication_stopped", Gauge: "1 if reverse replication has failed, is not running or omits a table, which prevents failback; \
          absent without reverse replication";
     JobProgress = "sterna_job_progress_ratio", Gauge: "Fraction of the job's partitions that are committed";
     Partitions = "sterna_partitions", Gauge: "Number of the job's partitions in each state";
@@ -417,7 +417,7 @@ fn job_samples(metric: Metric, state: &State) -> Samples {
             Metric::JobAuthority if job.is_followed() => {
                 samples.extend([Side::Source, Side::Target].map(|side| {
                     let labels = vec![("job", name.clone()), ("side", side.to_string())];
-                    (labels, flag(job.authority == side))
+                    (labels, flag(job.known_active_side() == Some(side)))
                 }));
             }
             Metric::ReverseReplicationStopped => {

@@ -91,6 +91,7 @@ pub fn progress_fields(status: &JobStatus) -> Vec<String> {
         FollowStage::Replaying => "replaying changes made during the copy",
         FollowStage::Finishing => "applying the last changes",
         FollowStage::Following if follow.in_sync => "in sync",
+        FollowStage::Following if follow.lag_bytes.is_none() => "waiting for replication to report",
         FollowStage::Following => "catching up",
         _ => return Vec::new(),
     };
@@ -113,6 +114,9 @@ pub fn progress_fields(status: &JobStatus) -> Vec<String> {
 fn format_lag(follow: &FollowStatus) -> Option<String> {
     let ms = follow.lag_ms?;
     let mut text = format_seconds(ms);
+    if follow.lag_bytes.is_none() {
+        text.push_str(" (estimated from the last report)");
+    }
     if let Some(bytes) = follow.lag_bytes.filter(|bytes| *bytes > 0) {
         text.push_str(&format!(" ({} of change log)", output::format_bytes(bytes)));
     }
@@ -133,13 +137,17 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     let stage = match follow.stage {
         _ if follow.running_resync().is_some() => "not in sync until the resync has finished",
         FollowStage::Following if paused => "paused",
+        _ if status.phase.is_ended() => "not applying changes",
         FollowStage::Securing => "establishing the start position in the source's change log",
         FollowStage::Secured => "waiting for the initial copy; the source retains its change log",
         FollowStage::Replaying => "replaying changes made during the copy",
         FollowStage::Following if follow.in_sync => "in sync",
+        FollowStage::Following if follow.lag_bytes.is_none() => {
+            "unknown: no worker reports on replication"
+        }
         FollowStage::Following => "catching up",
         FollowStage::Finishing => "applying the last changes",
-        FollowStage::Standing if reverse_runs => "replication continues; see the failback line",
+        FollowStage::Standing if reverse_runs => "cut over; see the failback line",
         FollowStage::Standing => "not applying changes",
     };
     let mut line = format!("follow      {stage}");
@@ -158,8 +166,8 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     } else if let Some(position) = &follow.secured_position {
         lines.push(format!("position    {position}  (start position)"));
     }
-    if let Some(lag) = format_lag(follow) {
-        lines.push(format!("lag         {lag}"));
+    lines.extend(format_lag(follow).map(|lag| format!("lag         {lag}")));
+    if follow.lag_ms.is_some() && follow.lag_bytes.is_some() {
         lines.push(format!("headroom    {}", format_headroom(follow)));
         lines.push(format!(
             "read        {}",

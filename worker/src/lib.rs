@@ -6,6 +6,7 @@
 
 pub mod compat;
 pub mod connector;
+mod http_client;
 pub mod policy;
 pub mod preflight;
 pub mod replication_slot_admin;

@@ -271,6 +271,20 @@ pub struct CutoverTask {
 }
 
 impl CutoverTask {
+    /// Returns whether the step leads to the commit point, so that its worker must have checked the
+    /// hooks. `Close` is not one, because it also runs after an emergency failback.
+    pub fn needs_checked_hooks(&self) -> bool {
+        matches!(
+            self.act,
+            CutoverOperation::Arm
+                | CutoverOperation::Settle
+                | CutoverOperation::Hook {
+                    hook: HookKind::Hold,
+                    ..
+                }
+        )
+    }
+
     /// Returns whether the task drops the triggers of the active side but keeps its switch, which
     /// records the fencing token and that the side is active. An older worker removes both.
     pub fn drops_only_triggers(&self) -> bool {

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo};
+use crate::cdc::FollowMode;
 use crate::cutover::Side;
 use crate::protocol::job_records::{CommittedPartition, JobRecords};
 use crate::protocol::lease::Epoch;
@@ -89,6 +90,7 @@ impl State {
             .filter(|ending| *ending != Ending::Failed)
             .or(job.unfinished);
         job.intent = Intent::Pause;
+        (job.observed_side, job.checked_worker) = (None, None);
         match obstacle {
             // The job has no epochs or task numbers on a target.
             Some(why) if job.plan.is_none() || job.only_reads() => {
@@ -114,6 +116,7 @@ impl State {
         job.ending = None;
         job.skip_used_numbers(records);
         if let Some(why) = conflict {
+            job.observed_side = job.side_shown_by(records);
             return self
                 .retire_outdated_job(id, &format!("{why}; {}", describe_write_blocks(records)));
         }
@@ -143,6 +146,29 @@ impl State {
 }
 
 impl Job {
+    /// Returns the active side. For a restored job that may have missed a cutover, that is the side
+    /// that the databases have shown, if any.
+    pub fn known_active_side(&self) -> Option<Side> {
+        let can_cut_over = self.spec.follow == FollowMode::Live
+            && self.parent().is_none()
+            && !self.spec.target.is_archive();
+        if can_cut_over && self.restored.is_some() {
+            self.observed_side
+        } else {
+            Some(self.authority)
+        }
+    }
+
+    fn side_shown_by(&self, records: &JobRecords) -> Option<Side> {
+        match [Side::Source, Side::Target].map(|side| records.is_blocked(side)) {
+            [Some(true), Some(false) | None] | [None, Some(false)] => Some(Side::Target),
+            [Some(false) | None, Some(true)] => Some(Side::Source),
+            // Completion can remove both write blocks, but it also removes the fence.
+            [None, None] if records.has_fence && self.phase != Phase::CutOver => Some(Side::Source),
+            _ => None,
+        }
+    }
+
     /// Adds the reconcile task. It runs while the job counts as failing, which holds back all other work.
     pub(super) fn begin_reconciliation(&mut self) {
         self.phase = self.failed_in.take().unwrap_or(self.phase);

@@ -9,6 +9,7 @@ use crate::base::id::{JobId, Millis, TableNo};
 use crate::base::remedy::RunMode;
 use crate::cdc::{ChangeCounts, DriftMode, FollowProgress, LogState, detach_dropped_partitions};
 use crate::control::cluster_observations::{CdcProgressHistory, ChangeRates, ClusterView};
+use crate::control::failure_detector::WorkerHealth;
 use crate::cutover::schema_changes::unlinks_dropped_table;
 use crate::plan::{Plan, TablePlan};
 use crate::protocol::lease::Lease;
@@ -136,6 +137,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
         ),
         _ => (None, None),
     };
+    let seen = seen.filter(|_| progress.is_some());
     let (read_per_second, applied_per_second) =
         seen.map(CdcProgressHistory::rates).unwrap_or_default();
     let recorded = job
@@ -185,7 +187,7 @@ pub fn follow_status(id: JobId, job: &Job, view: Option<&ClusterView>) -> Option
 }
 
 /// Returns the job's unfinished CDC task.
-fn unfinished_cdc_task(job: &Job) -> Option<(crate::base::id::TaskNo, &Task)> {
+pub(super) fn unfinished_cdc_task(job: &Job) -> Option<(crate::base::id::TaskNo, &Task)> {
     job.tasks().find(|(_, task)| {
         let open = !matches!(task.stage, TaskStage::Done | TaskStage::Dropped);
         open && matches!(task.kind, TaskKind::Follow { .. })
@@ -204,9 +206,10 @@ fn running_lease(id: JobId, job: &Job) -> Option<Lease> {
     })
 }
 
-/// Returns the progress that a worker last reported for the CDC task with this lease.
+/// Returns the progress that a live worker last reported for the CDC task with this lease.
 pub fn reported_cdc_progress(view: &ClusterView, lease: Lease) -> Option<&FollowProgress> {
-    let of_workers = view.workers.values().flat_map(|worker| &worker.progress);
+    let live = { view.workers.values() }.filter(|worker| worker.health == WorkerHealth::Live);
+    let of_workers = live.flat_map(|worker| &worker.progress);
     let reported: Option<&UnitProgress> = of_workers
         .filter(|(reported, _)| **reported == lease)
         .map(|(_, progress)| progress)

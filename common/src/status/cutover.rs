@@ -3,16 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::follow_status;
+use super::bottleneck::describe_blockers;
+use super::cdc::unfinished_cdc_task;
+use super::{follow_status, stall};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
-use crate::cutover::{Side, check_lag, estimate_downtime_ms};
+use crate::cutover::{HookKind, Side, check_lag, estimate_downtime_ms};
 use crate::plan::naming::shell_word;
 use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;
 use crate::spec::job::exact_pattern;
-use crate::state::{CutoverAttempt, CutoverStep, Ending, Intent, Job, Phase, State};
+use crate::state::{CutoverAttempt, CutoverStep, Ending, Intent, Job, Phase, State, TaskStage};
 
 /// The cutover section of a `JobStatus`. Present once a cutover has been requested.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -61,6 +63,7 @@ pub struct ReverseStatus {
     pub phase: Phase,
     /// The side to which changes are applied.
     pub feeds: Side,
+    /// `None` while no worker reports it.
     pub lag_ms: Option<u64>,
     /// Time at which reverse replication failed or was cancelled, which makes failback unavailable.
     pub closed_since_ms: Option<Millis>,
@@ -71,15 +74,43 @@ pub struct ReverseStatus {
     pub warnings: Vec<String>,
 }
 
-/// Returns the job's cutover status, or `None` if no cutover was ever requested.
+/// Returns the job's cutover status, or `None` if no cutover was ever requested, or the job was
+/// restored from a snapshot that may lack later attempts.
 pub fn cutover_status(
     state: &State,
     id: JobId,
     job: &Job,
     view: Option<&ClusterView>,
 ) -> Option<CutoverStatus> {
-    let cutover = job.cutover.as_deref()?;
+    let cutover = job.cutover.as_deref().filter(|_| job.restored.is_none())?;
     Some(attempt_status(state, id, (job, cutover), view))
+}
+
+/// Describes what a running cutover waits for outside the job's own tasks.
+pub(super) fn describe_wait(
+    state: &State,
+    job: &Job,
+    view: Option<&ClusterView>,
+) -> Option<String> {
+    let attempt = job.cutover.as_deref().filter(|it| !it.step.is_over())?;
+    if state.slots() == 0 {
+        return Some("a worker".to_owned());
+    }
+    let streams = [attempt.stream].into_iter().chain(attempt.reverse);
+    streams
+        .filter(|_| attempt.step.is_before_commit())
+        .find_map(|id| describe_blockers(id, state.job(id)?, view))
+}
+
+/// Returns whether the step does nothing, because the job lacks its hook.
+fn lacks_hook(job: &Job, step: CutoverStep) -> bool {
+    let kind = match step {
+        CutoverStep::Holding | CutoverStep::Resuming => HookKind::Hold,
+        CutoverStep::Switching => HookKind::Switch,
+        CutoverStep::Releasing => HookKind::Release,
+        _ => return false,
+    };
+    job.spec.cutover.hook(kind).is_none()
 }
 
 fn attempt_status(
@@ -105,7 +136,9 @@ fn attempt_status(
         dry_run: cutover.dry_run,
         step: cutover.step,
         step_since_ms: cutover.step_since,
-        took: took.collect(),
+        took: took
+            .filter(|it| it.ms > 0 || !lacks_hook(job, it.step))
+            .collect(),
         checks,
         estimated_stop_ms: view.and_then(|view| estimate_downtime_ms(state, view, id)),
         stopped_ms: cutover.stood_ms,
@@ -133,7 +166,12 @@ fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
     let verb = back.switch_command();
     if job.has_failing_hook() {
         failure = failure.fix(format!(
-            "sterna {verb} -j {}: if the hook cannot be fixed, this switches back to the {back}",
+            "fix the hook, which is called until it succeeds; meanwhile you can direct clients to \
+             the {to} yourself"
+        ));
+        failure = failure.fix(format!(
+            "sterna {verb} -j {}: switches back to the {back}, but only if the hooks work in that \
+             direction",
             job.spec.name
         ));
     }
@@ -172,11 +210,16 @@ fn reverse_status(
             job.spec.target.url, job.spec.source.url
         ));
     }
-    let (lag_ms, warning) = follow_status(stream, reverse, view)
-        .map(|it| (it.lag_ms, it.warning))
-        .unwrap_or_default();
+    let reported = follow_status(stream, reverse, view).filter(|it| it.lag_bytes.is_some());
+    let lag_ms = reported.as_ref().and_then(|it| it.lag_ms);
     let mut warnings = reverse_warnings(job, reverse, closed);
-    warnings.extend(warning.filter(|it| it.starts_with(super::awaited_ddl::PREFIX)));
+    warnings.extend(reported.and_then(|follow| {
+        let is_behind = !follow.in_sync;
+        { follow.warning }.filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX))
+    }));
+    if warnings.is_empty() && !closed {
+        warnings.extend(describe_interruption(state, (stream, reverse), view));
+    }
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),
         phase: reverse.phase,
@@ -188,10 +231,32 @@ fn reverse_status(
     })
 }
 
+/// Describes why reverse replication that has not failed applies no changes.
+fn describe_interruption(
+    state: &State,
+    (id, reverse): (JobId, &Job),
+    view: Option<&ClusterView>,
+) -> Option<String> {
+    let task = unfinished_cdc_task(reverse).map(|(_, task)| task);
+    let waiting = task.filter(|task| matches!(task.stage, TaskStage::Waiting { .. }));
+    let why = if reverse.intent == Intent::Pause {
+        "the job is paused".to_owned()
+    } else if state.slots() == 0 {
+        super::NO_WORKER.to_owned()
+    } else if let Some(failure) = waiting.and_then(|task| task.last_failure.as_ref()) {
+        format!("retrying after {failure}")
+    } else {
+        stall(state, id, reverse, view?)?.reason
+    };
+    Some(format!("reverse replication is interrupted: {why}"))
+}
+
 /// Returns whether the job's reverse replication needs attention, or `None` if it has none.
 pub fn is_reverse_replication_stopped(state: &State, id: JobId, job: &Job) -> Option<bool> {
     let reverse = reverse_status(state, id, job, None)?;
-    Some(reverse.closed_since_ms.is_some() || !reverse.warnings.is_empty())
+    let is_unassigned = unfinished_cdc_task(state.stream_of(id)?.1)
+        .is_some_and(|(_, task)| matches!(task.stage, TaskStage::Waiting { .. }));
+    Some(is_unassigned || reverse.closed_since_ms.is_some() || !reverse.warnings.is_empty())
 }
 
 fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {

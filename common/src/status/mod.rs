@@ -10,11 +10,13 @@ pub mod completion;
 mod cutover;
 mod event_json;
 mod failure_json;
+mod observed;
 pub mod progress;
 mod resync;
 mod stall;
 mod table_states;
 mod throttle;
+mod unfinished_cutover;
 pub mod verification_job;
 mod verification_method_and_notes;
 mod verify_results_and_exit_code;
@@ -34,6 +36,7 @@ pub use self::resync::ResyncProgress;
 pub use self::stall::{Stall, stall};
 pub use self::table_states::{JobStatusExtension, TableStateStatus};
 pub use self::throttle::ThrottleStatus;
+pub use self::unfinished_cutover::unfinished_cutover;
 pub use self::verification_method_and_notes::VerificationBasis;
 pub use self::verify_results_and_exit_code::{DifferingRangeStatus, VerifyStatus, has_differences};
 use crate::base::error_code::Failure;
@@ -87,7 +90,7 @@ pub struct JobStatus {
     /// CDC status. `None` if the job does not replicate changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follow: Option<Box<FollowStatus>>,
-    /// The active side, to which applications write. Set only for CDC jobs.
+    /// The active side, to which applications write. Set only for CDC jobs, and only if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authority: Option<Side>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -446,11 +449,12 @@ pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView
                 bottleneck::describe_bottleneck((id, job), follow.as_deref(), &busy, state, view)
             }),
         throttle,
-        waits_for: bottleneck::describe_blockers(id, job, view),
+        waits_for: bottleneck::describe_blockers(id, job, view)
+            .or_else(|| cutover::describe_wait(state, job, view)),
         stalled: view.and_then(|view| stall(state, id, job, view)),
         objects: job.ported_objects().map(PortedObject::status).collect(),
         notes: verification_method_and_notes::job_notes(state, job),
-        authority: follow.as_ref().map(|_| job.authority),
+        authority: follow.as_ref().and(job.known_active_side()),
         cutover: cutover_status(state, id, job, view).map(Box::new),
         follow,
         verify: verify_results_and_exit_code::verify_status(job).map(Box::new),

@@ -1,5 +1,5 @@
 //! Decides whether a job is stalled: it has work, is not paused, and has made no progress for its
-//! `stall_after` time.
+//! `stall_after` time, or its cutover is unfinished.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,9 @@ pub struct Stall {
 
 /// Returns the job's stall, or `None` if the job is not stalled.
 pub fn stall(state: &State, id: JobId, job: &Job, view: &ClusterView) -> Option<Stall> {
+    if let Some(stall) = super::unfinished_cutover(job, view.now) {
+        return Some(stall);
+    }
     let since_ms = view.progress.get(&id)?.progressed_at;
     if view.now.since(since_ms) < job.spec.stall_after_ms || is_idle(state, view, id, job) {
         return None;

@@ -81,10 +81,16 @@ async fn post(
         .map_err(|failure| permanent(failure.what))?;
     // Other code in this process may have installed the same provider already.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder()
-        .redirect(reqwest::redirect::Policy::none())
-        .timeout(REQUEST_TIMEOUT)
-        .build()?;
+    let builder = || {
+        reqwest::Client::builder()
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(REQUEST_TIMEOUT)
+    };
+    let client = match builder().build() {
+        // A machine without CA certificates can still use plain HTTP.
+        Err(_) if url.scheme() == "http" => builder().tls_certs_only([]).build()?,
+        built => built?,
+    };
     let request = client.post(url).header("content-type", "application/json");
     let response = request.body(proto::to_json(&notification.body)).send();
     let status = response.await?.status();

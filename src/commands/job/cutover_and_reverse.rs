@@ -20,6 +20,8 @@ use crate::output::{self, cdc_status, confirmation};
 use crate::signals::Signals;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Duration of a step after which the reason for its wait is printed.
+const SLOW_STEP_MS: u64 = 3_000;
 
 pub async fn run(
     args: CutoverArgs,
@@ -46,7 +48,7 @@ pub async fn run(
         Some(CutoverAction::Abort) => {
             client.control_cutover(job, "abort").await?;
             let mut silenced = global.quiet;
-            let on_progress = |cutover: &CutoverStatus| {
+            let on_progress = |_: &JobStatus, cutover: &CutoverStatus| {
                 if let Some(failure) = &cutover.tried_again {
                     let line = format!(
                         "retrying: {failure}\n\
@@ -143,7 +145,7 @@ async fn with_all_blockers(
 async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<JobStatus> {
     let job = dry_run.job.clone();
     client.cut_over(dry_run).await?;
-    wait_for_cutover(&job, client, |_| {}).await
+    wait_for_cutover(&job, client, |_, _| {}).await
 }
 
 fn has_blockers(cutover: &CutoverStatus) -> bool {
@@ -152,9 +154,10 @@ fn has_blockers(cutover: &CutoverStatus) -> bool {
 }
 
 /// Returns a callback that prints each finished step, new warning, manual action and retry once.
-fn progress_printer(quiet: bool) -> impl FnMut(&CutoverStatus) {
+fn progress_printer(quiet: bool) -> impl FnMut(&JobStatus, &CutoverStatus) {
     let (mut printed, mut warned, mut again, mut manual_step) = (0, Vec::new(), None, None);
-    move |cutover: &CutoverStatus| {
+    let mut explained = None;
+    move |status: &JobStatus, cutover: &CutoverStatus| {
         if cutover.by_hand != manual_step {
             manual_step.clone_from(&cutover.by_hand);
             let line = { manual_step.iter() }.map(|what| format!("manual step {what}"));
@@ -165,15 +168,20 @@ fn progress_printer(quiet: bool) -> impl FnMut(&CutoverStatus) {
             output::print_note(quiet, line);
         }
         warned = warnings;
-        for step in cutover.took.iter().skip(printed) {
-            let line = format!(
-                "{:34} {}",
-                step.step.title(),
-                cdc_status::format_seconds(step.ms)
-            );
+        for (label, ms) in cutover.finished_steps().into_iter().skip(printed) {
+            let line = format!("{label:34} {}", cdc_status::format_seconds(ms));
             output::print_note(quiet, &line);
         }
         printed = cutover.took.len();
+        let wait = Some((cutover.step, status.waits_for.is_some()));
+        if status.now_ms.since(cutover.step_since_ms) >= SLOW_STEP_MS
+            && explained != wait
+            && cutover.tried_again.is_none()
+            && let Some(reason) = status.cutover_wait()
+        {
+            output::print_note(quiet, &format!("waiting for {reason}"));
+            explained = wait;
+        }
         if let Some(failure) = &cutover.tried_again {
             let kind = Some((cutover.step, failure.code, failure.fixes.len()));
             if again != kind {
@@ -287,7 +295,7 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
 async fn wait_for_cutover(
     job: &str,
     client: &ClusterClient,
-    mut on_progress: impl FnMut(&CutoverStatus),
+    mut on_progress: impl FnMut(&JobStatus, &CutoverStatus),
 ) -> Result<JobStatus> {
     loop {
         let status = client
@@ -296,7 +304,7 @@ async fn wait_for_cutover(
             .map_err(|error| active_side_unknown(job, error))?;
         match &status.cutover {
             Some(cutover) => {
-                on_progress(cutover);
+                on_progress(&status, cutover);
                 if cutover.step.is_over() {
                     return Ok(status);
                 }
@@ -322,10 +330,11 @@ fn active_side_unknown(job: &str, failure: Failure) -> Failure {
 
 /// Returns status lines for the active side, the latest cutover attempt and reverse replication.
 pub fn status_lines(status: &JobStatus) -> Vec<String> {
-    let (Some(authority), Some(cutover)) = (status.authority, &status.cutover) else {
-        return Vec::new();
+    let side = status.describe_active_side();
+    let mut lines = Vec::from_iter(side.map(|side| format!("active side {side}")));
+    let Some(cutover) = &status.cutover else {
+        return lines;
     };
-    let mut lines = vec![format!("active side {authority}: applications write there")];
     // A finished dry run has already printed its results, so show the last real attempt.
     let cutover = match &cutover.last {
         Some(last) if cutover.step.is_over() => &**last,
@@ -333,9 +342,7 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     };
     let step = match cutover.step {
         CutoverStep::Done if cutover.dry_run => "dry run, nothing was changed",
-        // The title of this step describes its result, which may be minutes away.
-        CutoverStep::Nearing => "waiting for replication to catch up",
-        step => step.title(),
+        step => step.activity(),
     };
     let mut line = format!(
         "cutover     attempt {} to the {}: {step}",
@@ -357,33 +364,19 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     if let Some(failure) = &cutover.failure {
         lines.push(format!("aborted     {failure}"));
     }
-    match &cutover.reverse {
-        Some(reverse) => {
-            if reverse.closed_since_ms.is_none() {
-                let lag = reverse.lag_ms.map_or("lag unknown".to_owned(), |ms| {
-                    format!("lag {}", cdc_status::format_seconds(ms))
-                });
-                let state = if reverse.warnings.is_empty() {
-                    "available"
-                } else {
-                    "needs attention"
-                };
-                lines.push(format!(
-                    "failback    {state}: replicating to the {}, {lag}",
-                    reverse.feeds
-                ));
-            }
-            lines.extend(cdc_status::failback_problems(status));
-        }
-        None if status.phase == common::state::Phase::CutOver => {
-            let line = format!(
-                "failback    unavailable: changes are not replicated to the {}",
-                authority.other()
-            );
-            lines.push(line);
-        }
-        None => {}
+    // The problems of stopped replication include a more detailed line.
+    if cutover
+        .reverse
+        .iter()
+        .all(|it| it.closed_since_ms.is_none())
+    {
+        lines.extend(
+            status
+                .describe_failback()
+                .map(|it| format!("failback    {it}")),
+        );
     }
+    lines.extend(cdc_status::failback_problems(status));
     lines
 }
 
@@ -393,7 +386,15 @@ fn render_status(status: &JobStatus) -> String {
         lines.push("active side source: no cutover has been requested".to_owned());
     }
     let job = &status.job;
-    if status.phase == common::state::Phase::CutOver {
+    lines.extend(status.cutover_wait().map(|it| format!("waiting for {it}")));
+    lines.extend(super::status::stall_line(status));
+    lines.extend(
+        status
+            .next_step_after_failure()
+            .map(|it| format!("next: {it}")),
+    );
+    let is_settled = status.stalled.is_none() && status.cutover.iter().any(|it| it.step.is_over());
+    if status.phase == common::state::Phase::CutOver && is_settled {
         let back = match status.authority {
             Some(Side::Target) => "reverse",
             _ => "cutover",

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use common::base::count_formatting::format_seconds;
-use common::base::error_code::Failure;
 use common::plan::split_and_loss_summary::SplitSummary;
 use common::state::{Intent, Phase};
 use common::status::{JobStatus, JobStatusExtension};
@@ -69,7 +68,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         lines.push(format!("limited by  {reason}"));
     }
     lines.extend(throttle_settings_line(status));
-    if let Some(blocker) = &status.waits_for {
+    if let Some(blocker) = status.cutover_wait().or_else(|| status.waits_for.clone()) {
         lines.push(format!("waiting for {blocker}"));
     }
     let objects = crate::output::migration_report::objects_summary(status);
@@ -100,7 +99,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     lines.join("\n")
 }
 
-fn stall_line(status: &JobStatus) -> Option<String> {
+pub(super) fn stall_line(status: &JobStatus) -> Option<String> {
     let stall = status.stalled.as_ref()?;
     let time = format_seconds(status.now_ms.since(stall.since_ms));
     Some(format!(
@@ -203,11 +202,10 @@ fn next_step_hint(status: &JobStatus) -> Option<String> {
         // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
         Phase::Completed => None,
-        Phase::Failed if status.failure.as_ref().is_some_and(Failure::needs_resync) => {
-            Some(format!("sterna resync -j {job}"))
+        Phase::Failed | Phase::Cancelled => status.next_step_after_failure(),
+        _ if status.cutover.iter().any(|it| !it.step.is_over()) => {
+            Some(format!("sterna cutover status -j {job}"))
         }
-        Phase::Failed => Some(format!("fix the cause, then: sterna resume -j {job}")),
-        Phase::Cancelled => Some("to start a new job: sterna apply -f FILE".to_owned()),
         _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
         _ if status.follow.iter().any(|it| it.running_resync().is_some()) => {
             Some(format!("sterna events -j {job} -f"))

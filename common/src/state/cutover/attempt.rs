@@ -76,7 +76,31 @@ impl CutoverStep {
         (CutoverStep::Holding..=CutoverStep::Ready).contains(&self)
     }
 
-    /// Returns the step's label for progress output.
+    /// Returns the step's label while it runs.
+    pub fn activity(self) -> &'static str {
+        match self {
+            CutoverStep::Checking => "running the checks",
+            CutoverStep::Defining => "creating indexes and keys",
+            CutoverStep::Arming => "installing write blocks",
+            CutoverStep::Nearing => "waiting for replication to catch up",
+            CutoverStep::Holding => "pausing clients",
+            CutoverStep::Closing => "blocking writes",
+            CutoverStep::Draining => "applying the last changes",
+            CutoverStep::Proving => "verifying rows",
+            CutoverStep::Sealing => "stopping replication",
+            CutoverStep::Settling => "advancing sequences",
+            CutoverStep::Looking => "checking for late writes",
+            CutoverStep::Ready => "recording the commit point",
+            CutoverStep::Opening => "enabling writes on the new side",
+            CutoverStep::Switching => "switching traffic",
+            CutoverStep::Undoing => "enabling writes on the old side",
+            CutoverStep::Disarming => "removing write blocks",
+            CutoverStep::Releasing | CutoverStep::Resuming => "resuming clients",
+            CutoverStep::Done | CutoverStep::Undone => self.title(),
+        }
+    }
+
+    /// Returns the step's label once it has succeeded.
     pub fn title(self) -> &'static str {
         match self {
             CutoverStep::Checking => "checks",

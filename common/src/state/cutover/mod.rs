@@ -18,6 +18,7 @@ mod rollback_and_cleanup;
 mod step_transitions;
 mod sync_schema;
 mod verification;
+mod worker_affinity;
 
 use self::attempt::SwitchProgress;
 use super::{

@@ -140,6 +140,7 @@ impl State {
         if matches!(task.kind, TaskKind::Follow { .. }) && job.awaits_verification() {
             job.replay_worker = Some((worker, false));
         }
+        job.record_cutover_worker(no, worker);
         job.set_task_stage(no, TaskStage::Leased { worker });
         self.log(
             Some(id),

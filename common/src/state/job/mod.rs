@@ -253,6 +253,12 @@ pub struct Job {
     /// Set from the restore of a cluster snapshot until the job is known to match its databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<RestoreStage>,
+    /// The active side according to the databases, if a restored job is outdated and they show one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observed_side: Option<Side>,
+    /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checked_worker: Option<WorkerId>,
     pub(crate) partitions: Vec<Partition>,
     pub(crate) tasks: Vec<Task>,
     #[serde(skip)]
@@ -406,6 +412,8 @@ impl Job {
             redone: 0,
             cuts: Vec::new(),
             restored: None,
+            observed_side: None,
+            checked_worker: None,
             partitions: Vec::new(),
             tasks: Vec::new(),
             index: JobIndex::default(),

@@ -30,6 +30,16 @@ pub(super) async fn call_hook(
     let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
         return Ok(());
     };
+    let call = hook_call(ctx, step, kind, authority).await;
+    hooks::run(hook, &call, &ctx.shared.policy, &ctx.lease_check()).await
+}
+
+pub(super) async fn hook_call(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    hook: HookKind,
+    authority: Side,
+) -> HookCall {
     let (endpoint, open): (_, fn(&TaskContext) -> _) = match authority {
         Side::Source => (&ctx.job.spec.source, TaskContext::source),
         Side::Target => (&ctx.job.spec.target, TaskContext::target),
@@ -41,16 +51,6 @@ pub(super) async fn call_hook(
     {
         let _ = connector.machine().await;
     }
-    let call = hook_call(ctx, step, kind, authority);
-    hooks::run(hook, &call, &ctx.shared.policy, &ctx.lease_check()).await
-}
-
-pub(super) fn hook_call(
-    ctx: &TaskContext,
-    step: &CutoverTask,
-    hook: HookKind,
-    authority: Side,
-) -> HookCall {
     let spec = &ctx.job.spec;
     HookCall {
         job: spec.name.clone(),

@@ -34,6 +34,7 @@ const ACTIVE_SIDE_WAIT: Duration = Duration::from_secs(5);
 
 pub async fn run(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult> {
     let done = fault_point_after(&step.act).filter(|_| !step.drops_only_triggers());
+    Box::pin(super::hook_checks::ensure_checked(ctx, &step)).await?;
     let result = execute_step(ctx, step).await?;
     if let Some(done) = done {
         fault_injection::point(done).await?;

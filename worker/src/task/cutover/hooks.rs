@@ -17,11 +17,9 @@ use common::engine::server_url::split_hosts;
 use common::engine::url_encoding::decode_component;
 use connector_base::shared::connection::host_list;
 use connector_base::{Error, LeaseCheck, Result};
-use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::fs::File;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
@@ -34,11 +32,30 @@ const OUTPUT_BYTES_MAX: u64 = 600;
 /// Delay before retrying a hook after a temporary failure.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
+/// The value of `STERNA_HOOK` in a check call.
+const CHECK_CALL: &str = "check";
+
+/// Whether a hook must act, or only check that it could.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallMode {
+    Act,
+    Check,
+}
+
 /// Calls a hook until it succeeds, fails permanently or times out, or until this worker loses its
 /// lease.
 pub(crate) async fn run(
     hook: &Hook,
     call: &HookCall,
+    policy: &WorkerPolicy,
+    current: &LeaseCheck,
+) -> Result<()> {
+    invoke(hook, (call, CallMode::Act), policy, current).await
+}
+
+pub(super) async fn invoke(
+    hook: &Hook,
+    (call, mode): (&HookCall, CallMode),
     policy: &WorkerPolicy,
     current: &LeaseCheck,
 ) -> Result<()> {
@@ -49,9 +66,11 @@ pub(crate) async fn run(
     loop {
         let attempt = async {
             match &hook.run {
-                HookRun::Exec(argv) if policy.may_run_programs() => exec(argv, call, policy).await,
+                HookRun::Exec(argv) if policy.may_run_programs() => {
+                    exec(argv, call, mode, policy).await
+                }
                 HookRun::Exec(argv) => Err(commands_disabled_error(argv, call)),
-                HookRun::Http(url) => post(url, call).await,
+                HookRun::Http(url) => post(url, call, mode).await,
             }
         };
         let failed = match timeout_at(deadline, attempt).await {
@@ -70,64 +89,8 @@ pub(crate) async fn run(
     }
 }
 
-/// Checks that this worker could call a hook, without calling it: a program must be allowed and
-/// executable, and the host of a URL must accept connections.
-pub(crate) async fn ensure_callable(
-    hook: &Hook,
-    call: &HookCall,
-    policy: &WorkerPolicy,
-) -> Result<()> {
-    policy.check_action(&hook.run)?;
-    let problem = match &hook.run {
-        HookRun::Exec(argv) if !policy.may_run_programs() => {
-            return Err(commands_disabled_error(argv, call));
-        }
-        HookRun::Exec(argv) => {
-            let program = argv.first().map_or("", String::as_str);
-            (!is_executable(program)).then(|| format!("{program} is not an executable file"))
-        }
-        HookRun::Http(url) => connection_problem(url, hook.timeout_ms).await,
-    };
-    problem.map_or(Ok(()), |problem| {
-        let what = format!("cannot start {}: {problem}", describe_hook(&hook.run, call));
-        Err(hook_error(ErrorClass::Permanent, what))
-    })
-}
-
-fn is_executable(program: &str) -> bool {
-    let can_run = |path: &Path| path.is_file() && rustix::fs::access(path, Access::EXEC_OK).is_ok();
-    if program.contains('/') {
-        return can_run(Path::new(program));
-    }
-    let folders = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&folders).any(|folder| can_run(&folder.join(program)))
-}
-
-/// Returns why the URL's host accepts no connection. A request through a proxy is not tested.
-async fn connection_problem(url: &str, timeout_ms: u64) -> Option<String> {
-    let url = match Url::parse(url) {
-        Ok(url) => url,
-        Err(error) => return Some(error.to_string()),
-    };
-    let proxies = [format!("{}_proxy", url.scheme()), "all_proxy".to_owned()];
-    let is_set = |name: &String| {
-        [name, &name.to_uppercase()]
-            .iter()
-            .any(|name| std::env::var_os(name).is_some())
-    };
-    if proxies.iter().any(is_set) {
-        return None;
-    }
-    let address = format!("{}:{}", url.host_str()?, url.port_or_known_default()?);
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-    match timeout_at(deadline, TcpStream::connect(address)).await {
-        Ok(connected) => connected.err().map(|error| error.to_string()),
-        Err(_) => Some("the connection timed out".to_owned()),
-    }
-}
-
 /// Describes the hook for messages: its kind, its program or host, and its job.
-fn describe_hook(run: &HookRun, call: &HookCall) -> String {
+pub(super) fn describe_hook(run: &HookRun, call: &HookCall) -> String {
     let label = match run {
         HookRun::Exec(argv) => {
             let program = argv.first().map(Path::new);
@@ -143,7 +106,7 @@ fn describe_hook(run: &HookRun, call: &HookCall) -> String {
     format!("hook {} ({label}) of job {}", call.hook.name(), call.job)
 }
 
-fn hook_error(class: ErrorClass, what: String) -> Error {
+pub(super) fn hook_error(class: ErrorClass, what: String) -> Error {
     Error {
         class,
         ..Error::permanent(Code::HookFailed, what)
@@ -162,7 +125,7 @@ fn timeout_error(hook: &Hook, call: &HookCall) -> Error {
     hook_error(ErrorClass::Transient, what)
 }
 
-fn commands_disabled_error(argv: &[String], call: &HookCall) -> Error {
+pub(super) fn commands_disabled_error(argv: &[String], call: &HookCall) -> Error {
     let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
     let what = format!("{title} is a program, but this worker is not allowed to run programs");
     let mut error = hook_error(ErrorClass::Permanent, what);
@@ -175,20 +138,27 @@ fn commands_disabled_error(argv: &[String], call: &HookCall) -> Error {
 }
 
 /// Returns the environment variables passed to a hook program.
-fn hook_environment(call: &HookCall) -> Vec<(&'static str, String)> {
+fn hook_environment(call: &HookCall, mode: CallMode) -> Vec<(&'static str, String)> {
     let url = match call.authority {
         Side::Source => &call.source_url,
         Side::Target => &call.target_url,
     };
     let mut variables = vec![
         ("STERNA_JOB", call.job.clone()),
-        ("STERNA_HOOK", call.hook.name().to_owned()),
         ("STERNA_ROUND", call.round.to_string()),
         ("STERNA_AUTHORITY", call.authority.to_string()),
         ("STERNA_SOURCE_URL", call.source_url.clone()),
         ("STERNA_TARGET_URL", call.target_url.clone()),
         ("STERNA_URL", url.clone()),
     ];
+    let name = call.hook.name().to_owned();
+    variables.extend(match mode {
+        CallMode::Act => vec![("STERNA_HOOK", name)],
+        CallMode::Check => vec![
+            ("STERNA_HOOK", CHECK_CALL.to_owned()),
+            ("STERNA_CHECK", name),
+        ],
+    });
     // Proxies need a host and a port, so provide them without making scripts parse the URL.
     if let Some(Ok(url)) = host_list::chosen_url(url).map(|url| Url::parse(&url)) {
         let host = url.host_str().unwrap_or_default();
@@ -219,7 +189,12 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-async fn exec(argv: &[String], call: &HookCall, policy: &WorkerPolicy) -> Result<()> {
+async fn exec(
+    argv: &[String],
+    call: &HookCall,
+    mode: CallMode,
+    policy: &WorkerPolicy,
+) -> Result<()> {
     let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
     let cannot = |error: std::io::Error| {
         let class = match error.kind() {
@@ -237,7 +212,7 @@ async fn exec(argv: &[String], call: &HookCall, policy: &WorkerPolicy) -> Result
     let mut child = policy
         .command(program)
         .args(arguments)
-        .envs(hook_environment(call))
+        .envs(hook_environment(call, mode))
         .stdin(Stdio::null())
         .stdout(output.try_clone().map_err(cannot)?)
         .stderr(output.try_clone().map_err(cannot)?)
@@ -297,29 +272,37 @@ fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-async fn post(url: &str, call: &HookCall) -> Result<()> {
+/// Returns the error with its causes, but without the URL, which may contain a secret.
+pub(super) fn describe_http_error(error: reqwest::Error) -> String {
+    let error = error.without_url();
+    let first: &dyn std::error::Error = &error;
+    let causes = std::iter::successors(Some(first), |cause| cause.source());
+    Vec::from_iter(causes.map(ToString::to_string)).join(": ")
+}
+
+fn request_body(call: &HookCall, mode: CallMode) -> serde_json::Result<Vec<u8>> {
+    if mode == CallMode::Act {
+        return serde_json::to_vec(call);
+    }
+    let mut body = serde_json::to_value(call)?;
+    body["hook"] = CHECK_CALL.into();
+    body["check"] = call.hook.name().into();
+    serde_json::to_vec(&body)
+}
+
+async fn post(url: &str, call: &HookCall, mode: CallMode) -> Result<()> {
     let title = describe_hook(&HookRun::Http(url.to_owned()), call);
-    // Remove the URL from errors, because it may contain a secret.
     let to_error = |error: reqwest::Error| {
         let class = if error.is_builder() {
             ErrorClass::Permanent
         } else {
             ErrorClass::Transient
         };
-        let error = error.without_url();
-        let mut why = error.to_string();
-        let mut inner = std::error::Error::source(&error);
-        while let Some(error) = inner {
-            why = format!("{why}: {error}");
-            inner = std::error::Error::source(error);
-        }
+        let why = describe_http_error(error);
         hook_error(class, format!("the HTTP request to {title} failed: {why}"))
     };
-    // Other code in this process may have installed the same provider already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none());
-    let client = client.build().map_err(to_error)?;
-    let body = serde_json::to_vec(call).map_err(|error| {
+    let client = crate::http_client::build(url).map_err(to_error)?;
+    let body = request_body(call, mode).map_err(|error| {
         let what = format!("{title}: {error}");
         Error::permanent(Code::Internal, what)
     })?;

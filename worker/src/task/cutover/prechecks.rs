@@ -6,7 +6,7 @@ use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::TableNo;
 use common::cutover::target_only_columns::{self, TargetOnlyColumn};
 use common::cutover::{
-    CutoverTask, HookKind, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
+    CutoverTask, ReverseReplication, Side, WriteBlockMethod, block_scope, key_generators,
     reverse_replication_plan, schema_changes,
 };
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -15,13 +15,11 @@ use common::schema::table_index::TableIndex;
 use common::schema::{CellForm, Column, TableSchema};
 use common::spec::job::{DriftMode, JobSpec};
 use connector_base::api::write_block::WriteBlockListing;
-use connector_base::shared::preflight::check_result_builders::{
-    check_not_run, format_name_list, with_fixes,
-};
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
-use super::endpoint::{CutoverEndpoint, hook_call, plan_without_dropped};
-use super::{continuity, hooks, probe};
+use super::endpoint::{CutoverEndpoint, plan_without_dropped};
+use super::{continuity, hook_checks, probe};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -41,7 +39,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let unreplicated = Box::pin(check_unreplicated_tables(ctx, step, &old));
     let scope = check_read_only_scope(ctx, &old, &new);
     let others = Box::pin(new.check_other_writers(ctx, step.proven));
-    let hooks = Box::pin(check_hooks(ctx, step));
+    let hooks = Box::pin(hook_checks::run(ctx, step));
     let sides = async {
         tokio::join!(
             old.run_checks(CutoverRole::Old),
@@ -167,38 +165,6 @@ async fn check_other_tenants(
         checks.push(check.means(impact));
     }
     Ok(checks)
-}
-
-/// Checks that each configured hook can be called. Returns nothing if there are no hooks.
-async fn check_hooks(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
-    let mut checks = Vec::new();
-    for kind in [
-        HookKind::Hold,
-        HookKind::Close,
-        HookKind::Switch,
-        HookKind::Release,
-    ] {
-        let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
-            continue;
-        };
-        let (name, call) = (
-            format!("hook-{}", kind.name()),
-            hook_call(ctx, step, kind, step.to),
-        );
-        checks.push(
-            match hooks::ensure_callable(hook, &call, &ctx.shared.policy).await {
-                Ok(()) => Check::passed(&name, CheckScope::Both, "the hook can be called"),
-                Err(Error { failure, .. }) => {
-                    let check = Check::failed(&name, CheckScope::Both, failure.code, failure.what);
-                    with_fixes(
-                        check.means("the cutover would fail while clients cannot write"),
-                        failure.fixes,
-                    )
-                }
-            },
-        );
-    }
-    checks
 }
 
 /// Returns a failed check if making the old side read-only would also make the new side read-only.

@@ -150,18 +150,13 @@ async fn poll_http(
     policy: Arc<WorkerPolicy>,
     measurements: Arc<LatestMeasurements>,
 ) {
-    // Use the same TLS provider as for databases. It may be installed already.
-    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-    let client = { reqwest::Client::builder() }
-        .timeout(POLL_TIMEOUT)
-        .redirect(reqwest::redirect::Policy::none())
-        .build();
+    let client = crate::http_client::build(&address);
     loop {
         let allowed = policy
             .check_action(&HookRun::Http(address.clone()))
             .map_err(|error| error.failure.to_string());
         let sent = match allowed.and(client.as_ref().map_err(ToString::to_string)) {
-            Ok(client) => client.get(&address).send().await,
+            Ok(client) => client.get(&address).timeout(POLL_TIMEOUT).send().await,
             Err(why) => {
                 measurements.record(&ThrottleCheck::Http, PollResult::None(why));
                 sleep(RECONNECT_DELAY).await;
