@@ -2,7 +2,10 @@
 //!
 //! Tries each coordinator in turn until one responds or a deadline passes. Retrying a request that
 //! may have been received is safe because all admin requests are idempotent.
+//! The configured addresses come first, then those [learned](proto::discovery) from the cluster.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
@@ -12,6 +15,7 @@ use common::protocol::table_sync::SyncRequest;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::RepairOwner;
 use common::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus};
+use proto::discovery::{KnownCoordinators, members_in};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
 use proto::v1::jobs_client::JobsClient;
@@ -19,8 +23,8 @@ use proto::v1::operator_client::OperatorClient;
 use proto::v1::transfer_client::TransferClient;
 use proto::{transport, v1};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout_at};
-use tonic::metadata::AsciiMetadataValue;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
@@ -28,22 +32,29 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cli::GlobalArgs;
 use crate::config::cluster_security;
+use crate::embedded::state_dir;
 use crate::output;
 use crate::output::error::Result;
 
 /// gRPC client for one coordinator's admin service.
 pub type AdminStub = AdminClient<Link>;
 pub type OperatorStub = OperatorClient<Link>;
-/// A connection to one coordinator that adds the client's token to each request.
-type Link = InterceptedService<Channel, BearerToken>;
+/// A connection to one coordinator.
+type Link = InterceptedService<Channel, RequestHeaders>;
 
-/// The `authorization` header, if the client has a token.
+/// Adds the client's token, if any, and the expected cluster to each request.
 #[derive(Clone)]
-pub struct BearerToken(Option<AsciiMetadataValue>);
+pub struct RequestHeaders {
+    token: Option<AsciiMetadataValue>,
+    known: KnownCoordinators,
+    address: Arc<str>,
+}
 
-impl Interceptor for BearerToken {
+impl Interceptor for RequestHeaders {
     fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
-        if let Some(header) = &self.0 {
+        self.known
+            .name_cluster(&self.address, request.metadata_mut());
+        if let Some(header) = &self.token {
             request
                 .metadata_mut()
                 .insert("authorization", header.clone());
@@ -65,7 +76,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(150);
 
 /// An admin API client that fails over between the coordinators of one cluster.
 pub struct ClusterClient {
-    peers: Vec<(String, Link)>,
+    known: KnownCoordinators,
+    connections: Box<Mutex<Connections>>,
+    request_deadline: Duration,
+    quiet: bool,
+}
+
+#[derive(Default)]
+struct Connections {
+    tls: Option<ClusterTls>,
+    token: Option<AsciiMetadataValue>,
+    links: BTreeMap<String, Link>,
+    /// The address that served the last request. It is tried first.
+    preferred: Option<String>,
 }
 
 /// A failed request, classified by whether it can be retried.
@@ -83,45 +106,113 @@ impl ClusterClient {
         for warning in tls.iter().flat_map(ClusterTls::expiry_warnings) {
             output::print_note(global.quiet, &format!("warning: {warning}"));
         }
-        ClusterClient::with_credentials(&global.cluster(), tls.as_ref(), &BearerToken(token))
+        let mut client = ClusterClient::with_credentials(&global.cluster(), tls, token)?;
+        client.quiet = global.quiet;
+        if let Some(dir) = state_dir::coordinators_dir() {
+            client.known.remember_in(&dir);
+        }
+        Ok(client)
     }
 
     /// Creates a client for a local cluster that this process has started.
     pub fn new(addresses: &[String]) -> Result<ClusterClient> {
-        ClusterClient::with_credentials(addresses, None, &BearerToken(None))
+        ClusterClient::with_credentials(addresses, None, None)
     }
 
     fn with_credentials(
         addresses: &[String],
-        tls: Option<&ClusterTls>,
-        token: &BearerToken,
+        tls: Option<ClusterTls>,
+        token: Option<AsciiMetadataValue>,
     ) -> Result<ClusterClient> {
-        let mut peers = Vec::new();
+        let client = ClusterClient {
+            known: KnownCoordinators::new(addresses.to_vec()),
+            connections: Box::new(Mutex::new(Connections {
+                tls,
+                token,
+                ..Connections::default()
+            })),
+            request_deadline: REQUEST_DEADLINE,
+            quiet: true,
+        };
         for address in addresses {
-            // The transport adds TLS itself.
-            let address = address
-                .strip_prefix("https://")
-                .filter(|_| tls.is_some())
-                .unwrap_or(address);
-            let url = if address.contains("://") {
-                address.to_owned()
-            } else {
-                format!("http://{address}")
-            };
-            let wrong = |error| {
-                let what =
-                    format!("invalid coordinator address {address:?}, expected HOST:PORT: {error}");
-                Failure::new(Code::Usage, what)
-            };
-            let endpoint = Endpoint::from_shared(url).map_err(wrong)?;
-            let channel =
-                transport::connect_lazy(&endpoint.connect_timeout(Duration::from_secs(2)), tls);
-            peers.push((
-                address.to_owned(),
-                InterceptedService::new(channel, token.clone()),
-            ));
+            client.link(address)?;
         }
-        Ok(ClusterClient { peers })
+        Ok(client)
+    }
+
+    /// Sets the time that one coordinator gets to respond.
+    #[must_use]
+    pub fn with_request_deadline(mut self, deadline: Duration) -> ClusterClient {
+        self.request_deadline = deadline;
+        self
+    }
+
+    fn connections(&self) -> MutexGuard<'_, Connections> {
+        self.connections
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the connection to `address`, which is opened on first use.
+    fn link(&self, address: &str) -> Result<Link> {
+        let mut connections = self.connections();
+        if let Some(link) = connections.links.get(address) {
+            return Ok(link.clone());
+        }
+        let tls = connections.tls.as_ref();
+        let url = match address.strip_prefix("https://") {
+            // The transport adds TLS itself.
+            Some(host) if tls.is_some() => format!("http://{host}"),
+            _ if address.contains("://") => address.to_owned(),
+            _ => format!("http://{address}"),
+        };
+        let endpoint = Endpoint::from_shared(url).map_err(|error| {
+            let what =
+                format!("invalid coordinator address {address:?}, expected HOST:PORT: {error}");
+            Failure::new(Code::Usage, what)
+        })?;
+        let channel =
+            transport::connect_lazy(&endpoint.connect_timeout(Duration::from_secs(2)), tls);
+        let headers = RequestHeaders {
+            token: connections.token.clone(),
+            known: self.known.clone(),
+            address: address.into(),
+        };
+        let link = InterceptedService::new(channel, headers);
+        connections.links.insert(address.to_owned(), link.clone());
+        Ok(link)
+    }
+
+    /// Returns the next address to try. Each response can change the learned addresses.
+    fn next_address(&self, tried: &[String]) -> Option<String> {
+        let preferred = self.connections().preferred.clone();
+        let all = preferred.into_iter().chain(self.known.configured());
+        all.chain(self.known.learned())
+            .find(|address| !tried.contains(address))
+    }
+
+    fn prefer(&self, address: &str, is_learned: bool) {
+        let is_first = self
+            .connections()
+            .preferred
+            .replace(address.to_owned())
+            .is_none();
+        if is_first && is_learned {
+            let configured = self.known.configured().join(",");
+            let note = format!(
+                "warning: {configured} is unavailable; using {address}, a coordinator of the \
+                 cluster that was last reached there"
+            );
+            output::print_note(self.quiet, &note);
+        }
+    }
+
+    /// Learns the members from a response. Returns true if the coordinator knows no leader.
+    fn learn_from(&self, metadata: &MetadataMap) -> bool {
+        members_in(metadata).is_some_and(|members| {
+            self.known.learn(&members);
+            members.addresses.is_empty()
+        })
     }
 
     /// Sends a request to each coordinator in turn until one responds, and decodes the JSON
@@ -157,15 +248,39 @@ impl ClusterClient {
         loop {
             let mut last =
                 Failure::new(Code::NoCoordinator, "no coordinator address was specified");
-            for (address, channel) in &self.peers {
-                let deadline = Instant::now() + REQUEST_DEADLINE;
-                let status = match timeout_at(deadline, request(channel.clone())).await {
-                    Ok(Ok(response)) => return Ok(response),
+            let (mut tried, mut outdated) = (Vec::new(), None);
+            while let Some(address) = self.next_address(&tried) {
+                tried.push(address.clone());
+                let is_learned = !self.known.configured().contains(&address);
+                // The configured address may lead to another cluster than the remembered one.
+                if is_learned && last.code == Code::NotAuthenticated {
+                    continue;
+                }
+                let Ok(link) = self.link(&address) else {
+                    continue;
+                };
+                let status = match timeout(self.request_deadline, Box::pin(request(link))).await {
+                    // Even a removed coordinator lists peers and follows events.
+                    Ok(Ok(response)) if self.learn_from(response.metadata()) => {
+                        outdated = outdated.or(Some(Box::new(response)));
+                        continue;
+                    }
+                    Ok(Ok(response)) => {
+                        self.prefer(&address, is_learned);
+                        return Ok(response);
+                    }
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("the request timed out"),
                 };
-                match classify_status(address, &status) {
-                    RequestError::Permanent(failure) => return Err(failure),
+                self.learn_from(status.metadata());
+                match classify_status(&address, &status) {
+                    RequestError::Permanent(failure) => {
+                        self.prefer(&address, is_learned);
+                        return Err(failure);
+                    }
+                    // A learned address may have been given to anything else.
+                    RequestError::Retryable(failure)
+                        if is_learned && failure.code != Code::NoLeader => {}
                     // The response of a live coordinator is more informative than a connection failure.
                     RequestError::Retryable(failure)
                         if last.code == Code::NoCoordinator || failure.code == Code::NoLeader =>
@@ -174,6 +289,9 @@ impl ClusterClient {
                     }
                     RequestError::Retryable(_) => {}
                 }
+            }
+            if let Some(response) = outdated {
+                return Ok(*response);
             }
             let wait_max = match last.code {
                 Code::NoLeader => NO_LEADER_DEADLINE,
@@ -423,20 +541,24 @@ async fn fetch_status(
     let request = v1::GetJobRequest {
         job: job.to_owned(),
     };
-    let mut pages = match TransferClient::new(channel.clone())
+    let (metadata, mut pages, extensions) = match TransferClient::new(channel.clone())
         .get_job_status(request.clone())
         .await
     {
         Err(status) if status.code() == tonic::Code::Unimplemented => {
             return admin_stub(channel).get_job(request).await;
         }
-        pages => pages?.into_inner(),
+        pages => pages?.into_parts(),
     };
     let mut json = Vec::new();
     while let Some(page) = proto::next_page(&mut pages).await? {
         json.extend(page);
     }
-    Ok(Response::new(v1::JsonReply { json }))
+    Ok(Response::from_parts(
+        metadata,
+        v1::JsonReply { json },
+        extensions,
+    ))
 }
 
 /// Returns the delay before a job's status is polled again: `usual`, or longer for a job with many

@@ -42,8 +42,8 @@ use tonic::transport::Server;
 
 pub use self::api::local_user_auth::is_same_user_or_root;
 use self::api::{
-    admin_service, http_monitoring, jobs_service, local_user_auth, operator_service,
-    transfer_service, worker_service,
+    admin_service, http_monitoring, jobs_service, local_user_auth, member_discovery,
+    operator_service, transfer_service, worker_service,
 };
 use self::dashboard::Dashboard;
 use self::leader::worker_sessions;
@@ -292,7 +292,13 @@ async fn serve_grpc(
         .add_service(limited!(OperatorServer::new(
             operator_service::OperatorService::new(shared.clone())
         )));
-    let mut routes = transport::authorized(routes.into_axum_router(), shared.tls.clone());
+    let routes = routes
+        .into_axum_router()
+        .layer(axum::middleware::from_fn_with_state(
+            shared.consensus.clone(),
+            member_discovery::announce_members,
+        ));
+    let mut routes = transport::authorized(routes, shared.tls.clone());
     if owner_only {
         routes = routes.layer(axum::middleware::from_fn(local_user_auth::admit_owner_only));
     }

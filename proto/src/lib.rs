@@ -5,6 +5,7 @@
 
 mod compat;
 mod convert;
+pub mod discovery;
 pub mod tls;
 pub mod transport;
 

@@ -104,7 +104,7 @@ async fn run_operator_command(command: OperatorCommand, global: &GlobalArgs) -> 
     let client = || ClusterClient::for_cluster(global);
     match command {
         OperatorCommand::Raft(command) => {
-            raft_and_transaction_admin::run_raft_command(command, &client()?, global).await?
+            raft_and_transaction_admin::run_raft_command(command, client()?, global).await?
         }
         OperatorCommand::Txn(TxnCommand::List) => {
             raft_and_transaction_admin::print_transactions(&client()?, global).await?

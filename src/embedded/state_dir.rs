@@ -321,6 +321,11 @@ pub fn saved_rows_dir() -> PathBuf {
     base_dir().unwrap_or_default().join("saved-rows")
 }
 
+/// Returns the directory in which workers and clients keep the addresses that they have learned.
+pub fn coordinators_dir() -> Option<PathBuf> {
+    Some(base_dir().ok()?.join("coordinators"))
+}
+
 fn hashed_dir_name(source: &str, target: &str) -> String {
     let mut hasher = RowHasher::default();
     hasher.cell(1, source.as_bytes());

@@ -16,7 +16,7 @@ pub mod task;
 mod throttle;
 mod timers;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -27,6 +27,7 @@ use common::state::WorkerHello;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::LeaseValidity;
+use proto::discovery::KnownCoordinators;
 use proto::tls::ClusterTls;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
@@ -158,6 +159,7 @@ pub(crate) enum RequestedState {
 /// A running worker. Dropping the handle stops it without waiting.
 pub struct WorkerHandle {
     name: String,
+    coordinators: KnownCoordinators,
     requested: watch::Sender<RequestedState>,
     stats: watch::Receiver<WorkerStats>,
     shared: Arc<WorkerServices>,
@@ -210,6 +212,7 @@ async fn start_with(
         policy,
         tls: security.tls,
     });
+    let coordinators = KnownCoordinators::new(config.coordinators);
     let session = LeaderSession::new(SessionParts {
         hello: WorkerHello {
             name: config.name.clone(),
@@ -217,7 +220,7 @@ async fn start_with(
             slots: config.slots,
             version: env!("CARGO_PKG_VERSION").to_owned(),
         },
-        coordinators: config.coordinators,
+        coordinators: coordinators.clone(),
         runner: UnitRunner::new(Arc::clone(&shared), run),
         shared: Arc::clone(&shared),
         leader,
@@ -230,6 +233,7 @@ async fn start_with(
     let _ = stats_rx.wait_for(|stats| stats.started).await;
     Ok(WorkerHandle {
         name: config.name,
+        coordinators,
         requested,
         stats: stats_rx,
         shared,
@@ -283,6 +287,12 @@ impl WorkerHandle {
             .contexts
             .local_plans
             .get_or_init(|| Box::new(find));
+    }
+
+    /// Keeps the coordinators' addresses in `directory`, so that the worker finds its cluster after a
+    /// restart even if the configured coordinators have been replaced.
+    pub fn remember_coordinators_in(&self, directory: &Path) {
+        self.coordinators.remember_in(directory);
     }
 
     /// Sets the directory for the rows that resyncs and repairs remove, unless

@@ -26,4 +26,21 @@ pub struct ReportExtension {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct DirectivesExtension {}
+pub struct DirectivesExtension {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub coordinators: Option<ClusterMembers>,
+}
+
+/// The coordinators of a cluster, according to one of them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ClusterMembers {
+    /// The id of the cluster. Empty if the coordinator has not joined one.
+    pub cluster: String,
+    /// Increases with each change of the membership. 0 without addresses.
+    pub revision: u64,
+    /// Empty if the coordinator knows no leader, as after its removal, because its state may then be
+    /// out of date.
+    pub addresses: Vec<String>,
+}

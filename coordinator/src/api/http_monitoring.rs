@@ -28,14 +28,16 @@ async fn healthz() -> &'static str {
     "ok\n"
 }
 
-/// Reports ready if a leader is known, the state directory is not full, and this coordinator is not
-/// stopping.
+/// Reports ready if a leader is known, the state directory is not full, and this coordinator has
+/// caught up after joining and is not stopping.
 async fn readyz(Extract(shared): Extract<CoordinatorContext>) -> Response {
     let role = shared.role();
     let trouble = if shared.stop.is_cancelled() {
         Some("stopping")
     } else if !role.leading && role.leader.is_none() {
         Some("no leader is known")
+    } else if !shared.consensus.is_caught_up() {
+        Some("catching up with the leader")
     } else if shared.counters.is_storage_full() {
         Some("the state directory is full")
     } else {

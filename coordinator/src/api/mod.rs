@@ -8,6 +8,7 @@ pub(crate) mod http_monitoring;
 pub(crate) mod jobs_service;
 mod leader_forwarding;
 pub(crate) mod local_user_auth;
+pub(crate) mod member_discovery;
 pub(crate) mod operator_service;
 pub(crate) mod request_validation;
 mod socket_owner;

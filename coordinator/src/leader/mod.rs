@@ -310,9 +310,10 @@ impl LeaderLoop {
         let limits = &self.shared.limits;
         let consensus = &self.shared.consensus;
         let now = self.shared.clock.now();
+        let members = consensus.members();
         let derive = |state: &State| {
             self.shared
-                .with_view_mut(|view| leader.pending_directives(state, view, now, limits))
+                .with_view_mut(|view| leader.pending_directives(state, view, now, limits, &members))
         };
         let due = consensus.with_state(derive);
         // Directives that are not sent remain pending for the next tick.

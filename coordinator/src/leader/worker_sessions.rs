@@ -15,7 +15,7 @@ use common::control::failure_detector::{FailureDetector, WorkerHealth};
 use common::control::two_phase_commit;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{self, Directives, WorkerReport};
-use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
+use common::protocol::session_extension::{ClusterMembers, DirectivesExtension, ReportExtension};
 use common::state::{Command, State, WorkerHello};
 use common::throttle::{ThrottleDirectives, ThrottleReport};
 use proto::v1;
@@ -275,6 +275,7 @@ impl LeaderState {
         view: &mut ClusterView,
         time: Millis,
         limits: &Limits,
+        coordinators: &ClusterMembers,
     ) -> Vec<PendingDirectives> {
         let now = Instant::now();
         view.throttles.decide(state, self.term, time);
@@ -288,7 +289,8 @@ impl LeaderState {
                 session.worker = None;
                 continue;
             }
-            let extension = DirectivesExtension::default();
+            let mut extension = DirectivesExtension::default();
+            extension.coordinators = Some(coordinators.clone());
             let outline = DirectivesSummary {
                 units: messages::directive_summary(state, worker),
                 throttle: view.throttles.orders(state, worker),

@@ -107,7 +107,15 @@ impl Consensus {
         let applied = metrics.last_applied.is_some_and(|applied| {
             applied.leader_id == metrics.vote.leader_id && applied.index >= self.inner.last_at_start
         });
-        let leader = if metrics.running_state.is_err() || (own && !quorum) {
+        // A removed member that starts no election would otherwise keep its last leader for good,
+        // and forward requests on the strength of tokens that have since been revoked.
+        let is_detached = metrics.state == ServerState::Learner
+            && self
+                .inner
+                .network
+                .since_last_append()
+                .is_none_or(|silence| silence > WATCHDOG_AFTER);
+        let leader = if metrics.running_state.is_err() || (own && !quorum) || is_detached {
             None
         } else {
             self.current_leader(metrics)

@@ -78,10 +78,20 @@ impl Bootstrap {
 
     /// Waits until another member of the same cluster responds. Stops this coordinator if most
     /// `--join` peers belong to a different cluster, which means that it has the wrong state
-    /// directory.
+    /// directory. A directory that lists this coordinator at its address supplies the peers itself,
+    /// because those of `--join` may have been replaced since.
     async fn verify_cluster_id(self) {
         let me = self.network.local_peer();
-        let others: BTreeSet<&String> = self.join.iter().filter(|a| **a != me.address).collect();
+        let stored = self.raft.with_raft_state(|state| {
+            let nodes = state.membership_state.effective().membership().nodes();
+            Vec::from_iter(nodes.map(|(_, peer)| peer.clone()))
+        });
+        let stored = stored.await.unwrap_or_default();
+        let mut others = BTreeSet::from_iter(&self.join);
+        if stored.len() > 1 && stored.contains(me) {
+            others = stored.iter().map(|peer| &peer.address).collect();
+        }
+        others.remove(&me.address);
         while others.len() > 1 {
             let requests = others.iter().map(|address| self.network.identify(address));
             let replies = join_all(requests).await.into_iter().flatten();

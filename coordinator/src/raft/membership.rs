@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use common::protocol::session_extension::ClusterMembers;
 use futures::future::join_all;
 use openraft::{ChangeMembers, ServerState};
 use proto::v1::{IdentifyReply, IdentifyRequest};
@@ -61,6 +62,25 @@ fn refused(why: impl Into<String>) -> ProposeError {
 }
 
 impl Consensus {
+    /// Returns the addresses at which workers and clients reach this cluster.
+    pub(crate) fn members(&self) -> ClusterMembers {
+        let mut members = ClusterMembers::default();
+        members.cluster = self.inner.network.cluster_id();
+        let has_leader = self.inner.role.borrow().leader.is_some();
+        if has_leader {
+            let stored = self.metrics().membership_config;
+            members.revision = stored.log_id().map_or(0, |id| id.index + 1);
+            let nodes = stored.membership().nodes();
+            members.addresses = nodes.map(|(_, peer)| peer.address.clone()).collect();
+        }
+        members
+    }
+
+    /// Returns false while this member, having started without its state, withholds its vote.
+    pub(crate) fn is_caught_up(&self) -> bool {
+        self.inner.eligibility.may_vote()
+    }
+
     /// Queries all members concurrently and returns their status. Before the cluster is
     /// initialized, returns only this member.
     pub async fn peers(&self) -> Vec<PeerStatus> {
@@ -156,7 +176,7 @@ impl Consensus {
     }
 
     /// Adds a member and, unless `learner` is set, promotes it to voter once it has caught up.
-    /// Adding an existing member has no effect.
+    /// Adding an existing member has no effect, and neither has a request that is refused.
     pub async fn add_peer(&self, peer: Peer, learner: bool) -> Result<(), ProposeError> {
         self.require_leader()?;
         let id = node_id_from_name(&peer.name);
@@ -176,37 +196,58 @@ impl Consensus {
                      learner"
                 )));
             }
-            Some(_) if voter => return Ok(()),
+            Some(_) if voter && membership.get_joint_config().len() == 1 => return Ok(()),
+            // An interrupted promotion leaves a joint configuration, which a repetition completes.
             _ => {}
         }
-        let found = self.identify_peer(&peer).await;
-        match found {
-            None => return Err(refused(format!("coordinator {peer} does not respond"))),
-            Some(reply) if reply.name != peer.name => {
-                return Err(refused(format!(
-                    "the coordinator at {} is named {}, which is not the specified name",
-                    peer.address, reply.name
-                )));
-            }
-            Some(_) => {}
+        self.check_candidate(&peer).await?;
+        let is_new = membership.get_node(&id).is_none();
+        if is_new {
+            self.change_membership(ChangeMembers::AddNodes([(id, peer.clone())].into()))
+                .await?;
         }
-        let name = peer.name.clone();
-        self.change_membership(ChangeMembers::AddNodes([(id, peer)].into()))
-            .await?;
         if learner {
             return Ok(());
         }
-        self.wait_for_catch_up(id, PROMOTE_LAG_MAX, CATCH_UP_DEADLINE)
+        match self
+            .wait_for_catch_up(id, PROMOTE_LAG_MAX, CATCH_UP_DEADLINE)
             .await
-            .map_err(|error| match error {
-                ProposeError::Refused(_) => refused(format!(
-                    "coordinator {name} did not catch up within {CATCH_UP_DEADLINE:?}; it \
-                     remains a non-voting learner"
-                )),
-                other => other,
-            })?;
+        {
+            Err(ProposeError::Refused(_)) => {
+                if is_new {
+                    self.change_membership(ChangeMembers::RemoveNodes([id].into()))
+                        .await?;
+                }
+                return Err(refused(format!(
+                    "coordinator {peer} did not catch up within {CATCH_UP_DEADLINE:?}; check in \
+                     its log that it reaches the other coordinators. To give it more time, add it \
+                     with --learner, and again without once it has caught up"
+                )));
+            }
+            other => other?,
+        }
         self.change_membership(ChangeMembers::AddVoterIds([id].into()))
             .await
+    }
+
+    /// Checks that the coordinator at the address of `peer` can join this cluster under that name.
+    async fn check_candidate(&self, peer: &Peer) -> Result<(), ProposeError> {
+        let Some(reply) = self.identify_peer(peer).await else {
+            return Err(refused(format!("coordinator {peer} does not respond")));
+        };
+        if reply.name != peer.name {
+            return Err(refused(format!(
+                "the coordinator at {} is named {}, which is not the specified name",
+                peer.address, reply.name
+            )));
+        }
+        if !reply.cluster.is_empty() && reply.cluster != self.inner.network.cluster_id() {
+            return Err(refused(format!(
+                "coordinator {peer} belongs to another cluster; a new coordinator needs an empty \
+                 data directory and --bootstrap-expect 0"
+            )));
+        }
+        Ok(())
     }
 
     /// Removes a member. To remove itself, the leader transfers leadership and returns `NotLeader`,
@@ -269,10 +310,8 @@ impl Consensus {
         let call = Box::pin(self.inner.raft.change_membership(change, false));
         match tokio::time::timeout(MEMBERSHIP_DEADLINE, call).await {
             Ok(done) => done.map(drop).map_err(|error| self.map_write_error(error)),
-            Err(_) => Err(refused(
-                "the membership change timed out waiting for a quorum; see `sterna operator \
-                 raft list-peers`",
-            )),
+            // No quorum responded. The change may still be applied later.
+            Err(_) => Err(ProposeError::NotLeader(None)),
         }
     }
 

@@ -65,7 +65,7 @@ pub struct RaftConfig {
     pub data_dir: PathBuf,
     /// `host:port` at which other coordinators reach this one.
     pub advertise: String,
-    /// Addresses of all coordinators.
+    /// Addresses of the coordinators that form a new cluster, or of any members of an existing one.
     pub join: Vec<String>,
     /// Number of coordinators that form a new cluster.
     pub bootstrap_expect: usize,
@@ -234,6 +234,7 @@ impl Consensus {
         let raft = raft
             .await
             .map_err(|error| DiskError::Io(error.to_string()))?;
+        stores.network.watch_membership(raft.metrics());
         Ok(ConsensusInner {
             raft,
             network: stores.network.clone(),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 use std::time::Duration;
 
 use common::base::limits::{MESSAGE_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
@@ -19,21 +19,34 @@ use proto::v1::raft_client::RaftClient;
 use proto::v1::{IdentifyReply, IdentifyRequest, RaftMessage, SnapshotChunk};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 use super::injectable_io::IoHooks;
 use super::storage::log_store::{CLUSTER_KEY, LogStore};
 use super::storage::redb_file::DiskError;
 use super::timeouts::{APPEND_DEADLINE, CONNECT_DEADLINE, IDENTIFY_DEADLINE, SNAPSHOT_DEADLINE};
 use super::types_and_encoding::{
-    LogId, Peer, Snapshot, TypeConfig, Vote, decode, encode, node_id_from_name,
+    LogId, Metrics, Peer, Snapshot, TypeConfig, Vote, decode, encode, node_id_from_name,
 };
 
 type RpcFailure = RPCError<u64, Peer, RaftError<u64>>;
 type AppendResponse = AppendEntriesResponse<u64>;
+
+/// The addresses of the voters: one set, or two during a membership change.
+pub(crate) type VoterSets = Vec<Vec<String>>;
+
+/// gRPC metadata key in which a leader sends its [`VoterSets`], as JSON.
+const VOTERS_KEY: &str = "sterna-voters-bin";
+
+/// Returns the voters that a leader's request names. A leader of an older version names none.
+pub(crate) fn voters_in(metadata: &MetadataMap) -> Option<VoterSets> {
+    proto::from_json("voters", &metadata.get_bin(VOTERS_KEY)?.to_bytes().ok()?).ok()
+}
 
 /// This coordinator's identity and its channels to other coordinators. Clones share the same state.
 #[derive(Clone)]
@@ -51,6 +64,10 @@ struct PeerNetworkInner {
     channels: Mutex<BTreeMap<String, Channel>>,
     /// Time of the last request or response received from each member.
     contacts: Mutex<BTreeMap<u64, Instant>>,
+    /// Time at which a leader last sent entries, a heartbeat or part of a snapshot.
+    last_append: Mutex<Option<Instant>>,
+    /// Set once Raft has started.
+    metrics: OnceLock<watch::Receiver<Metrics>>,
 }
 
 impl PeerNetwork {
@@ -71,6 +88,8 @@ impl PeerNetwork {
                 cluster: RwLock::new(cluster.unwrap_or_default()),
                 channels: Mutex::default(),
                 contacts: Mutex::default(),
+                last_append: Mutex::default(),
+                metrics: OnceLock::new(),
             }),
         })
     }
@@ -120,6 +139,38 @@ impl PeerNetwork {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         contacts.get(&id).map(Instant::elapsed)
+    }
+
+    pub(crate) fn record_append(&self) {
+        let last = self.shared.last_append.lock();
+        *last.unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub(crate) fn since_last_append(&self) -> Option<Duration> {
+        let last = self.shared.last_append.lock();
+        last.unwrap_or_else(PoisonError::into_inner)
+            .map(|at| at.elapsed())
+    }
+
+    pub(crate) fn watch_membership(&self, metrics: watch::Receiver<Metrics>) {
+        self.shared.metrics.get_or_init(|| metrics);
+    }
+
+    /// Builds a leader's request. It names the voters, which a member without state cannot know.
+    fn leader_request<T>(&self, message: T) -> Request<T> {
+        let mut voters = VoterSets::new();
+        if let Some(metrics) = self.shared.metrics.get() {
+            let stored = Arc::clone(&metrics.borrow().membership_config);
+            let membership = stored.membership();
+            for ids in membership.get_joint_config() {
+                let peers = ids.iter().filter_map(|id| membership.get_node(id));
+                voters.push(peers.map(|peer| peer.address.clone()).collect());
+            }
+        }
+        let mut request = Request::new(message);
+        let value = MetadataValue::from_bytes(&proto::to_json(&voters));
+        request.metadata_mut().insert_bin(VOTERS_KEY, value);
+        request
     }
 
     /// Returns a client for `address` that connects on first use and reconnects automatically.
@@ -240,6 +291,7 @@ impl PeerConnection {
     ) -> Result<impl Future<Output = Result<AppendResponse, Status>> + use<>, Status> {
         let mut client = self.network.client(&self.address)?;
         let message = self.network.message(self.target, request);
+        let message = self.network.leader_request(message);
         let (links, target) = (self.network.clone(), self.target);
         Ok(async move {
             let answer = with_deadline(deadline, client.append(message)).await?;
@@ -304,7 +356,7 @@ impl PeerConnection {
                 target,
             }
         });
-        let call = client.install_snapshot(tokio_stream::iter(chunks));
+        let call = client.install_snapshot(self.network.leader_request(tokio_stream::iter(chunks)));
         let answer = with_deadline(SNAPSHOT_DEADLINE, call).await?;
         self.network.record_contact(self.target);
         decode_response(answer.get_ref())

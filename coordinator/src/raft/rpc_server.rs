@@ -68,6 +68,7 @@ impl RaftService {
     }
 
     fn record_leader_contact(&self, vote: &Vote) {
+        self.network.record_append();
         if let Some(leader) = vote.leader_id().voted_for() {
             self.network.record_contact(leader);
         }
@@ -77,7 +78,7 @@ impl RaftService {
 #[tonic::async_trait]
 impl RaftRpc for RaftService {
     async fn append(&self, request: Request<RaftMessage>) -> Result<Response<RaftMessage>, Status> {
-        let message = request.into_inner();
+        let (metadata, _, message) = request.into_parts();
         self.check_recipient(&message.cluster, message.target)
             .await?;
         let request: AppendEntriesRequest<TypeConfig> = decode_request(&message.payload)?;
@@ -87,7 +88,7 @@ impl RaftRpc for RaftService {
         self.record_leader_contact(&vote);
         let term = vote.leader_id().get_term();
         self.eligibility
-            .check_leader_term(term, &self.network)
+            .check_leader_term(term, &metadata, &self.network)
             .await?;
         let last = request
             .entries
@@ -130,7 +131,7 @@ impl RaftRpc for RaftService {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<RaftMessage>, Status> {
-        let mut chunks = request.into_inner();
+        let (metadata, _, mut chunks) = request.into_parts();
         let missing =
             || Status::invalid_argument("the snapshot stream ended before its first chunk");
         let first = chunks.message().await?.ok_or_else(missing)?;
@@ -138,7 +139,7 @@ impl RaftRpc for RaftService {
         let (vote, meta): (Vote, SnapshotMeta) = decode_request(&first.vote_and_meta)?;
         let term = vote.leader_id().get_term();
         self.eligibility
-            .check_leader_term(term, &self.network)
+            .check_leader_term(term, &metadata, &self.network)
             .await?;
         let mut data = first.data;
         while let Some(chunk) = chunks.message().await? {

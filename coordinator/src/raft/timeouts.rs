@@ -39,8 +39,9 @@ pub(crate) const CONFIRM_DEADLINE: Duration = Duration::from_secs(2);
 pub(crate) const CONFIRM_PAUSE: Duration = Duration::from_millis(30);
 /// Timeout for a membership change to be applied.
 pub(crate) const MEMBERSHIP_DEADLINE: Duration = Duration::from_secs(10);
-/// Timeout for a new member to catch up with the leader's log.
-pub(crate) const CATCH_UP_DEADLINE: Duration = Duration::from_secs(60);
+/// Timeout for a new member to catch up with the leader's log. It is shorter than the timeout of a
+/// forwarded request, so that the client learns the outcome.
+pub(crate) const CATCH_UP_DEADLINE: Duration = Duration::from_secs(15);
 /// Timeout for a leadership transfer.
 pub(crate) const TRANSFER_DEADLINE: Duration = Duration::from_secs(3);
 /// Number of elections that the successor starts in a leadership transfer. An established leader

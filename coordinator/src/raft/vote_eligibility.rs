@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::future::join_all;
-use proto::v1::IdentifyReply;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use tokio::sync::Mutex;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
-use super::rpc_client::PeerNetwork;
+use super::rpc_client::{PeerNetwork, voters_in};
 use super::rpc_server::stopped_status;
 use super::storage::log_store::{FILE_IDENTITY_KEY, LogStore, REJOINING_KEY, VOTE_KEY};
 use super::storage::redb_file::DiskError;
@@ -23,20 +24,17 @@ pub(crate) struct VoteEligibility {
     rejoining: AtomicBool,
     /// True from the start with a copied state directory until this member has caught up.
     is_copy: AtomicBool,
-    /// Addresses of the other members, and the number of them that must respond before this member
-    /// rejoins.
-    peers: Vec<String>,
-    quorum: usize,
-    /// The lowest leader term that this member accepts while rejoining. `None` until a quorum has
-    /// responded.
-    min_term: Mutex<Option<u64>>,
+    /// The `--join` addresses and this member's own. They stand for the voters under a leader of an
+    /// older version.
+    configured: Vec<String>,
+    /// The term of the leader that this member has accepted while rejoining.
+    accepted_term: Mutex<Option<u64>>,
 }
 
 impl VoteEligibility {
     /// Loads the rejoining flag. Blocks the thread, so it is used only during startup.
     ///
-    /// `empty` is true if no vote or entry was ever written. `join` lists the addresses of all
-    /// members, and `own` is this member's address.
+    /// `empty` is true if no vote or entry was ever written. `own` is this member's address.
     pub(crate) fn new(
         log: LogStore,
         empty: bool,
@@ -44,13 +42,10 @@ impl VoteEligibility {
         own: &str,
     ) -> Result<VoteEligibility, DiskError> {
         let rejoining: Option<bool> = log.meta(REJOINING_KEY)?;
-        let all: BTreeSet<&String> = join.iter().collect();
-        let others = all.iter().filter(|address| **address != own);
-        let others: Vec<String> = others.map(|address| (**address).clone()).collect();
+        let all: BTreeSet<&str> = join.iter().map(String::as_str).chain([own]).collect();
         Ok(VoteEligibility {
-            quorum: others.len().min(all.len() / 2 + 1),
-            peers: others,
-            min_term: Mutex::default(),
+            configured: all.into_iter().map(str::to_owned).collect(),
+            accepted_term: Mutex::default(),
             undetermined: AtomicBool::new(empty),
             rejoining: AtomicBool::new(rejoining == Some(true)),
             is_copy: AtomicBool::new(false),
@@ -128,48 +123,32 @@ impl VoteEligibility {
 
     /// Checks whether this member may accept a leader of `term`.
     ///
-    /// Anything decided with this member's lost votes or acknowledgements is also known to a
-    /// majority that excludes this member. While rejoining, the member therefore rejects leaders
-    /// older than the highest term in such a majority. Otherwise a partitioned, deposed leader
-    /// could form a quorum with it (test scenario WipeUnderOldLeader). This requires `--join` to
-    /// list all members.
+    /// A partitioned, deposed leader could form a quorum with a member that has lost its votes and
+    /// acknowledgements (test scenario WipeUnderOldLeader). Its successor was elected by a majority
+    /// of its voters, so while rejoining, this member first asks those voters for their terms.
     pub(super) async fn check_leader_term(
         &self,
         term: u64,
+        request: &MetadataMap,
         network: &PeerNetwork,
     ) -> Result<(), Status> {
         if self.may_vote() {
             return Ok(());
         }
         self.mark_rejoining().await.map_err(stopped_status)?;
-        let mut floor = self.min_term.lock().await;
-        if floor.is_none() {
-            let requests = self.peers.iter().map(|address| network.identify(address));
-            let cluster = network.cluster_id();
-            let is_member = |reply: &IdentifyReply| reply.cluster == cluster && reply.term > 0;
-            let replies = join_all(requests).await.into_iter().flatten();
-            let terms: Vec<u64> = replies.filter(is_member).map(|reply| reply.term).collect();
-            let (count, quorum) = (terms.len(), self.quorum);
-            if count < quorum {
-                tracing::warn!(
-                    count,
-                    quorum,
-                    "cannot rejoin the cluster yet: too few other coordinators respond"
-                );
-                return Err(Status::unavailable(
-                    "this coordinator lost its state directory and is waiting for a majority \
-                     of the other coordinators to respond",
-                ));
-            }
-            *floor = terms.into_iter().max().or(Some(0));
+        let mut accepted = self.accepted_term.lock().await;
+        if *accepted == Some(term) {
+            return Ok(());
         }
-        match *floor {
-            Some(floor) if term < floor => Err(Status::unavailable(format!(
-                "this coordinator lost its state directory and rejects leaders older than \
-                 term {floor}"
-            ))),
-            _ => Ok(()),
+        let voter_sets = voters_in(request).unwrap_or_else(|| vec![self.configured.clone()]);
+        if voter_sets.is_empty() {
+            return Err(Status::unavailable("the leader is still starting"));
         }
+        for voters in &voter_sets {
+            confirm_term(term, voters, network).await?;
+        }
+        *accepted = Some(term);
+        Ok(())
     }
 
     /// Allows voting again, once this member has every entry that the leader reported as committed.
@@ -183,4 +162,33 @@ impl VoteEligibility {
         self.mark_determined();
         Ok(())
     }
+}
+
+/// Checks that every majority of `voters` has another member than this one whose term is at most
+/// `term`. Does not wait for further voters, because a leader abandons a slow heartbeat.
+async fn confirm_term(term: u64, voters: &[String], network: &PeerNetwork) -> Result<(), Status> {
+    let mut replies = FuturesUnordered::new();
+    for address in voters {
+        if *address != network.local_peer().address {
+            replies.push(network.identify(address));
+        }
+    }
+    let needed = voters.len().div_ceil(2).min(replies.len());
+    let cluster = network.cluster_id();
+    let mut confirming = BTreeSet::new();
+    while confirming.len() < needed {
+        let Some(reply) = replies.next().await else {
+            let what = "cannot join the cluster yet: too few other coordinators confirm its leader";
+            tracing::warn!(?voters, count = confirming.len(), needed, "{what}");
+            return Err(Status::unavailable(what));
+        };
+        if let Some(reply) = reply
+            && reply.cluster == cluster
+            && reply.id != network.id()
+            && (1..=term).contains(&reply.term)
+        {
+            confirming.insert(reply.id);
+        }
+    }
+    Ok(())
 }

@@ -14,6 +14,10 @@ use crate::output::error::Result;
 use crate::output::{self, json_cell};
 use crate::signals::Signals;
 
+/// Interval at which a followed stream is opened again. The client then learns the current
+/// coordinators, and leaves one that has been removed.
+const REOPEN_INTERVAL: Duration = Duration::from_secs(3);
+
 pub async fn run(
     args: EventsArgs,
     client: &ClusterClient,
@@ -61,8 +65,13 @@ async fn print_stream(
     } else {
         client.events(request.clone()).await?
     };
+    let reopen_at = tokio::time::Instant::now() + REOPEN_INTERVAL;
     loop {
-        let message = events.message().await;
+        let message = tokio::select! {
+            biased;
+            message = events.message() => message,
+            () = tokio::time::sleep_until(reopen_at), if request.follow => return Ok(()),
+        };
         let Some(reply) = message.map_err(|status| rpc_failure("events", &status))? else {
             return Ok(());
         };

@@ -1,6 +1,8 @@
 //! `sterna operator raft` and `sterna operator txn`: manage the Raft membership and list unfinished
 //! prepared transactions.
 
+use std::time::Duration;
+
 use proto::v1;
 use serde_json::Value;
 
@@ -9,18 +11,22 @@ use crate::cluster_client::{AdminStub, ClusterClient};
 use crate::output::error::Result;
 use crate::output::{self, json_cell};
 
+/// Exceeds the time that the leader gives a new coordinator to catch up.
+const ADD_PEER_DEADLINE: Duration = Duration::from_secs(40);
+
 pub async fn run_raft_command(
     command: RaftCommand,
-    client: &ClusterClient,
+    client: ClusterClient,
     global: &GlobalArgs,
 ) -> Result<()> {
     let (answer, done): (Value, String) = match command {
-        RaftCommand::ListPeers => return print_peers(client, global).await,
+        RaftCommand::ListPeers => return print_peers(&client, global).await,
         RaftCommand::AddPeer {
             name,
             address,
             learner,
         } => {
+            let client = client.with_request_deadline(ADD_PEER_DEADLINE);
             let done = format!("peer/{name} added");
             let request = v1::AddPeerRequest {
                 name,

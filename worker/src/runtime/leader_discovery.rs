@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use common::base::limits;
 use common::plan::partitioner::hash_bucket;
+use common::protocol::session_extension::ClusterMembers;
+use proto::discovery::{KnownCoordinators, members_in};
 use proto::tls::ClusterTls;
 use proto::v1::worker_client::WorkerClient;
 use proto::{transport, v1};
@@ -33,7 +35,11 @@ pub struct LeaderConnection {
 
 /// Chooses the coordinators to contact next, and the backoff before doing so.
 pub struct Dialer {
-    known: Vec<String>,
+    known: KnownCoordinators,
+    /// Leaders that were hinted at since the members were last learned.
+    hinted: Vec<String>,
+    /// Whether the configured addresses, which select the cluster, have been tried on their own.
+    has_dialed: bool,
     current_hint: Option<String>,
     avoided: Option<String>,
     failures: u32,
@@ -48,9 +54,11 @@ pub struct DialRound {
 }
 
 impl Dialer {
-    pub fn new(known: Vec<String>, seed: u64) -> Dialer {
+    pub fn new(known: KnownCoordinators, seed: u64) -> Dialer {
         Dialer {
             known,
+            hinted: Vec::new(),
+            has_dialed: false,
             current_hint: None,
             avoided: None,
             failures: 0,
@@ -71,6 +79,14 @@ impl Dialer {
     pub fn reset_backoff(&mut self) {
         self.failures = 0;
         self.avoided = None;
+    }
+
+    /// Records the members that the leader's directives name.
+    pub fn learn(&mut self, members: Option<&ClusterMembers>) {
+        if let Some(members) = members {
+            self.known.learn(members);
+            self.hinted.clear();
+        }
     }
 
     /// Excludes `address`, a leader of an older term, from the next round.
@@ -101,23 +117,25 @@ impl Dialer {
     }
 
     fn add_coordinator(&mut self, address: &str) {
-        let full = self.known.len() >= limits::COORDINATORS_KNOWN_MAX;
-        if !full && !self.known.iter().any(|known| known == address) {
-            self.known.push(address.to_owned());
-        }
+        self.hinted.retain(|hinted| hinted != address);
+        self.hinted.insert(0, address.to_owned());
+        self.hinted.truncate(limits::COORDINATORS_KNOWN_MAX);
     }
 
     fn all_candidates(&mut self) -> Vec<String> {
-        let avoided = self.avoided.take();
-        let others = self
-            .known
-            .iter()
-            .filter(|known| Some(*known) != avoided.as_ref());
-        let others: Vec<String> = others.cloned().collect();
-        if others.is_empty() {
-            return self.known.clone();
+        let mut all = self.known.configured();
+        if std::mem::replace(&mut self.has_dialed, true) {
+            all.extend(self.known.learned());
         }
-        others
+        all.extend_from_slice(&self.hinted);
+        all.sort_unstable();
+        all.dedup();
+        if let Some(avoided) = self.avoided.take()
+            && all.len() > 1
+        {
+            all.retain(|address| *address != avoided);
+        }
+        all
     }
 
     /// Returns the delay before the next round: zero at first, then 25 ms doubling up to a cap,
@@ -146,11 +164,17 @@ pub async fn dial(
     round: DialRound,
     report: v1::Report,
     tls: Option<ClusterTls>,
+    known: KnownCoordinators,
 ) -> Result<LeaderConnection, DialFailure> {
     sleep(round.wait).await;
     let mut attempts = JoinSet::new();
     for address in &round.candidates {
-        attempts.spawn(connect_to(address.clone(), report.clone(), tls.clone()));
+        attempts.spawn(connect_to(
+            address.clone(),
+            report.clone(),
+            tls.clone(),
+            known.clone(),
+        ));
     }
     let mut failure = DialFailure::default();
     while let Some(answer) = attempts.join_next().await {
@@ -174,6 +198,7 @@ async fn connect_to(
     address: String,
     report: v1::Report,
     tls: Option<ClusterTls>,
+    known: KnownCoordinators,
 ) -> Result<Box<LeaderConnection>, DialFailure> {
     let deadline = Duration::from_millis(limits::DIAL_DEADLINE_MS);
     let missed = |leader: Option<String>, why: &str| DialFailure {
@@ -185,9 +210,16 @@ async fn connect_to(
         let channel = transport::connect(&endpoint, tls.as_ref()).await;
         let channel = channel.map_err(|error| missed(None, &root_cause(&error)))?;
         let (reports, newest) = watch::channel(report);
-        let answer = client(channel.clone())
-            .attend(WatchStream::new(newest))
-            .await;
+        let mut request = tonic::Request::new(WatchStream::new(newest));
+        known.name_cluster(&address, request.metadata_mut());
+        let answer = client(channel.clone()).attend(request).await;
+        let metadata = match &answer {
+            Ok(response) => response.metadata(),
+            Err(status) => status.metadata(),
+        };
+        if members_in(metadata).is_some_and(|members| !known.learn(&members)) {
+            return Err(missed(None, "this coordinator belongs to another cluster"));
+        }
         let refused = |status: tonic::Status| missed(leader_hint(&status), status.message());
         let directives = answer.map_err(refused)?.into_inner();
         Ok::<_, DialFailure>((channel, reports, directives))
@@ -248,8 +280,8 @@ pub fn leader_hint(status: &tonic::Status) -> Option<String> {
 mod tests {
     use super::*;
 
-    fn addresses(list: &[&str]) -> Vec<String> {
-        list.iter().map(|address| (*address).to_owned()).collect()
+    fn addresses(list: &[&str]) -> KnownCoordinators {
+        KnownCoordinators::new(list.iter().map(|address| (*address).to_owned()).collect())
     }
 
     #[test]

@@ -17,6 +17,7 @@ use connector_base::shared::commit_and_stop_signals::UnitStopReason;
 use connector_base::shared::connection::own_statement_counts;
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::{BootInstant, ReportHistory};
+use proto::discovery::KnownCoordinators;
 use proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep_until, timeout};
@@ -34,7 +35,7 @@ const NO_LEADER_WARNING_DELAY: Duration = Duration::from_secs(3);
 /// The components and settings of a worker's main loop.
 pub struct SessionParts {
     pub hello: WorkerHello,
-    pub coordinators: Vec<String>,
+    pub coordinators: KnownCoordinators,
     pub runner: UnitRunner,
     pub shared: Arc<WorkerServices>,
     pub leader: watch::Sender<Option<Channel>>,
@@ -121,7 +122,9 @@ impl LeaderSession {
     /// if the worker shuts down first.
     async fn find_leader(&mut self, round: DialRound) -> Option<LeaderConnection> {
         let tls = self.parts.shared.tls.clone();
-        let dial = |round, report| leader_discovery::dial(round, report, tls.clone());
+        let known = self.parts.coordinators.clone();
+        let dial =
+            |round, report| leader_discovery::dial(round, report, tls.clone(), known.clone());
         let mut dialing = Box::pin(dial(round, self.build_report()));
         let since = Instant::now();
         let mut warned = false;
@@ -256,7 +259,9 @@ impl LeaderSession {
         Some(has_updates)
     }
 
-    fn apply_extension(&mut self, extension: &DirectivesExtension) {}
+    fn apply_extension(&mut self, extension: &DirectivesExtension) {
+        self.dialer.learn(extension.coordinators.as_ref());
+    }
 
     /// Handles one event that is independent of the leader: a work unit event, a shutdown request,
     /// a load measurement or a timer tick. Cancel safe.
