@@ -4,6 +4,7 @@
 mod access_control;
 mod disaster_recovery;
 mod live_job;
+mod membership;
 mod operator_safeguards;
 mod rolling_restart;
 mod worker_policy;

@@ -5,6 +5,8 @@ image:
   repository: ""
   # Default: the chart's appVersion.
   tag: ""
+  # Pins the image, as in sha256:0123…. The tag is then ignored.
+  digest: ""
   pullPolicy: IfNotPresent
   # Names of Secrets with registry credentials.
   pullSecrets: []
@@ -24,8 +26,9 @@ tls:
 coordinator:
   # After installation, a change also needs `sterna operator raft add-peer` or `remove-peer`.
   replicas: 3
-  # Overrides image.tag, so that an upgrade can replace the workers first.
+  # Either overrides image.tag and image.digest, so that an upgrade can replace the workers first.
   imageTag: ""
+  imageDigest: ""
   # `required` needs one node per coordinator. `preferred` lets coordinators share a node.
   antiAffinity: required
   # Kubernetes does not allow changing these after installation.
@@ -40,6 +43,10 @@ coordinator:
   resources:
     requests: { cpu: 250m, memory: 256Mi }
   env: []
+  # Further containers, as for workers, and their volumes.
+  sidecars: []
+  volumes: []
+  podLabels: {}
   podAnnotations: {}
   nodeSelector: {}
   tolerations: []
@@ -68,6 +75,11 @@ worker:
   env: []
   volumes: []
   volumeMounts: []
+  # Further containers, such as a database proxy. One with `restartPolicy: Always` (Kubernetes 1.29)
+  # starts before the worker and keeps running while the worker drains.
+  sidecars: []
+  affinity: {}
+  podLabels: {}
   podAnnotations: {}
   nodeSelector: {}
   tolerations: []

@@ -76,18 +76,38 @@ async fn restricted_namespaces_admit_the_pods_of_every_value_set() {
         wait_for_budgets(&namespace, coordinators, workers).await;
     }
     assert_references_resolve(tools).await;
+    assert_pod_settings_apply(tools).await;
     assert_unsafe_upgrades_are_refused(tools).await;
     assert_faulty_values_are_noticed(&kubernetes).await;
+}
+
+async fn assert_pod_settings_apply(tools: &Tools) {
+    let namespace = Namespace::existing(tools, "operators");
+    let pinned = format!("sterna@sha256:{}", "a".repeat(64));
+    for (role, count, image) in [
+        ("coordinator", 3, "sterna:1"),
+        ("worker", 1, pinned.as_str()),
+    ] {
+        let pod = &namespace.pods(role, count).await[0];
+        let spec = &pod["spec"];
+        assert_eq!(pod["metadata"]["labels"]["team"], "data");
+        assert_eq!(spec["containers"][0]["image"], image);
+        assert_eq!(spec["containers"][1]["name"], "agent");
+        assert_eq!(spec["initContainers"][0]["name"], "proxy");
+        assert_eq!(
+            spec["affinity"]["nodeAffinity"].is_object(),
+            role == "worker"
+        );
+    }
 }
 
 async fn assert_unsafe_upgrades_are_refused(tools: &Tools) {
     for (values, release, name, value, is_safe) in [
         ("defaults", "sterna", "coordinator.replicas", 1, false),
-        ("defaults", "sterna", "coordinator.replicas", 6, false),
         ("defaults", "sterna", "network.grpcPort", 7500, false),
-        ("single-node", "trial", "coordinator.replicas", 3, false),
-        ("single-node", "trial", "coordinator.replicas", 2, true),
         ("single-node", "trial", "coordinator.replicas", 3, true),
+        ("single-node", "trial", "coordinator.replicas", 2, true),
+        ("single-node", "trial", "coordinator.replicas", 1, true),
     ] {
         let namespace = Namespace::existing(tools, values);
         let setting = format!("--set={name}={value}");
@@ -155,6 +175,8 @@ async fn invalid_values_are_refused_by_name() {
     };
     for (setting, named) in [
         ("image.repository=", "image.repository"),
+        ("image.digest=latest", "digest"),
+        (r"worker.podLabels.app\.kubernetes\.io/name=x", "podLabels"),
         ("tls.enable=false", "enable"),
         ("tls.enabled=null", "enabled"),
         ("coordinator.replicas=0", "replicas"),

@@ -63,11 +63,12 @@ impl<'a> Release<'a> {
         Some(release)
     }
 
-    async fn deploy(&self) {
+    /// Returns what Helm prints.
+    async fn deploy(&self) -> String {
         let file = self.namespace.tools.dir.file("values.json");
         std::fs::write(&file, self.values.to_string()).expect("writable");
         let deploy = self.namespace.deploy("sterna", self.values_file);
-        deploy.args(&["-f", &file]).ok().await;
+        deploy.args(&["-f", &file]).ok().await.stdout
     }
 
     async fn start_coordinators(&mut self, count: usize) {
@@ -79,10 +80,12 @@ impl<'a> Release<'a> {
         self.node.wait_until_ready(&self.coordinators).await;
     }
 
-    /// Builds a client that reaches only the first coordinator, as with `kubectl port-forward`.
+    /// Builds a client that reaches only the first coordinator, as with `kubectl port-forward`. It
+    /// cannot store the pods' names, which resolve only inside the pods.
     fn sterna(&self, args: &[&str]) -> Sterna {
         let address = self.node.address(&self.coordinators[0], "grpc");
         let command = Sterna::new(self.namespace.tools.dir.path(), args);
+        let command = command.env("XDG_STATE_HOME", "/dev/null");
         command.args(&["-C", &address, "--tls-dir", "pki", "-o", "json"])
     }
 
@@ -115,6 +118,50 @@ impl<'a> Release<'a> {
         self.sterna(&add).ok().await;
     }
 
+    /// Raises the number of coordinators, and adds the new ones with the commands that Helm prints.
+    async fn grow(&mut self, count: usize) {
+        self.values["coordinator"] = json!({ "replicas": count });
+        let notes = self.deploy().await;
+        let mut pods = self.namespace.pods("coordinator", count).await;
+        let added = pods.split_off(self.coordinators.len());
+        for pod in &added {
+            self.node.start(pod).await;
+        }
+        self.node.update_dns().await;
+        for pod in &added {
+            assert_eq!(self.node.probe(pod, "readinessProbe").await, Some(503));
+        }
+        for line in notes.lines().filter(|line| line.contains("add-peer")) {
+            self.sterna(&Vec::from_iter(line.split_whitespace().skip(1)))
+                .ok()
+                .await;
+        }
+        self.node.wait_until_ready(&added).await;
+        self.coordinators.extend(added);
+        self.wait_for_voters(count).await;
+    }
+
+    /// Gives the first coordinator an empty volume and a new pod, and moves it to the end of the list.
+    async fn replace_volume(&mut self) {
+        let old = self.coordinators.remove(0);
+        let name = name_of(&old);
+        self.sterna(&["operator", "raft", "remove-peer", name])
+            .ok()
+            .await;
+        self.node.stop(&old, "TERM").await;
+        std::fs::remove_dir_all(self.node.volume(&old, "data")).expect("writable");
+        self.namespace.kubectl(&["delete", "pod", name]).ok().await;
+        let count = self.coordinators.len() + 1;
+        let pods = self.namespace.pods("coordinator", count).await;
+        let new = pods.into_iter().find(|pod| name_of(pod) == name);
+        let new = new.expect("the StatefulSet creates the pod again");
+        self.node.start(&new).await;
+        self.node.update_dns().await;
+        self.add_peer(&new).await;
+        self.coordinators.push(new);
+        self.node.wait_until_ready(&self.coordinators).await;
+    }
+
     /// Scrapes all coordinators as the PodMonitor does, and returns every `sterna_workers_desired`.
     async fn workers_desired(&self, token: &str) -> Vec<f64> {
         let mut samples = Vec::new();
@@ -133,8 +180,14 @@ impl<'a> Release<'a> {
     }
 
     /// Submits a job that the empty policy denies, and allows it without restarting `worker`.
-    async fn submit_and_allow(&mut self, source: &Database, target: &Database, worker: &Value) {
-        let mut job = "version = 1\nname = 'shop'\nchunk.partition_bytes = '256KiB'\n".to_owned();
+    async fn submit_and_allow(
+        &mut self,
+        source: &Database,
+        target: &Database,
+        worker: &Value,
+        options: &str,
+    ) {
+        let mut job = format!("version = 1\nname = 'shop'\n{options}\n");
         let mut policy = String::new();
         for (side, database) in [("source", source), ("target", target)] {
             let url = database
@@ -195,7 +248,10 @@ async fn workers_run_a_job_over_tls_and_drain_on_sigterm() {
     let token = token["token"].as_str().expect("a token");
     assert_eq!(release.workers_desired(token).await, [0.0]);
 
-    release.submit_and_allow(&source, &target, first).await;
+    let options = "chunk.partition_bytes = '256KiB'";
+    release
+        .submit_and_allow(&source, &target, first, options)
+        .await;
     let process = release.node.process(first);
     process.wait_output("fault point", short_wait()).await;
     until("a demand for more workers", short_wait(), || async {
@@ -274,21 +330,55 @@ async fn coordinators_survive_new_addresses_a_lost_volume_and_scaling() {
     release.add_peer(&pods[2]).await;
     release.wait_for_voters(3).await;
 
-    release.values["coordinator"] = json!({ "replicas": 5 });
-    release.deploy().await;
-    let added = namespace.pods("coordinator", 5).await.split_off(3);
-    for pod in &added {
-        release.node.start(pod).await;
-    }
-    release.node.update_dns().await;
-    for pod in &added {
-        assert_eq!(release.node.probe(pod, "readinessProbe").await, Some(503));
-        release.add_peer(pod).await;
-    }
-    release.node.wait_until_ready(&added).await;
-    release.wait_for_voters(5).await;
+    release.grow(5).await;
     let tokens = release.sterna(&["token", "list"]).ok().await;
     assert_eq!(tokens.json()["tokens"][0]["name"], "kept", "{tokens}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_replicates_while_one_coordinator_grows_to_three_and_all_are_replaced() {
+    let Some(kubernetes) = ControlPlane::start() else {
+        return;
+    };
+    let namespace = kubernetes.namespace("migrations").await;
+    let env = json!([{ "name": "STERNA_NO_GOVERNOR", "value": "true" }]);
+    let values = json!({
+        "coordinator": { "replicas": 1 },
+        "worker": { "replicas": 1, "secrets": ["shop"], "env": env },
+    });
+    let Some(mut release) = Release::install(&namespace, "defaults", values).await else {
+        return;
+    };
+    let (source, target) = source_and_target().await;
+    release.start_coordinators(1).await;
+    let worker = &namespace.pods("worker", 1).await[0];
+    release.node.start(worker).await;
+    release
+        .submit_and_allow(&source, &target, worker, "follow.mode = 'live'")
+        .await;
+    let status = ["status", "-j", "shop"];
+    let is_in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    release.wait_for("CDC", &status, is_in_sync).await;
+
+    release.grow(3).await;
+    let deployment = namespace.get("deployment", "sterna-worker").await;
+    assert_eq!(deployment["metadata"]["generation"], 1, "no rollout");
+    for id in 1..=3 {
+        release.replace_volume().await;
+        source
+            .script(&format!("DELETE FROM item WHERE id = {id}"))
+            .await;
+        let is_applied = |status: &Value| status["follow"]["deletes"] == id;
+        release.wait_for("the change", &status, is_applied).await;
+    }
+    release.wait_for_voters(3).await;
+    release
+        .sterna(&["complete", "-j", "shop", "--yes"])
+        .ok()
+        .await;
+    let wait = ["wait", "-j", "shop", "--for=completed", "--timeout=240s"];
+    release.sterna(&wait).ok().await;
+    row_diff::assert_same(&source, &target, &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -32,9 +32,9 @@
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-coordinator" (include "sterna.name" .)) -}}
 {{- $old := int .spec.replicas -}}
 {{- $new := int $.Values.coordinator.replicas -}}
-{{- /* A new member joins only if most of its --join list are members; a removal needs a quorum. */ -}}
-{{- if and $old (gt (max $old $new) 2) (le (mul 2 (min $old $new)) (max $old $new)) -}}
-{{- fail (printf "change coordinator.replicas from %d to %d in smaller steps: see docs/operations/kubernetes.md" $old $new) -}}
+{{- /* The remaining pods must be a quorum, in case the others are still members. */ -}}
+{{- if and (gt $old 2) (le (mul 2 $new) $old) -}}
+{{- fail (printf "lower coordinator.replicas from %d to %d in smaller steps: see docs/operations/kubernetes.md" $old $new) -}}
 {{- end -}}
 {{- if not (has (printf "--advertise=$(POD_NAME).%s" (include "sterna.addressSuffix" $)) (first .spec.template.spec.containers).args) -}}
 {{- fail "network.clusterDomain and network.grpcPort cannot change, because Raft stores the coordinators' addresses" -}}
@@ -59,6 +59,32 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 
+{{- define "sterna.podLabels" -}}
+{{- $selector := include "sterna.selector" . | fromYaml -}}
+{{- $labels := (get .Values .role).podLabels | default dict -}}
+{{- range keys $selector -}}
+{{- if hasKey $labels . -}}
+{{- fail (printf "%s.podLabels cannot set %s, by which the chart selects its pods" $.role .) -}}
+{{- end -}}
+{{- end -}}
+{{- merge $selector $labels | toYaml -}}
+{{- end }}
+
+{{/* Follows the main container. Kubernetes runs a sidecar with a restart policy as an init container. */}}
+{{- define "sterna.sidecars" -}}
+{{- $init := list -}}
+{{- range (get .Values .role).sidecars -}}
+{{- if eq (.restartPolicy | default "") "Always" -}}
+{{- $init = append $init . -}}
+{{- else -}}
+{{- list . | toYaml | nindent 2 -}}
+{{- end -}}
+{{- end -}}
+{{- with $init }}
+initContainers: {{- toYaml . | nindent 2 }}
+{{- end -}}
+{{- end }}
+
 {{- define "sterna.tlsSecret" -}}
 {{ get .Values.tls (printf "%sSecret" .role) | default (printf "%s-%s-tls" (include "sterna.name" .) .role) }}
 {{- end }}
@@ -79,6 +105,9 @@ imagePullSecrets:
 {{- with $own.nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
 {{- end }}
+{{- with $own.affinity }}
+affinity: {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- with $own.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
@@ -88,7 +117,9 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- define "sterna.container" -}}
 {{- $own := get .Values .role -}}
 {{- $repository := required "set image.repository to an image built from deploy/Dockerfile" .Values.image.repository -}}
-image: "{{ $repository }}:{{ $own.imageTag | default .Values.image.tag | default .Chart.AppVersion }}"
+{{- $digest := $own.imageDigest | default (ternary .Values.image.digest "" (empty $own.imageTag)) -}}
+{{- $tag := $own.imageTag | default .Values.image.tag | default .Chart.AppVersion -}}
+image: "{{ $repository }}{{ if $digest }}@{{ $digest }}{{ else }}:{{ $tag }}{{ end }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 env:
   - name: POD_NAME

@@ -19,7 +19,7 @@ spec:
   template:
     metadata:
       # Without the chart version, which would restart the coordinators before the workers.
-      labels: {{- include "sterna.selector" $coordinator | nindent 8 }}
+      labels: {{- include "sterna.podLabels" $coordinator | nindent 8 }}
       annotations: {{- toYaml .Values.coordinator.podAnnotations | nindent 8 }}
     spec:
       {{- include "sterna.pod" $coordinator | nindent 6 }}
@@ -69,12 +69,18 @@ spec:
             {{- if .Values.tls.enabled }}
             - { name: tls, mountPath: /etc/sterna/tls, readOnly: true }
             {{- end }}
-      {{- if .Values.tls.enabled }}
+      {{- include "sterna.sidecars" $coordinator | nindent 6 }}
+      {{- if or .Values.tls.enabled .Values.coordinator.volumes }}
       volumes:
+        {{- if .Values.tls.enabled }}
         - name: tls
           secret:
             secretName: {{ include "sterna.tlsSecret" $coordinator | quote }}
             defaultMode: 0440
+        {{- end }}
+        {{- with .Values.coordinator.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:

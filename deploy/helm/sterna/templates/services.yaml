@@ -13,7 +13,7 @@ spec:
   ports:
     - { name: grpc, port: {{ .Values.network.grpcPort }}, targetPort: grpc }
 ---
-# For clients and the dashboard. Any ready coordinator forwards requests to the leader.
+# For clients, new workers and the dashboard. Any ready coordinator forwards requests to the leader.
 apiVersion: v1
 kind: Service
 metadata:

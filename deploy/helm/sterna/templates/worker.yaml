@@ -22,7 +22,7 @@ spec:
     matchLabels: {{- include "sterna.selector" $worker | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "sterna.selector" $worker | nindent 8 }}
+      labels: {{- include "sterna.podLabels" $worker | nindent 8 }}
       annotations: {{- toYaml .Values.worker.podAnnotations | nindent 8 }}
     spec:
       {{- include "sterna.pod" $worker | nindent 6 }}
@@ -36,7 +36,8 @@ spec:
           args:
             - worker
             - --name=$(POD_NAME)
-            - --join={{ include "sterna.join" . }}
+            # Workers learn the other coordinators, so a change of their number restarts no worker.
+            - --join={{ $name }}-coordinator-0.{{ include "sterna.addressSuffix" . }},{{ $name }}.{{ include "sterna.domain" . }}:{{ .Values.network.grpcPort }}
             - --http={{ .Values.network.listenHost }}:{{ .Values.network.httpPort }}
             - --slots={{ .Values.worker.slots }}
             - --drain-timeout={{ int .Values.worker.drainTimeoutSeconds }}s
@@ -57,6 +58,7 @@ spec:
             {{- with .Values.worker.volumeMounts }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+      {{- include "sterna.sidecars" $worker | nindent 6 }}
       volumes:
         - name: tmp
           {{- .Values.worker.tmpVolume | default (dict "emptyDir" dict) | toYaml | nindent 10 }}

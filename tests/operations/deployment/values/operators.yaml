@@ -1,8 +1,28 @@
 # cert-manager, KEDA and the Prometheus Operator, and every worker setting.
-image: { repository: sterna }
+image:
+  repository: sterna
+  digest: sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
 tls:
   certManager: { issuerName: sterna, issuerKind: ClusterIssuer }
+coordinator:
+  imageTag: "1"
+  podLabels: { team: data }
+  volumes: [{ name: scratch, emptyDir: {} }]
+  sidecars: &sidecars
+    - name: agent
+      image: agent
+      securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+    - name: proxy
+      image: proxy
+      restartPolicy: Always
+      securityContext: { allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
 worker:
+  podLabels: { team: data }
+  sidecars: *sidecars
+  affinity:
+    nodeAffinity:
+      requiredDuringSchedulingIgnoredDuringExecution:
+        nodeSelectorTerms: [{ matchExpressions: [{ key: pool, operator: Exists }] }]
   slots: 16
   drainTimeoutSeconds: 3600
   policy: |
