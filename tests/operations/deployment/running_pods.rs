@@ -368,7 +368,7 @@ async fn a_job_replicates_while_one_coordinator_grows_to_three_and_all_are_repla
         source
             .script(&format!("DELETE FROM item WHERE id = {id}"))
             .await;
-        let is_applied = |status: &Value| status["follow"]["deletes"] == id;
+        let is_applied = |status: &Value| status["follow"]["applied"]["deletes"] == id;
         release.wait_for("the change", &status, is_applied).await;
     }
     release.wait_for_voters(3).await;
