@@ -1,5 +1,6 @@
 //! The leader's decisions as pure functions: failure detection, scheduling and two-phase commit.
 
+pub(crate) mod admission;
 pub mod cluster_observations;
 pub mod failure_detector;
 pub mod leader_command_batch;
@@ -9,3 +10,4 @@ pub mod planning;
 pub mod progress_tracker;
 pub mod scheduler;
 pub mod two_phase_commit;
+mod worker_slots;

@@ -1,6 +1,7 @@
 //! The number of work units that a job could run at once, and what limits that number. `sterna
 //! status` and the `sterna_workers_desired` metric are derived from it.
 
+use super::admission::{Shortage, queued_jobs};
 use super::cluster_observations::ClusterView;
 use crate::base::id::JobId;
 use crate::state::{Intent, Job, Phase, State};
@@ -155,7 +156,21 @@ pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
         };
         (bulk + parallelism.other_tasks).max(1)
     };
-    let slots: u32 = state.active_jobs().map(slots_needed).sum();
+    let queued = queued_jobs(state, view);
+    let started = state
+        .active_jobs()
+        .filter(|(id, _)| !queued.contains_key(id));
+    let mut slots: u32 = started.map(slots_needed).sum();
+    let without_slot = queued
+        .values()
+        .filter(|it| matches!(it, Shortage::WorkerSlot));
+    let without_slot = without_slot.count() as u32;
+    if without_slot > 0 {
+        // Paused and failed jobs run nothing, but their slots are not available for admission.
+        slots = slots.max(state.admitted_jobs().count() as u32) + without_slot;
+    }
+    // A worker must measure the servers for which jobs are queued.
+    slots = slots.max(u32::from(!queued.is_empty()));
     let workers = state
         .workers()
         .filter(|(_, worker)| !worker.draining)

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use super::admission::queued_jobs;
 use super::cluster_observations::{ClusterView, JobProgress};
 use super::failure_detector::WorkerHealth;
 use crate::base::id::JobId;
@@ -27,6 +28,12 @@ impl ClusterView {
         }
         let observe = |(id, job)| (id, observe_job(state, self, id, job));
         self.progress = state.active_jobs().map(observe).collect();
+        // Time in the queue does not count towards a stall.
+        for id in queued_jobs(state, self).keys() {
+            if let Some(progress) = self.progress.get_mut(id) {
+                progress.progressed_at = self.now;
+            }
+        }
         self.progress_observed_at = self.now;
     }
 }

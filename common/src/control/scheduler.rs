@@ -1,16 +1,21 @@
-//! The scheduler, which assigns waiting work units to workers. It is a pure function, returns no
-//! further commands once its output is applied, and takes time proportional to the changes rather
+//! The scheduler, which assigns waiting work units to workers. It is a pure function, assigns
+//! nothing further once its output is applied, and takes time proportional to the changes rather
 //! than to the size of the state.
+//!
+//! Cutovers and streams never wait for a slot. Bulk work shares the free slots equally among the
+//! jobs, and is never preempted. Queued jobs get nothing.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_set};
 
+use super::admission::queued_jobs;
 use super::cluster_observations::ClusterView;
 use super::failure_detector::WorkerHealth;
 use super::parallelism::connection_budget;
+use super::worker_slots::WorkerSlots;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
 use crate::protocol::task::TaskKind;
-use crate::state::{Command, Ending, Intent, Job, Phase, State, Task, TaskStage};
+use crate::state::{Command, Job, PartitionExtent, Phase, State, Task, TaskStage};
 use crate::throttle::{SchedulingLimits, ThrottleClass, throttle_class};
 
 /// Returns the commands that remove lost workers, drain stopping ones, and assign work to free
@@ -26,43 +31,48 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
         // A lost worker's units become available only after its loss is in the Raft log.
         return commands;
     }
-    let mut free = FreeSlots::count(state, view);
-    // Jobs on which a cutover is waiting are scheduled first, even if no slot is free.
-    let (first, others): (Vec<_>, Vec<_>) = state
+    let mut slots = WorkerSlots::count(state, view);
+    let queued = queued_jobs(state, view);
+    let mut line: BTreeMap<_, _> = state
         .active_jobs()
-        .partition(|(id, _)| state.is_waited_for(*id));
-    let waited_for = first.len();
-    for (at, (id, job)) in first.into_iter().chain(others).enumerate() {
-        let full = free.is_empty() && at >= waited_for;
-        if full || commands.len() >= COMMANDS_PER_ENTRY_MAX {
-            break;
+        .filter(|(id, job)| job.has_assignable_work() && !queued.contains_key(id))
+        .map(|(id, job)| JobScheduler::new(state, view, id, job))
+        .filter(|job| !job.is_backing_off())
+        .map(|job| (job.priority(), job))
+        .collect();
+    while commands.len() < COMMANDS_PER_ENTRY_MAX
+        && let Some((_, mut job)) = line.pop_first()
+    {
+        if let Some(assignment) = job.assign_next(&mut slots, limits) {
+            commands.extend(assignment);
+            line.insert(job.priority(), job);
         }
-        let is_backing_off =
-            { job.current_outage(view.now) }.is_some_and(|it| it.retry_at > view.now);
-        if is_backing_off && at >= waited_for {
-            continue;
-        }
-        let admission = view.throttles.gate(state, id);
-        let mut capacity = JobCapacity::remaining(job, admission, connection_budget(view, id, job));
-        assign_tasks(id, job, view, &mut capacity, &mut free, &mut commands);
-        assign_partitions(id, job, view, limits, capacity, &mut free, &mut commands);
+    }
+    if commands.is_empty() {
+        let moved = slots.stream_to_move(state);
+        commands.extend(moved.map(|lease| Command::Release { lease }));
     }
     commands
 }
 
-/// Returns whether the job runs nothing, or does not run CDC, because no live worker has a free
-/// slot.
-pub(crate) fn is_waiting_for_slot(state: &State, view: &ClusterView, job: &Job) -> bool {
-    if state.slots() == 0 || (job.intent == Intent::Pause && job.ending.is_none()) {
+/// Returns whether the job runs nothing because no live worker has a free slot.
+pub(crate) fn is_waiting_for_slot(state: &State, view: &ClusterView, id: JobId, job: &Job) -> bool {
+    if state.slots() == 0 || !job.has_assignable_work() {
         return false;
     }
-    let is_running =
-        job.in_flight() > 0 || job.leased_tasks().any(|(_, task)| task.kind.takes_slot());
-    let waits_for_cdc = job.phase == Phase::Following
-        && job.waiting_tasks().any(|(_, task)| task.kind.is_endless());
-    let has_waiting_work = job.has_waiting_partitions() || job.waiting_tasks().next().is_some();
-    (waits_for_cdc || (has_waiting_work && !is_running))
-        && FreeSlots::count(state, view).take(waits_for_cdc).is_none()
+    let job = JobScheduler::new(state, view, id, job);
+    let slots = WorkerSlots::count(state, view);
+    let has_worker = slots.find(id, true).is_some();
+    has_worker && job.running == 0 && slots.find(id, job.may_overcommit()).is_none()
+}
+
+/// Returns whether a job that is not queued can claim a slot that bulk work has borrowed. In a
+/// cluster with fewer slots than reservations, initial copies take turns instead.
+fn has_reserved_slot(state: &State, id: JobId, job: &Job) -> bool {
+    let fits = || state.admitted_jobs().count() <= state.slots() as usize;
+    job.spec.reverse.is_some()
+        || job.awaits_admission()
+        || (state.holds_reservation(id) && (job.phase >= Phase::Following || fits()))
 }
 
 fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
@@ -84,69 +94,183 @@ fn worker_health_commands(state: &State, view: &ClusterView) -> Vec<Command> {
     commands
 }
 
-fn assign_tasks(
+/// The classes of jobs, in the order in which they are served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    Cutover,
+    Stream,
+    Bulk,
+}
+
+/// Assigns the waiting work of one job, a unit at a time: first its tasks, then its partitions.
+struct JobScheduler<'a> {
     id: JobId,
-    job: &Job,
-    view: &ClusterView,
-    capacity: &mut JobCapacity,
-    free: &mut FreeSlots,
-    commands: &mut Vec<Command>,
-) {
-    let ending = matches!(
-        job.ending,
-        Some(Ending::Cancelled | Ending::Failed | Ending::Completed)
-    );
-    if job.intent != Intent::Run && !ending {
-        return;
-    }
-    let policy = WriterPolicy::for_job(job);
-    let mut after = None;
-    while commands.len() < COMMANDS_PER_ENTRY_MAX {
-        let next = job.next_waiting_task(after, |no, task| {
-            policy.allows(no, task) && capacity.admits(&task.kind)
-        });
-        let Some((rank, no, task)) = next else { return };
-        after = Some((rank, no));
-        let TaskStage::Waiting { not_before } = task.stage else {
-            continue;
-        };
-        if not_before > view.now {
-            continue;
-        }
-        let endless = task.kind.is_endless();
-        let is_pinned = task.kind.reads_snapshot() && capacity.holders.is_some();
-        let worker = if is_pinned {
-            capacity.take_reader(free)
-        } else if let Some((holder, true)) = job.replay_worker
-            && matches!(task.kind.first_member(), TaskKind::Compare { .. })
-        {
-            // Without work of this job to wait for, the holder may never have a free slot.
-            let may_wait = job.leased_tasks().next().is_some()
-                || matches!(commands.last(), Some(Command::AssignTask { job, .. }) if *job == id);
-            match free.take_among(false, |worker| worker == holder) {
-                None if !may_wait => free.take(false),
-                found => found,
-            }
-        } else if task.kind.is_background() {
-            free.order.last().map(|(_, worker)| worker.0)
+    job: &'a Job,
+    view: &'a ClusterView,
+    urgency: Urgency,
+    capacity: JobCapacity,
+    writers: WriterPolicy,
+    /// The number of the job's units that occupy a slot, apart from its stream.
+    running: u32,
+    /// Whether one unit may run although no slot is free, in place of the job's stream.
+    has_reserved_slot: bool,
+    /// The queue position of the last task that was considered.
+    last_task: Option<(u32, TaskNo)>,
+    /// Set once all tasks were considered.
+    partitions: Option<PartitionQueue<'a>>,
+}
+
+impl<'a> JobScheduler<'a> {
+    fn new(state: &State, view: &'a ClusterView, id: JobId, job: &'a Job) -> Self {
+        let waiting_stream = job.next_waiting_task(None, |_, task| task.kind.is_endless());
+        let urgency = if state.is_waited_for(id) {
+            Urgency::Cutover
+        } else if waiting_stream.is_some() {
+            Urgency::Stream
         } else {
-            free.take(endless)
+            Urgency::Bulk
         };
-        let Some(worker) = worker.or_else(|| free.overcommit(&task.kind)) else {
-            // A later task may still fit, even though this one does not.
-            if endless || job.is_cutting_over() || (is_pinned && !free.is_empty()) {
-                continue;
-            } else {
-                return;
+        let tasks = job.leased_tasks().map(|(_, task)| &task.kind);
+        let tasks = tasks.filter(|kind| kind.takes_slot() && !kind.is_endless());
+        let gate = view.throttles.gate(state, id);
+        JobScheduler {
+            id,
+            job,
+            view,
+            urgency,
+            capacity: JobCapacity::remaining(job, gate, connection_budget(view, id, job)),
+            writers: WriterPolicy::for_job(job),
+            running: job.in_flight() + tasks.count() as u32,
+            has_reserved_slot: urgency == Urgency::Cutover || has_reserved_slot(state, id, job),
+            last_task: None,
+            partitions: None,
+        }
+    }
+
+    /// Returns the job's place in line. Among equally urgent jobs, the next slot goes to the one
+    /// that runs the fewest units, and then to the one that has gone longest without progress.
+    fn priority(&self) -> (Urgency, u32, Option<Millis>, JobId) {
+        let progress = self.view.progress.get(&self.id);
+        let progressed_at = progress.map(|progress| progress.progressed_at);
+        (self.urgency, self.running, progressed_at, self.id)
+    }
+
+    fn is_backing_off(&self) -> bool {
+        let outage = self.job.current_outage(self.view.now);
+        self.urgency != Urgency::Cutover && outage.is_some_and(|it| it.retry_at > self.view.now)
+    }
+
+    fn may_overcommit(&self) -> bool {
+        self.has_reserved_slot && self.running == 0
+    }
+
+    /// Returns the commands that assign one more unit, or `None` if no unit can start.
+    fn assign_next(
+        &mut self,
+        slots: &mut WorkerSlots<'_>,
+        limits: &Limits,
+    ) -> Option<Vec<Command>> {
+        if self.partitions.is_none() {
+            if let Some(command) = self.assign_task(slots) {
+                return Some(vec![command]);
             }
-        };
-        capacity.take_connections(task.kind.connections());
-        capacity.take_stream(&task.kind);
-        commands.push(Command::AssignTask {
+            slots.find(self.id, self.may_overcommit())?;
+            self.partitions = Some(PartitionQueue::new(self.job, &self.capacity, limits));
+        }
+        self.assign_partition(slots)
+    }
+
+    fn assign_task(&mut self, slots: &mut WorkerSlots<'_>) -> Option<Command> {
+        let job = self.job;
+        // Without a slot, the bulk tasks, of which there may be thousands, are not visited.
+        let mut has_slot = slots.find(self.id, self.may_overcommit()).is_some();
+        loop {
+            let (rank, no, task) = job.next_waiting_task(self.last_task, |no, task| {
+                (has_slot || throttle_class(&task.kind) != ThrottleClass::AsWork)
+                    && self.writers.allows(no, task)
+                    && self.capacity.admits(&task.kind)
+            })?;
+            self.last_task = Some((rank, no));
+            let (kind, now) = (&task.kind, self.view.now);
+            if !matches!(task.stage, TaskStage::Waiting { not_before } if not_before <= now) {
+                continue;
+            }
+            let Some(worker) = self.choose_worker(kind, slots) else {
+                // Later tasks may fit on workers that do not hold the snapshot.
+                has_slot &= kind.reads_snapshot();
+                continue;
+            };
+            if kind.takes_slot() {
+                slots.occupy(worker, kind.is_endless());
+                self.running += u32::from(!kind.is_endless());
+            }
+            self.capacity.take_connections(kind.connections());
+            self.capacity.take_stream(kind);
+            return Some(Command::AssignTask {
+                job: self.id,
+                task: no,
+                worker,
+            });
+        }
+    }
+
+    fn choose_worker(&mut self, kind: &TaskKind, slots: &WorkerSlots<'_>) -> Option<WorkerId> {
+        let (id, may_overcommit) = (self.id, self.may_overcommit());
+        match (kind.first_member(), self.job.replay_worker) {
+            _ if kind.is_endless() => slots.find_for_stream(id),
+            _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),
+            // Writes are blocked, or the source's log grows, while these tasks wait.
+            (TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::RetainLog(_), _) => {
+                slots.find(id, true)
+            }
+            (TaskKind::Compare { .. }, Some((holder, true))) => {
+                // Without work of this job to wait for, the holder may never have a free slot.
+                match slots.find_free(id, |worker| worker == holder) {
+                    None if self.running == 0 => slots.find(id, may_overcommit),
+                    found => found,
+                }
+            }
+            _ => slots.find(id, may_overcommit),
+        }
+    }
+
+    fn assign_partition(&mut self, slots: &mut WorkerSlots<'_>) -> Option<Vec<Command>> {
+        let (id, job, may_overcommit) = (self.id, self.job, self.may_overcommit());
+        let queue = self.partitions.as_mut().filter(|queue| queue.budget > 0)?;
+        let (partition, extent) = queue.pop(job, self.view.now)?;
+        let worker = self.capacity.take_reader(id, slots, may_overcommit)?;
+        let is_serial = single_writer_table(job, partition).is_some();
+        let usable = slots
+            .free
+            .clamp(1, if is_serial { 1 } else { queue.budget });
+        let pace = self.view.paces.get(&id).copied();
+        let pace = pace.into_iter().chain(self.capacity.throttle.pace).min();
+        let mut commands = Vec::new();
+        if let Some(extent) = extent
+            && let Some(kept) = job.buckets_to_keep(extent, pace, (queue.waiting, usable))
+        {
+            commands.push(Command::CutPartition {
+                job: id,
+                partition,
+                kept,
+            });
+            if !is_serial {
+                let remainder = Some(extent.remainder(kept));
+                queue.cut_off.push_back((queue.next, remainder));
+            }
+            queue.next.0 += 1;
+            queue.waiting += 1;
+        }
+        commands.push(Command::AssignPartition {
             job: id,
-            task: no,
+            partition,
             worker,
         });
+        queue.waiting -= 1;
+        queue.budget -= 1;
+        slots.occupy(worker, false);
+        self.running += 1;
+        Some(commands)
     }
 }
 
@@ -160,21 +284,21 @@ struct JobCapacity {
     streams: u32,
     /// The number of those that the connection budgets of the source and the target allow.
     budget: [u32; 2],
-    admission: SchedulingLimits,
+    throttle: SchedulingLimits,
     /// In snapshot mode: the workers that can read, and how many more reads each can serve.
     holders: Option<BTreeMap<WorkerId, u32>>,
 }
 
 impl JobCapacity {
-    fn remaining(job: &Job, admission: SchedulingLimits, budget: [u32; 2]) -> JobCapacity {
+    fn remaining(job: &Job, throttle: SchedulingLimits, budget: [u32; 2]) -> JobCapacity {
         let parallel = job.spec.parallel;
         let partitions = job.in_flight();
         let mut capacity = JobCapacity {
             source: parallel.max_source_connections.unwrap_or(u32::MAX),
             target: parallel.max_target_connections.unwrap_or(u32::MAX),
-            streams: admission.streams.saturating_sub(partitions),
+            streams: throttle.streams.saturating_sub(partitions),
             budget: budget.map(|units| units.saturating_sub(partitions)),
-            admission,
+            throttle,
             holders: job.snapshot_capacity(),
         };
         capacity.take_connections((partitions, partitions));
@@ -185,12 +309,17 @@ impl JobCapacity {
         capacity
     }
 
-    /// Takes a slot of a worker that can read the job's source.
-    fn take_reader(&mut self, free: &mut FreeSlots) -> Option<WorkerId> {
+    /// Chooses a worker that can read the job's source, and takes one of its snapshot's reads.
+    fn take_reader(
+        &mut self,
+        job: JobId,
+        slots: &WorkerSlots<'_>,
+        may_overcommit: bool,
+    ) -> Option<WorkerId> {
         let Some(holders) = &mut self.holders else {
-            return free.take(false);
+            return slots.find(job, may_overcommit);
         };
-        let worker = free.take_among(false, |worker| {
+        let worker = slots.find_free(job, |worker| {
             holders.get(&worker).is_some_and(|reads| *reads > 0)
         })?;
         *holders.get_mut(&worker)? -= 1;
@@ -209,7 +338,7 @@ impl JobCapacity {
     fn admits(&self, kind: &TaskKind) -> bool {
         let (source, target) = kind.connections();
         let is_in_budget = self.budget[0] >= source.min(1) && self.budget[1] >= target.min(1);
-        self.admission.lets(kind)
+        self.throttle.lets(kind)
             && self.has_connections((source, target))
             && (!kind.reads_snapshot() || self.snapshot_reads() > 0)
             && ((self.streams > 0 && is_in_budget) || throttle_class(kind) != ThrottleClass::AsWork)
@@ -269,74 +398,53 @@ impl WriterPolicy {
     }
 }
 
-fn assign_partitions(
-    id: JobId,
-    job: &Job,
-    view: &ClusterView,
-    limits: &Limits,
-    mut connections: JobCapacity,
-    free: &mut FreeSlots,
-    commands: &mut Vec<Command>,
-) {
-    if job.phase != Phase::Copying || job.ending.is_some() || job.intent != Intent::Run {
-        return;
-    }
-    let Some(plan) = job.plan.as_ref().filter(|_| job.allows_copying()) else {
-        return;
-    };
-    let budget = limits.partitions_in_flight_max.min(plan.target.writers_max);
-    let budget = budget.saturating_sub(job.in_flight());
-    let budget = budget.min(connections.source).min(connections.target);
-    let budget = budget.min(connections.budget[0]).min(connections.budget[1]);
-    let budget = budget.min(connections.streams);
-    let mut budget = budget.min(connections.snapshot_reads());
-    let mut waiting = job.index.waiting.len() as u32;
-    let pace = view.paces.get(&id).copied();
-    let pace = pace.into_iter().chain(connections.admission.pace).min();
-    let due = |(not_before, _, _): &&(Millis, u32, PartitionNo)| *not_before <= view.now;
-    let mut due = job.index.waiting.iter().take_while(due);
-    // Partitions split off in this call can be assigned immediately, because their numbers and
-    // extents are known.
-    let mut cut_off = VecDeque::new();
-    let mut next = PartitionNo(job.partitions().len() as u32);
-    let leased = job.index.by_worker.values().flatten();
-    let mut locked = BTreeSet::from_iter(leased.filter_map(|no| single_writer_table(job, *no)));
-    while budget > 0 && commands.len() < COMMANDS_PER_ENTRY_MAX {
-        let unlocked = due.find(|(_, _, no)| {
-            single_writer_table(job, *no).is_none_or(|table| locked.insert(table))
-        });
-        let found = match unlocked {
-            Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
-            None => cut_off.pop_front(),
-        };
-        let Some((no, extent)) = found else { return };
-        let is_serial = single_writer_table(job, no).is_some();
-        let slots = if is_serial { 1 } else { free.total.min(budget) };
-        let Some(worker) = connections.take_reader(free) else {
-            return;
-        };
-        let keep = |extent| job.buckets_to_keep(extent, pace, (waiting, slots));
-        if let Some(extent) = extent
-            && let Some(kept) = keep(extent)
-        {
-            commands.push(Command::CutPartition {
-                job: id,
-                partition: no,
-                kept,
-            });
-            if !is_serial {
-                cut_off.push_back((next, Some(extent.remainder(kept))));
-            }
-            next.0 += 1;
-            waiting += 1;
+/// The waiting partitions of a job, in the order of their assignment.
+struct PartitionQueue<'a> {
+    unvisited: btree_set::Iter<'a, (Millis, u32, PartitionNo)>,
+    /// Partitions split off in this call, which can be assigned immediately because their numbers
+    /// and extents are known.
+    cut_off: VecDeque<(PartitionNo, Option<PartitionExtent>)>,
+    /// The number of the next partition that is split off.
+    next: PartitionNo,
+    /// The single-writer tables that are being loaded.
+    locked: BTreeSet<TableNo>,
+    waiting: u32,
+    /// The number of additional partitions that may start.
+    budget: u32,
+}
+
+impl<'a> PartitionQueue<'a> {
+    fn new(job: &'a Job, capacity: &JobCapacity, limits: &Limits) -> Self {
+        let is_copying = job.has_waiting_partitions() && job.allows_copying();
+        let plan = job.plan.as_ref().filter(|_| is_copying);
+        let writers = plan.map_or(0, |plan| plan.target.writers_max);
+        let budget = limits.partitions_in_flight_max.min(writers);
+        let budget = budget.saturating_sub(job.in_flight());
+        let budget = budget.min(capacity.source).min(capacity.target);
+        let budget = budget.min(capacity.budget[0]).min(capacity.budget[1]);
+        let leased = job.index.by_worker.values().flatten();
+        PartitionQueue {
+            unvisited: job.index.waiting.iter(),
+            cut_off: VecDeque::new(),
+            next: PartitionNo(job.partitions().len() as u32),
+            locked: leased
+                .filter_map(|no| single_writer_table(job, *no))
+                .collect(),
+            waiting: job.index.waiting.len() as u32,
+            budget: budget.min(capacity.streams).min(capacity.snapshot_reads()),
         }
-        commands.push(Command::AssignPartition {
-            job: id,
-            partition: no,
-            worker,
+    }
+
+    fn pop(&mut self, job: &Job, now: Millis) -> Option<(PartitionNo, Option<PartitionExtent>)> {
+        let unvisited = self.unvisited.by_ref();
+        let mut due = unvisited.take_while(|(not_before, _, _)| *not_before <= now);
+        let unlocked = due.find(|(_, _, no)| {
+            single_writer_table(job, *no).is_none_or(|table| self.locked.insert(table))
         });
-        waiting -= 1;
-        budget -= 1;
+        match unlocked {
+            Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
+            None => self.cut_off.pop_front(),
+        }
     }
 }
 
@@ -349,161 +457,4 @@ fn single_writer_table(job: &Job, partition: PartitionNo) -> Option<TableNo> {
         .filter(|plan| plan.target.archive.is_none())?;
     job.table_of(partition)
         .filter(|table| plan.table(*table).target.is_hypertable())
-}
-
-/// The free slots of live workers. The worker with the most free slots gets the next unit; ties go
-/// to the lower id.
-struct FreeSlots {
-    by_worker: BTreeMap<WorkerId, SlotUsage>,
-    /// Workers ordered by (free slots, reversed id), so that the last entry is the best choice.
-    order: BTreeSet<(u32, std::cmp::Reverse<WorkerId>)>,
-    /// Total number of free slots.
-    total: u32,
-}
-
-/// The slot usage of one worker.
-#[derive(Clone, Copy, Debug)]
-struct SlotUsage {
-    slots: u32,
-    /// Number of work units that finish by themselves.
-    units: u32,
-    /// Number of continuous tasks, such as CDC, which run until they are stopped.
-    continuous: u32,
-}
-
-impl SlotUsage {
-    /// Returns the number of free slots. Continuous tasks always leave one slot free; otherwise a
-    /// few CDC jobs could block all copying on a small cluster.
-    fn free(&self) -> u32 {
-        let endless = self.continuous.min(self.slots.saturating_sub(1));
-        self.slots.saturating_sub(self.units + endless)
-    }
-
-    fn can_accept(&self, endless: bool) -> bool {
-        self.free() > 0 && (!endless || self.continuous < self.slots)
-    }
-}
-
-impl FreeSlots {
-    fn count(state: &State, view: &ClusterView) -> FreeSlots {
-        let mut by_worker = BTreeMap::new();
-        for (worker, record) in state.workers() {
-            let live = view
-                .workers
-                .get(&worker)
-                .is_some_and(|w| w.health == WorkerHealth::Live);
-            if live && !record.draining {
-                let load = SlotUsage {
-                    slots: record.hello.slots,
-                    units: 0,
-                    continuous: 0,
-                };
-                by_worker.insert(worker, load);
-            }
-        }
-        for (_, job) in state.active_jobs() {
-            for (worker, load) in &mut by_worker {
-                let held = job.index.by_worker.get(worker);
-                load.units += held.map_or(0, |set| set.len() as u32);
-                for kind in job.tasks_in_slots(*worker) {
-                    if kind.is_endless() {
-                        load.continuous += 1
-                    } else {
-                        load.units += 1
-                    }
-                }
-            }
-        }
-        let order: BTreeSet<_> = by_worker
-            .iter()
-            .filter(|(_, load)| load.free() > 0)
-            .map(|(worker, load)| (load.free(), std::cmp::Reverse(*worker)))
-            .collect();
-        let total = order.iter().map(|(free, _)| free).sum();
-        FreeSlots {
-            by_worker,
-            order,
-            total,
-        }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.order.is_empty()
-    }
-
-    /// Assigns a cutover task even though no slot is free. Such tasks are short and writes are
-    /// blocked until they finish, so they must not wait for other jobs.
-    fn overcommit(&mut self, kind: &TaskKind) -> Option<WorkerId> {
-        if !matches!(kind, TaskKind::Cutover(_) | TaskKind::Drain(_)) {
-            return None;
-        }
-        let loads = self.by_worker.iter_mut();
-        let (worker, load) = loads.min_by_key(|(_, load)| load.units)?;
-        load.units += 1;
-        Some(*worker)
-    }
-
-    fn take(&mut self, endless: bool) -> Option<WorkerId> {
-        self.take_among(endless, |_| true)
-    }
-
-    fn take_among(
-        &mut self,
-        endless: bool,
-        is_eligible: impl Fn(WorkerId) -> bool,
-    ) -> Option<WorkerId> {
-        let fits = |(_, worker): &&(u32, std::cmp::Reverse<WorkerId>)| {
-            let load = self.by_worker.get(&worker.0);
-            is_eligible(worker.0) && load.is_some_and(|load| load.can_accept(endless))
-        };
-        let entry = *self.order.iter().rev().find(fits)?;
-        self.order.remove(&entry);
-        let std::cmp::Reverse(worker) = entry.1;
-        let load = self.by_worker.get_mut(&worker)?;
-        if endless {
-            load.continuous += 1
-        } else {
-            load.units += 1
-        }
-        self.total -= entry.0 - load.free();
-        if load.free() > 0 {
-            self.order.insert((load.free(), std::cmp::Reverse(worker)));
-        }
-        Some(worker)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cutover::{CutoverOperation, CutoverTask, Side, VerificationCoverage};
-
-    #[test]
-    fn cutover_tasks_run_on_a_full_cluster() {
-        let load = SlotUsage {
-            slots: 1,
-            units: 1,
-            continuous: 0,
-        };
-        let mut free = FreeSlots {
-            by_worker: BTreeMap::from([(WorkerId(1), load)]),
-            order: BTreeSet::new(),
-            total: 0,
-        };
-        let open = TaskKind::Cutover(Box::new(CutoverTask {
-            round: 1,
-            to: Side::Target,
-            act: CutoverOperation::Open { side: Side::Source },
-            dry_run: false,
-            held: false,
-            proven: VerificationCoverage::Never,
-            is_first: true,
-            mirrored: false,
-            without_reverse: false,
-            dropped: Default::default(),
-        }));
-        assert_eq!(free.take(false), None);
-        assert_eq!(free.overcommit(&TaskKind::Objects), None);
-        assert_eq!(free.overcommit(&open), Some(WorkerId(1)));
-    }
 }

@@ -28,6 +28,7 @@ pub use self::command::{
     Applied, Command, Decision, Entry, Intent, OperatorRequest, PlanAttempt, Rejected,
     SwitchRequest, WorkerHello,
 };
+pub(crate) use self::copy::partition_split::PartitionExtent;
 pub use self::copy::partition_state::{DecidedTransaction, Partition, PartitionStage};
 pub use self::cutover::attempt::{CutoverAttempt, CutoverStep};
 pub use self::cutover::{cutover_refusal, downtime_exceeded, with_failback_remedy};

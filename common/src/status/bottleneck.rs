@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::FollowStatus;
+use super::admission::queue_status;
 use crate::base::count_formatting::format_seconds;
 use crate::base::id::JobId;
 use crate::control::cluster_observations::ClusterView;
@@ -89,7 +90,10 @@ pub fn describe_bottleneck(
         return Some("paused".to_owned());
     }
     let view = view?;
-    if is_waiting_for_slot(state, view, job) {
+    if let Some(queued) = queue_status(state, id, view) {
+        return Some(queued.to_string());
+    }
+    if is_waiting_for_slot(state, view, id, job) {
         return Some(NO_FREE_SLOT.to_owned());
     }
     if let Some(side) = view.throttles.connections.refusing_side(id, view.now) {

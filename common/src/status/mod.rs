@@ -3,6 +3,7 @@
 //! Each response is computed from the replicated state and the leader's view of the workers. The
 //! JSON format is stable within one [`API_VERSION`].
 
+mod admission;
 pub mod awaited_ddl;
 mod bottleneck;
 pub(crate) mod cdc;
@@ -23,6 +24,9 @@ mod verify_results_and_exit_code;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::admission::{
+    AwaitedResource, OvercommitStatus, QueueStatus, overcommit_status, queue_status, queue_statuses,
+};
 pub use self::bottleneck::{NO_FREE_SLOT, NO_WORKER};
 pub use self::cdc::{
     FollowStage, FollowStatus, estimated_lag_ms, follow_status, replication_status,

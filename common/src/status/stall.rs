@@ -48,7 +48,7 @@ fn describe_cause(
     let is_held = view.throttles.gate(state, id).open == 0;
     let refusing_side = view.throttles.connections.refusing_side(id, view.now);
     { is_held.then(throttled).flatten() }
-        .or_else(|| is_waiting_for_slot(state, view, job).then(|| NO_FREE_SLOT.to_owned()))
+        .or_else(|| is_waiting_for_slot(state, view, id, job).then(|| NO_FREE_SLOT.to_owned()))
         .or_else(|| describe_lock_waits(id, Some(view)).map(|locks| format!("waiting for {locks}")))
         .or_else(|| describe_retries(state, id, since))
         .or_else(|| refusing_side.map(|side| format!("the {side} is refusing connections")))

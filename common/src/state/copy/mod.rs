@@ -2,7 +2,7 @@
 
 mod partition_groups;
 mod partition_ranges;
-mod partition_split;
+pub(super) mod partition_split;
 pub(super) mod partition_state;
 mod snapshot;
 pub(super) mod snapshot_state;

@@ -3,11 +3,11 @@
 //! The assignment of a job's inspection is its admission, so a queued job has no plan, retains no
 //! log and has not changed its target.
 
-use crate::base::id::JobId;
+use crate::base::id::{JobId, TaskNo, WorkerId};
 use crate::cdc::FollowMode;
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::TaskKind;
-use crate::state::{Job, Phase, State};
+use crate::state::{Intent, Job, Phase, State, Task, TaskStage};
 
 impl State {
     /// Returns whether a worker slot and connections are reserved for the job. Its reverse
@@ -31,10 +31,21 @@ impl State {
 impl Job {
     /// Returns whether the job must be admitted before it can run anything.
     pub(crate) fn awaits_admission(&self) -> bool {
-        self.phase == Phase::Checking
-            && self.needs_reservation()
-            && self.restored.is_none()
-            && !self.has_started_inspection()
+        self.phase == Phase::Checking && self.needs_reservation() && !self.has_started_inspection()
+    }
+
+    /// Returns whether the job has waiting work and is not paused.
+    pub(crate) fn has_assignable_work(&self) -> bool {
+        (self.intent == Intent::Run || self.ending.is_some())
+            && (self.has_waiting_partitions() || self.waiting_tasks().next().is_some())
+    }
+
+    /// Returns the job's continuous CDC task and the worker that runs it.
+    pub(crate) fn running_stream(&self) -> Option<(TaskNo, &Task, WorkerId)> {
+        self.leased_tasks().find_map(|(no, task)| match task.stage {
+            TaskStage::Leased { worker } if task.kind.is_endless() => Some((no, task, worker)),
+            _ => None,
+        })
     }
 
     fn needs_reservation(&self) -> bool {

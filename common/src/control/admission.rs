@@ -1,0 +1,107 @@
+//! Decides which jobs must wait before they start.
+//!
+//! A CDC job is admitted when connections and a worker slot can be reserved for it. Jobs that need
+//! the same server or workers are admitted oldest first; other jobs pass them. Admission is never
+//! withdrawn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::cluster_observations::ClusterView;
+use super::worker_slots::available_workers;
+use crate::base::id::{JobId, WorkerId};
+use crate::state::State;
+use crate::throttle::ConnectionShortage;
+
+/// The reason why a job is queued.
+#[derive(Clone, Debug)]
+pub(crate) enum Shortage {
+    /// CDC jobs have reserved every slot of the workers that may run the job.
+    WorkerSlot,
+    /// A server cannot provide a CDC job's reservation.
+    Server(ConnectionShortage),
+    /// A job without a reservation waits for other jobs to leave one of its servers.
+    Turn,
+}
+
+/// Returns the jobs that may not be given work. Paused jobs and jobs without a worker are not part
+/// of the queue, so that they delay no others.
+pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, Shortage> {
+    let waiting = state.active_jobs().filter(|(id, job)| {
+        job.has_assignable_work()
+            && available_workers(state, view).any(|(worker, _)| view.may_run(worker, *id))
+    });
+    let (candidates, others): (Vec<_>, Vec<_>) =
+        waiting.partition(|(_, job)| job.awaits_admission());
+    let mut queue = BTreeMap::new();
+    if !candidates.is_empty() {
+        let mut connections = view.throttles.connections.ledger(state);
+        let mut slots = SlotReservations::of_admitted_jobs(state, view);
+        for (id, _) in candidates {
+            // Connections come first, so that a job waits for a slot only if a new worker helps.
+            if let Err(shortage) = connections.reserve(id) {
+                queue.insert(id, Shortage::Server(shortage));
+            } else if !slots.reserve(id) {
+                queue.insert(id, Shortage::WorkerSlot);
+            }
+        }
+    }
+    if !others.is_empty() {
+        let mut connections = view.throttles.connections.ledger(state);
+        for (id, _) in others {
+            if !connections.take_turn(id) {
+                queue.insert(id, Shortage::Turn);
+            }
+        }
+    }
+    queue
+}
+
+/// A matching of CDC jobs to slots of the workers that may run them. It shows that the jobs fit, and
+/// does not determine where they run.
+struct SlotReservations<'a> {
+    view: &'a ClusterView,
+    /// Each worker's number of slots, and the jobs that are matched to them.
+    workers: BTreeMap<WorkerId, (usize, Vec<JobId>)>,
+    /// The workers on which a slot was sought in vain since the matching last changed.
+    searched: BTreeSet<WorkerId>,
+}
+
+impl<'a> SlotReservations<'a> {
+    fn of_admitted_jobs(state: &State, view: &'a ClusterView) -> Self {
+        let workers = available_workers(state, view)
+            .map(|(worker, record)| (worker, (record.hello.slots as usize, Vec::new())));
+        let mut reservations = SlotReservations {
+            view,
+            workers: workers.collect(),
+            searched: BTreeSet::new(),
+        };
+        for (id, _) in state.admitted_jobs() {
+            reservations.reserve(id);
+        }
+        reservations
+    }
+
+    /// Matches the job to a slot, if necessary by moving other jobs. Returns whether it succeeded.
+    fn reserve(&mut self, job: JobId) -> bool {
+        let mut full = Vec::new();
+        for (worker, (slots, jobs)) in &mut self.workers {
+            if self.searched.contains(worker) || !self.view.may_run(*worker, job) {
+                continue;
+            }
+            if jobs.len() < *slots {
+                jobs.push(job);
+                self.searched.clear();
+                return true;
+            }
+            full.push((*worker, jobs.clone()));
+        }
+        self.searched.extend(full.iter().map(|(worker, _)| *worker));
+        for (worker, jobs) in full {
+            if let Some(at) = jobs.into_iter().position(|other| self.reserve(other)) {
+                self.workers.entry(worker).or_default().1[at] = job;
+                return true;
+            }
+        }
+        false
+    }
+}
