@@ -68,6 +68,8 @@ metrics! {
     JobPaused = "sterna_job_paused", Gauge: "1 while the user has paused the job";
     JobStalled = "sterna_job_stalled", Gauge: "1 while the job has work but has made no progress for its stall_after time; exported by the \
          leader only";
+    JobQueuePosition = "sterna_job_queue_position", Gauge: "The job's position in the admission queue, or 0 if it is not queued; exported by the \
+         leader only";
     JobDifferences = "sterna_job_differences_found", Gauge: "1 if the job or its last cutover attempt ended because verification found differences";
     JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write; 0 for both if unknown";
     ReverseReplicationStopped = "sterna_reverse_replication_stopped", Gauge: "1 if reverse replication has failed, is not running or omits a table, which prevents failback; \
@@ -236,6 +238,7 @@ impl StateCollector {
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
             Metric::JobStalled => self.stall_samples(),
+            Metric::JobQueuePosition => self.queue_samples(),
             Metric::TransactionsInDoubt => in_doubt_samples(in_doubt, |(count, _)| count.into()),
             Metric::InDoubtSeconds => in_doubt_samples(in_doubt, |(_, age)| age),
             Metric::Notifications => notification_samples(),
@@ -285,6 +288,21 @@ impl StateCollector {
                 };
                 newest_of_each_name(state).into_iter().map(sample).collect()
             })
+        })
+    }
+
+    fn queue_samples(&self) -> Samples {
+        if !self.0.role().leading {
+            return Samples::new();
+        }
+        self.0.consensus.with_state(|state| {
+            let queue = self.0.with_view(|view| status::queue_statuses(state, view));
+            let jobs = newest_of_each_name(state).into_iter();
+            jobs.map(|(id, job)| {
+                let position = queue.get(&id).map_or(0, |queued| queued.position);
+                (vec![("job", job.spec.name.clone())], f64::from(position))
+            })
+            .collect()
         })
     }
 

@@ -9,6 +9,13 @@ groups:
         annotations:
           summary: "Job {{ $labels.migration }} has failed"
           description: "Run `sterna status -j {{ $labels.migration }}` for the error and its remedy."
+      - alert: SternaJobQueued
+        expr: max by (migration) (sterna_job_queue_position) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Job {{ $labels.migration }} waits for capacity"
+          description: "Run `sterna status -j {{ $labels.migration }}` for the reason."
       - alert: SternaJobStalled
         expr: max by (migration) (sterna_job_stalled) == 1
         for: 1m

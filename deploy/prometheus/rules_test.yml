@@ -16,6 +16,20 @@ tests:
             exp_annotations:
               summary: "Job shop has failed"
               description: "Run `sterna status -j shop` for the error and its remedy."
+  - name: SternaJobQueued
+    interval: 1m
+    input_series:
+      - series: 'sterna_job_queue_position{migration="shop",instance="c1"}'
+        values: 0+0x9 2+0x50
+    alert_rule_test:
+      - {alertname: SternaJobQueued, eval_time: 39m, exp_alerts: []}
+      - alertname: SternaJobQueued
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: warning, migration: shop}
+            exp_annotations:
+              summary: "Job shop waits for capacity"
+              description: "Run `sterna status -j shop` for the reason."
   - name: SternaJobStalled
     interval: 1m
     input_series:

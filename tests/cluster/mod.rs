@@ -2,6 +2,7 @@
 //! draining, health endpoints and secrets.
 
 mod access_control;
+mod admission;
 mod disaster_recovery;
 mod live_job;
 mod membership;

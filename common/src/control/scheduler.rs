@@ -195,7 +195,7 @@ impl<'a> JobScheduler<'a> {
             if !matches!(task.stage, TaskStage::Waiting { not_before } if not_before <= now) {
                 continue;
             }
-            let Some(worker) = self.choose_worker(kind, slots) else {
+            let Some(worker) = self.choose_worker(task, slots) else {
                 // Later tasks may fit on workers that do not hold the snapshot.
                 has_slot &= kind.reads_snapshot();
                 continue;
@@ -214,8 +214,13 @@ impl<'a> JobScheduler<'a> {
         }
     }
 
-    fn choose_worker(&mut self, kind: &TaskKind, slots: &WorkerSlots<'_>) -> Option<WorkerId> {
-        let (id, may_overcommit) = (self.id, self.may_overcommit());
+    fn choose_worker(&mut self, task: &Task, slots: &WorkerSlots<'_>) -> Option<WorkerId> {
+        let (id, kind, may_overcommit) = (self.id, &task.kind, self.may_overcommit());
+        if let Some(worker) = self.job.cutover_worker(task)
+            && slots.accepts(worker, id)
+        {
+            return Some(worker);
+        }
         match (kind.first_member(), self.job.replay_worker) {
             _ if kind.is_endless() => slots.find_for_stream(id),
             _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),

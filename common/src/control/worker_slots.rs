@@ -90,6 +90,11 @@ impl<'a> WorkerSlots<'a> {
         all
     }
 
+    /// Returns whether the worker is available and may run the job, whatever its load.
+    pub fn accepts(&self, worker: WorkerId, job: JobId) -> bool {
+        self.by_worker.contains_key(&worker) && self.view.may_run(worker, job)
+    }
+
     /// Returns the eligible worker with the most free slots.
     pub fn find_free(
         &self,
@@ -122,7 +127,7 @@ impl<'a> WorkerSlots<'a> {
         Some(*allowed.min_by_key(|(_, usage)| key(usage))?.0)
     }
 
-    /// Occupies a slot of a worker that one of the `find` functions returned.
+    /// Occupies a slot of an available worker.
     pub fn occupy(&mut self, worker: WorkerId, is_stream: bool) {
         let mut usage = self.by_worker[&worker];
         usage.streams += u32::from(is_stream);

@@ -5,6 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::{JobListEntry, JobsStatus};
 use crate::base::id::JobId;
 use crate::control::admission::{Shortage, queued_jobs};
 use crate::control::cluster_observations::ClusterView;
@@ -87,6 +88,32 @@ pub fn queue_statuses(state: &State, view: &ClusterView) -> BTreeMap<JobId, Queu
 pub fn queue_status(state: &State, id: JobId, view: &ClusterView) -> Option<QueueStatus> {
     state.job(id).filter(|job| job.has_assignable_work())?;
     queue_statuses(state, view).remove(&id)
+}
+
+impl JobsStatus {
+    /// Returns a value that serializes as this list, with the key `queued` in each queued job.
+    pub fn with_queue(self, mut queue: BTreeMap<JobId, QueueStatus>) -> impl Serialize {
+        #[derive(Serialize)]
+        struct Entry {
+            #[serde(skip_serializing_if = "Option::is_none")]
+            queued: Option<QueueStatus>,
+            #[serde(flatten)]
+            job: JobListEntry,
+        }
+        #[derive(Serialize)]
+        struct List {
+            api_version: String,
+            jobs: Vec<Entry>,
+        }
+        let jobs = self.jobs.into_iter().map(|job| Entry {
+            queued: queue.remove(&job.id),
+            job,
+        });
+        List {
+            api_version: self.api_version,
+            jobs: jobs.collect(),
+        }
+    }
 }
 
 /// A worker that runs more streams than it has slots, because the cluster has shrunk.

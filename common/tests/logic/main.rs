@@ -2,10 +2,14 @@
 //! compile the state's generic code again.
 
 mod cluster_throttling;
+mod concurrent_jobs;
 mod expression_limits;
 mod phase_overlap;
 mod properties;
 mod remedies;
+#[allow(dead_code)]
+#[path = "../sim/rng.rs"]
+mod rng;
 mod snapshot_mode;
 mod sql_translation;
 mod stalls;

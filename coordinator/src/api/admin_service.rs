@@ -357,9 +357,13 @@ impl AdminService {
 
     async fn show_jobs(&self, _: v1::Empty) -> Reply {
         self.shared.confirm_leadership().await?;
-        Ok(json_reply(
-            &self.shared.consensus.with_state(status::jobs_status),
-        ))
+        let list = |state: &State| {
+            let queue = self
+                .shared
+                .with_view(|view| status::queue_statuses(state, view));
+            status::jobs_status(state).with_queue(queue)
+        };
+        Ok(json_reply(&self.shared.consensus.with_state(list)))
     }
 
     async fn show_workers(&self, _: v1::Empty) -> Reply {

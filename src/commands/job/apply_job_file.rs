@@ -45,6 +45,11 @@ pub async fn run(
         (OutputFormat::Table, waits) => {
             output::print_line(&format!("job/{name} {}", done.message))?;
             if waits.is_none() {
+                // The job is submitted even if its status cannot be read.
+                let status = client.extended_status(name).await.ok();
+                if let Some(queued) = status.and_then(|(_, extension)| extension.queued) {
+                    output::print_note(global.quiet, &format!("{name}: {queued}"));
+                }
                 output::print_note(global.quiet, &done.hint);
             }
         }

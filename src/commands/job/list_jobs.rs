@@ -1,5 +1,6 @@
 //! `sterna jobs`: lists all jobs of the cluster, newest last.
 
+use common::status::QueueStatus;
 use serde_json::Value;
 
 use crate::cli::{GlobalArgs, OutputFormat};
@@ -23,7 +24,7 @@ pub async fn run(client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let rows = jobs.iter().map(|job| {
         vec![
             json_cell(job, "job"),
-            json_cell(job, "phase"),
+            queue_status(job).map_or(json_cell(job, "phase"), |_| "Queued".to_owned()),
             json_cell(job, "intent"),
             format_partitions(job),
             json_cell(job, "rows_copied"),
@@ -41,7 +42,19 @@ pub async fn run(client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
         "TARGET",
     ];
     output::print_line(&output::render_table(&headers, rows.collect()))?;
+    for job in &jobs {
+        if let Some(queued) = queue_status(job) {
+            output::print_note(
+                global.quiet,
+                &format!("{}: {queued}", json_cell(job, "job")),
+            );
+        }
+    }
     Ok(0)
+}
+
+fn queue_status(job: &Value) -> Option<QueueStatus> {
+    serde_json::from_value(job["queued"].clone()).ok()
 }
 
 fn format_partitions(job: &Value) -> String {

@@ -62,6 +62,12 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         ));
     }
     lines.extend(stall_line(status));
+    lines.extend(
+        states
+            .overcommitted
+            .iter()
+            .map(|it| format!("overloaded  {it}")),
+    );
     lines.extend(super::cutover_and_reverse::status_lines(status));
     let stall_reason = status.stalled.as_ref().map(|stall| &stall.reason);
     if let Some(reason) = { status.limited_by.as_ref() }.filter(|why| Some(*why) != stall_reason) {
@@ -151,6 +157,9 @@ fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
     let intent = format!("{:?}", status.intent);
     if status.intent != Intent::Run && !status.phase.is_ended() {
         text.push_str(&format!("  ({} requested)", intent.to_lowercase()));
+    }
+    if states.queued.is_some() {
+        text.push_str("  (queued)");
     }
     if status.verified && status.tables.is_empty() {
         // The inventory of a job is not retained longer than its tables.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::state::Phase;
-use common::status::{JobStatus, JobStatusExtension};
+use common::status::{JobStatus, JobStatusExtension, QueueStatus};
 use tokio::time::{Instant, sleep_until};
 
 use crate::cli::{GlobalArgs, OutputFormat, WaitArgs};
@@ -43,7 +43,7 @@ pub async fn wait_for_phase(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    let waiting = poll_until_phase(job, phase, timeout, client);
+    let waiting = poll_until_phase(job, phase, timeout, client, global.quiet);
     let (status, states) = tokio::select! {
         status = waiting => status?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
@@ -69,16 +69,24 @@ async fn poll_until_phase(
     phase: Phase,
     timeout: Duration,
     client: &ClusterClient,
+    quiet: bool,
 ) -> Result<(JobStatus, JobStatusExtension)> {
     let deadline = Instant::now() + timeout;
     let mut last: Option<JobStatus> = None;
+    let mut queued: Option<QueueStatus> = None;
     loop {
         match client.extended_status(job).await {
             Ok((status, states)) => {
                 if let Some(end) = wait_result(&status, phase) {
                     return end.map(|()| (status, states));
                 }
-                last = Some(status);
+                let place = |queued: &QueueStatus| (queued.position, queued.resource);
+                if let Some(current) = &states.queued
+                    && queued.as_ref().map(place) != Some(place(current))
+                {
+                    output::print_note(quiet, &format!("{job}: {current}"));
+                }
+                (last, queued) = (Some(status), states.queued);
             }
             // The cluster was reachable before, so it may be electing a leader or restarting.
             Err(failure) if last.is_some() && is_cluster_unavailable(&failure) => {}
@@ -86,7 +94,8 @@ async fn poll_until_phase(
         }
         if Instant::now() >= deadline {
             let at = last.map_or("unknown".to_owned(), |status| status.phase.to_string());
-            let what = format!("job {job} has not reached phase {phase}; its phase is {at}");
+            let at = queued.map_or(format!("its phase is {at}"), |it| format!("it is {it}"));
+            let what = format!("job {job} has not reached phase {phase}; {at}");
             return Err(Failure::new(Code::TimedOut, what));
         }
         let delay = last

@@ -25,7 +25,7 @@ async fn wait_metric(cluster: &Cluster, name: &str, job: &str, min: f64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_without_a_slot_is_stalled_and_every_cdc_job_has_a_lag() {
+async fn queued_paused_and_idle_jobs_are_not_stalled_and_a_paused_job_has_a_lag() {
     let mut cluster = Cluster::start(1, 0).await;
     cluster.slots = 2;
     cluster.start_worker("w1", &[]);
@@ -34,21 +34,14 @@ async fn a_job_without_a_slot_is_stalled_and_every_cdc_job_has_a_lag() {
         wait_in_sync(&cluster, name).await;
     }
     apply(&cluster, &sqlite_job_file(&cluster, "three", LIVE).await).await;
-    let status = wait_stalled(&cluster, "three", "free slot").await;
-    assert_eq!(status["phase"], "Following");
-    assert_eq!(status["limited_by"], status["stalled"]["reason"]);
-    let text = cluster.sterna(&["status", "-j", "three"]).ok().await;
-    assert!(text.stdout.contains("\nstalled "), "{text}");
-    wait_metric(&cluster, "sterna_job_stalled", "three", 1.0).await;
-    wait_metric(&cluster, "sterna_cdc_lag_seconds", "three", 2.0).await;
-
     cluster.sterna(&["pause", "-j", "one"]).ok().await;
-    wait_in_sync(&cluster, "three").await;
     let (paused, idle) = ("one", "two");
-    tokio::join!(
+    let (queued, _, _) = tokio::join!(
+        assert_never_stalled(&cluster, "three"),
         assert_never_stalled(&cluster, paused),
         assert_never_stalled(&cluster, idle)
     );
+    assert_eq!(queued["queued"]["resource"], "worker_slot");
     wait_metric(&cluster, "sterna_cdc_lag_seconds", paused, 5.0).await;
 
     // A leader that never saw the paused job run still counts from the pause.
@@ -69,6 +62,7 @@ async fn a_long_index_build_is_not_stalled_but_a_stuck_partition_is() {
     let (load, index) = (FaultHold::new(), FaultHold::new());
     let faults = [load.at("worker-before-prepare"), index.at("index-midway")].join(",");
     let mut cluster = Cluster::start(1, 0).await;
+    cluster.slots = 1;
     cluster.start_worker("w1", &[("STERNA_FAULT", &faults)]);
     let source = dataset::numbers_sqlite(&cluster.dir.file("source.db"), 100).await;
     let target = format!("sqlite:{}", cluster.dir.file("target.db"));
@@ -78,6 +72,14 @@ async fn a_long_index_build_is_not_stalled_but_a_stuck_partition_is() {
     )
     .await;
     wait_stalled(&cluster, "shop", "not responding").await;
+
+    apply(&cluster, &sqlite_job_file(&cluster, "next", "").await).await;
+    let status = wait_stalled(&cluster, "next", "free slot").await;
+    assert_eq!(status["limited_by"], status["stalled"]["reason"]);
+    let text = cluster.sterna(&["status", "-j", "next"]).ok().await;
+    assert!(text.stdout.contains("\nstalled "), "{text}");
+    wait_metric(&cluster, "sterna_job_stalled", "next", 1.0).await;
+    cluster.sterna(&["cancel", "-j", "next"]).ok().await;
 
     load.release();
     let is_indexing = |status: &Value| status["phase"] == "Indexing" && status["stalled"].is_null();
