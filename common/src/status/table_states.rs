@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::admission::{OvercommitStatus, QueueStatus, overcommit_status, queue_status};
 use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
 use crate::base::id::JobId;
+use crate::control::cluster_observations::ClusterView;
 use crate::schema::inventory::Inventory;
 use crate::state::{Job, Phase, State, TableChangeCounts};
 
@@ -14,6 +16,10 @@ use crate::state::{Job, Phase, State, TableChangeCounts};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct JobStatusExtension {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub queued: Option<QueueStatus>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overcommitted: Option<OvercommitStatus>,
     /// By the table's name on the active side. Empty unless the job is a migration.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub table_states: BTreeMap<String, TableStateStatus>,
@@ -85,6 +91,16 @@ impl JobStatusExtension {
             table_changes,
             has_failed_back: job.authority.is_source() && job.stream.is_some(),
             table_states: entries.collect(),
+            ..JobStatusExtension::default()
+        }
+    }
+
+    /// Like [`JobStatusExtension::from_state`], with what only the leader knows.
+    pub fn from_view(state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
+        JobStatusExtension {
+            queued: queue_status(state, id, view),
+            overcommitted: overcommit_status(state, id),
+            ..JobStatusExtension::from_state(state, id)
         }
     }
 

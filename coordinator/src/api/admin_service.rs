@@ -303,7 +303,9 @@ impl AdminService {
         let read = |state: &State| {
             let job = state.job(id)?;
             let status = |view: &_| status::job_status(state, id, job, Some(view));
-            let extension = status::JobStatusExtension::from_state(state, id);
+            let extension = self
+                .shared
+                .with_view(|view| status::JobStatusExtension::from_view(state, id, view));
             Some(extension.beside(self.shared.with_view(status)))
         };
         let found = self.shared.consensus.with_state(read);
