@@ -57,6 +57,12 @@ groups:
         annotations:
           summary: "The source will soon remove binlog or WAL data that job {{ $labels.migration }} needs"
           description: "Increase binlog or WAL retention now; otherwise the job will need a resync."
+      - alert: SternaCutoverUnfinished
+        expr: max by (migration) (sterna_cutover_unfinished) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The cutover of job {{ $labels.migration }} is stuck; applications may be unable to write"
+          description: "Run `sterna cutover status -j {{ $labels.migration }}` for the step and its remedy."
       - alert: SternaReverseReplicationStopped
         expr: max by (migration) (sterna_reverse_replication_stopped) == 1
         for: 5m

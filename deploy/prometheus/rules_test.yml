@@ -114,6 +114,20 @@ tests:
             exp_annotations:
               summary: "The source will soon remove binlog or WAL data that job shop needs"
               description: "Increase binlog or WAL retention now; otherwise the job will need a resync."
+  - name: SternaCutoverUnfinished
+    interval: 1m
+    input_series:
+      - series: 'sterna_cutover_unfinished{migration="shop",instance="c1"}'
+        values: 0+0x9 1+0x50
+    alert_rule_test:
+      - {alertname: SternaCutoverUnfinished, eval_time: 9m, exp_alerts: []}
+      - alertname: SternaCutoverUnfinished
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, migration: shop}
+            exp_annotations:
+              summary: "The cutover of job shop is stuck; applications may be unable to write"
+              description: "Run `sterna cutover status -j shop` for the step and its remedy."
   - name: SternaReverseReplicationStopped
     interval: 1m
     input_series:

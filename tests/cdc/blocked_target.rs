@@ -32,7 +32,7 @@ async fn check_blocker_reported(engine: Engine) {
     }
     let named = |status: &Value| {
         let blocker = status["waits_for"].as_str().unwrap_or_default();
-        blocker.contains("session ")
+        blocker.contains("session ") && blocker.contains(&fixture.target.name)
     };
     let is_reported = |status: &Value| named(status) && lag_exceeds(status, 3_000);
     let status = fixture

@@ -206,6 +206,12 @@ async fn a_snapshot_never_reopens_a_retired_side() {
         status["failure"]["code"] == "ST8011" && what.contains("the target is the active side"),
         "{status:#}"
     );
+    assert_eq!(status["authority"], "target", "{status:#}");
+    let text = cluster.sterna(&["status", "-j", "shop"]).ok().await.stdout;
+    assert!(
+        text.contains("active side target") && !text.contains("sterna resume"),
+        "{text}"
+    );
     for command in [
         &["resume"][..],
         &["cutover", "--yes"],

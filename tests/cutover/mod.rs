@@ -8,6 +8,7 @@ mod deferred_tables;
 mod django_tenants;
 pub(crate) mod engine_pairs;
 pub(crate) mod fixture;
+mod hook_checks;
 mod migration_histories;
 mod new_partitions;
 mod own_objects;

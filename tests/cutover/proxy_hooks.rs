@@ -72,6 +72,29 @@ impl WritingClient {
     }
 }
 
+fn assert_pgbouncer_checks(pooler: &PgBouncer, port: u16) {
+    let (hook, settings) = pooler.hook();
+    let check = |name: &str, (key, value): (&str, &str)| {
+        let mut command = Command::new(&hook);
+        command
+            .envs(settings.clone())
+            .env("STERNA_CHECK", name)
+            .env(key, value);
+        call_hook(&mut command, "check", "target", port, "switch_new")
+    };
+    let not_admin = settings[0].1.replace("user=postgres", "user=app");
+    for (name, mistake) in [
+        ("hold", ("PGBOUNCER_NAME", "unknown")),
+        ("switch", ("PGBOUNCER_INI", "/nonexistent")),
+        ("release", ("PGBOUNCER", not_admin.as_str())),
+    ] {
+        assert!(
+            check(name, ("PGBOUNCER_NAME", "shop")) && !check(name, mistake),
+            "{name}"
+        );
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn pgbouncer_switches_clients_without_errors_and_always_releases_them() {
     if !test_support::skip::are_installed(&["pgbouncer"]) {
@@ -92,6 +115,8 @@ async fn pgbouncer_switches_clients_without_errors_and_always_releases_them() {
     };
     let rows = |database: &str| server.sql(database, "SELECT count(*) FROM t");
     client.assert_writing("a client that writes").await;
+    assert_pgbouncer_checks(&pooler, server.port);
+    client.assert_writing("the checks to change nothing").await;
     assert!(hook("hold", "switch_old", "60"));
     let held = rows("switch_old");
     assert!(hook("switch", "switch_new", "60"));
@@ -197,6 +222,24 @@ async fn haproxy_switches_new_connections_and_closes_old_ones() {
         command.stderr(Stdio::null());
         call_hook(&mut command, name, side, 1, "shop")
     };
+    for (key, value, passes) in [
+        ("HAPROXY_STATE", state.as_str(), true),
+        ("HAPROXY_STATE", "/nonexistent/servers", false),
+        ("HAPROXY_BACKEND", "unknown", false),
+        ("STERNA_CHECK", "release", false),
+    ] {
+        let mut command = Command::new(hook_script("haproxy"));
+        command
+            .env("HAPROXY", &socket)
+            .env("STERNA_CHECK", "switch")
+            .env(key, value);
+        assert_eq!(
+            call_hook(&mut command, "check", "target", 1, "shop"),
+            passes,
+            "{value}"
+        );
+    }
+    assert_eq!(connect().expect("an answer").0, "source");
     assert!(!hook("hold", "source"), "it can't hold anybody");
     assert!(hook("switch", "target") && hook("switch", "target"));
     let mut old_stream = first.1;

@@ -6,14 +6,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::id::JobId;
+use crate::base::id::{JobId, JobUid};
 use crate::cdc::table_counts::TableCounts;
+use crate::spec::job::Endpoint;
 
 /// Further data that a worker sends to the leader with each report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct ReportExtension {
+    /// The bytes of change log that each job of `logs_to_measure` retains, where known.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub retained_logs: Vec<(JobUid, u64)>,
     /// Why the worker's policy file cannot be loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy_error: Option<String>,
@@ -27,6 +31,9 @@ pub struct ReportExtension {
 #[serde(default)]
 #[non_exhaustive]
 pub struct DirectivesExtension {
+    /// The failed jobs whose retained change log the worker must measure, with their sources.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub logs_to_measure: Vec<(JobUid, Endpoint)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinators: Option<ClusterMembers>,
 }

@@ -14,6 +14,7 @@ mod failure_json;
 mod observed;
 pub mod progress;
 mod resync;
+mod retained_log;
 mod stall;
 mod table_states;
 mod throttle;
@@ -37,6 +38,7 @@ pub use self::cutover::{
 pub use self::event_json::{event_details, event_to_json, event_unit};
 pub use self::failure_json::failure_to_json;
 pub use self::resync::ResyncProgress;
+pub use self::retained_log::{logs_to_measure, retained_log_bytes};
 pub use self::stall::{Stall, stall};
 pub use self::table_states::{JobStatusExtension, TableStateStatus};
 pub use self::throttle::ThrottleStatus;

@@ -2,7 +2,7 @@
 //! observed, or that it is unknown.
 
 use super::{CutoverStatus, JobStatus};
-use crate::base::count_formatting::format_seconds;
+use crate::base::count_formatting::{format_bytes, format_seconds};
 use crate::base::error_code::Code;
 use crate::base::remedy::Action;
 use crate::cutover::Side;
@@ -78,8 +78,16 @@ impl JobStatus {
             .then(|| format!("replication to the {} (lag {lag})", cutover.to))
     }
 
-    /// Describes the change log that accumulates on the source of a failed or paused job.
-    pub fn retained_log(&self) -> Option<String> {
+    /// Describes the change log that accumulates on the source of a failed or paused job, or behind
+    /// failed reverse replication. `bytes` is its measured size.
+    pub fn retained_log(&self, bytes: Option<u64>) -> Option<String> {
+        let size = bytes.map(format_bytes);
+        if self.phase == Phase::CutOver {
+            return Some(format!(
+                "{} of change log on the {}",
+                size?, self.authority?
+            ));
+        }
         self.follow.as_ref()?.secured_position.as_ref()?;
         let is_paused =
             self.intent == Intent::Pause && !self.phase.is_ended() && self.phase != Phase::CutOver;
@@ -88,7 +96,9 @@ impl JobStatus {
             && !self.has_failed_with(Code::LogLost);
         let what = Engine::of_url(&self.source)?.facts().kept?;
         let what = what.replace("UID", &self.uid);
-        is_retained.then(|| format!("the source {what} until the job continues or is cancelled"))
+        let size = size.as_deref().unwrap_or("size unknown");
+        is_retained
+            .then(|| format!("{size}: the source {what} until the job continues or is cancelled"))
     }
 
     /// Returns the next step for a failed or cancelled job, which agrees with its error's remedies.

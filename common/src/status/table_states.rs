@@ -31,6 +31,10 @@ pub struct JobStatusExtension {
     /// Whether the source is the active side again, after a failback with replication to the target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_back: bool,
+    /// The measured size of the change log that the job or its reverse replication retains after a
+    /// failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retained_log_bytes: Option<u64>,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -99,6 +103,7 @@ impl JobStatusExtension {
     pub fn from_view(state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
         JobStatusExtension {
             queued: queue_status(state, id, view),
+            retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),
             ..JobStatusExtension::from_state(state, id)
         }

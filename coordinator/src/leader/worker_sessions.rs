@@ -290,6 +290,7 @@ impl LeaderState {
                 continue;
             }
             let mut extension = DirectivesExtension::default();
+            extension.logs_to_measure = common::status::logs_to_measure(state, view, worker);
             extension.coordinators = Some(coordinators.clone());
             let outline = DirectivesSummary {
                 units: messages::directive_summary(state, worker),

@@ -54,6 +54,11 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         None => lines.extend(copy_progress_lines(status)),
     }
     lines.extend(cdc_status::status_lines(status));
+    lines.extend(
+        status
+            .retained_log(states.retained_log_bytes)
+            .map(|it| format!("retained    {it}")),
+    );
     let changes = states.table_changes;
     if !changes.is_zero() {
         lines.push(format!(

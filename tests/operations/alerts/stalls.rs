@@ -118,3 +118,23 @@ async fn a_lock_on_the_target_stalls_replication_until_it_is_released() {
     session.disconnect().await.expect("the session ends");
     wait_in_sync(&cluster, "shop").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_job_shows_the_wal_that_it_retains() {
+    let server = test_support::servers::postgres::PgServer::start(&[]);
+    server.create("shop");
+    server.create("moved");
+    server.sql("shop", "CREATE TABLE t (id int PRIMARY KEY)");
+    let cluster = Cluster::start(1, 1).await;
+    cluster
+        .apply("shop", &server.url("shop"), &server.url("moved"), LIVE)
+        .await
+        .expect_ok();
+    wait_in_sync(&cluster, "shop").await;
+    server.sql("moved", "ALTER TABLE t ADD CHECK (id < 0)");
+    server.sql("shop", "INSERT INTO t SELECT generate_series(1, 2000)");
+    let is_measured = |status: &Value| status["retained_log_bytes"].as_u64() > Some(100_000);
+    cluster
+        .wait_status("shop", "the size of the WAL", short_wait(), is_measured)
+        .await;
+}

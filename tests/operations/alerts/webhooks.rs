@@ -15,6 +15,8 @@ use test_support::servers::mariadb::MariadbServer;
 use test_support::wait::until;
 
 use super::{LIVE, STALL_AFTER_MS, apply, job_file, sqlite_job_file, wait_in_sync, wait_stalled};
+use crate::cutover::engine_pairs::DatabasePair;
+use crate::faults::fixture::server_pool::Engine;
 
 const TOKEN: &str = "token-4f9Qx";
 
@@ -232,4 +234,39 @@ async fn clone_reports_each_failure_before_it_exits() {
         let code = bodies[runs - 1]["code"].as_str().expect("an error code");
         assert!(failed.stderr.contains(code), "{failed}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn http_hooks_and_the_cutover_alert_need_no_ca_certificates() {
+    let hooks = Receiver::start(StatusCode::CONFLICT).await;
+    let alerts = Receiver::start(StatusCode::OK).await;
+    let env = [
+        ("SSL_CERT_FILE", "/dev/null"),
+        ("SSL_CERT_DIR", "/nonexistent"),
+        ("STERNA_ALLOW_COMMANDS", "true"),
+    ];
+    let cluster = Cluster::with_env(1, 1, &env).await;
+    let pair = Box::pin(DatabasePair::new([Engine::Sqlite; 2], &cluster.dir))
+        .await
+        .expect("available");
+    let url = format!("{}/hooks/{TOKEN}", hooks.origin);
+    let more = format!(
+        "{LIVE}{}events = ['stalled']\n[cutover]\nhold.http = '{url}'\n\
+         switch.http = '{url}#sterna-check'\nrelease.exec = ['false']",
+        alerts.notify_section()
+    );
+    cluster
+        .apply("shop", &pair.source.url, &pair.target.url, &more)
+        .await
+        .expect_ok();
+    wait_in_sync(&cluster, "shop").await;
+    let cutover = |option| cluster.sterna(&["cutover", "-j", "shop", option]);
+    let refused = cutover("--dry-run").run().await;
+    assert_eq!(refused.code, 13, "{refused}");
+    cutover("--yes").ok().await;
+    alerts.expect(&["stalled"]).await;
+    let bodies = hooks.bodies();
+    let calls = Vec::from_iter(bodies.iter().map(|body| body["hook"].clone()));
+    assert_eq!(calls, ["check", "check", "hold", "switch"]);
+    assert_eq!(bodies[0]["check"], "switch");
 }

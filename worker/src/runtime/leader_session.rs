@@ -260,6 +260,8 @@ impl LeaderSession {
     }
 
     fn apply_extension(&mut self, extension: &DirectivesExtension) {
+        let logs = &self.parts.shared.retained_logs;
+        logs.set_jobs(&extension.logs_to_measure, &self.parts.shared.secrets);
         self.dialer.learn(extension.coordinators.as_ref());
     }
 
@@ -378,6 +380,7 @@ impl LeaderSession {
 
     fn report_extension(&self) -> ReportExtension {
         let mut extension = ReportExtension::default();
+        extension.retained_logs = self.parts.shared.retained_logs.sizes();
         extension.table_counts = self.parts.runner.table_counts();
         extension.policy_error = self.parts.shared.policy.load_error();
         extension

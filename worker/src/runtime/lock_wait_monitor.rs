@@ -69,7 +69,13 @@ pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Inf
             Some(_) => QUERY_INTERVAL,
             None => QUERY_INTERVAL_MAX.min(pause * 2),
         };
-        ctx.meter.set_blocker(found);
+        let server = match wait {
+            WaitOn::Source => &ctx.job.spec.source,
+            _ => &ctx.job.spec.target,
+        };
+        let server = server.url.split('?').next().unwrap_or_default();
+        ctx.meter
+            .set_blocker(found.map(|it| format!("{it}, on {server}")));
         sleep(pause).await;
     }
 }

@@ -26,6 +26,7 @@ use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
 use super::lock_yields::LockYields;
 use super::metrics::WorkerMetrics;
 use super::progress_meter::{ProgressMeter, WaitOn};
+use super::retained_log_monitor::RetainedLogMonitor;
 use super::saved_row_store::SavedRowStore;
 use super::server_instance_pins::ServerPins;
 use super::slot_in_use_session::SourcePresence;
@@ -44,6 +45,7 @@ pub struct WorkerServices {
     pub presence: SourcePresence,
     pub saved_rows: SavedRowStore,
     pub snapshots: SnapshotRegistry,
+    pub(crate) retained_logs: RetainedLogMonitor,
     pub(crate) lock_yields: LockYields,
     /// The throttles of the jobs that run on this worker.
     pub throttles: JobThrottles,
