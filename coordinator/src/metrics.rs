@@ -9,6 +9,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use common::base::id::JobId;
+use common::control::cluster_observations::ClusterView;
 use common::control::failure_detector::WorkerHealth;
 use common::control::parallelism::workers_desired;
 use common::cutover::Side;
@@ -37,6 +39,10 @@ const TICK_HISTOGRAM: (&str, &str) = (
 
 /// Name and help text of a gauge that the released [`Metric`] cannot list.
 const TABLE_STATES: (&str, &str) = ("sterna_tables", "Number of the job's tables in each state");
+const CUTOVER_UNFINISHED: (&str, &str) = (
+    "sterna_cutover_unfinished",
+    "1 while a cutover is stuck after its commit point or in its rollback; exported by the leader only",
+);
 
 macro_rules! metrics {
     ($( $name:ident = $text:literal, $kind:ident: $help:literal; )*) => {
@@ -181,10 +187,18 @@ impl Collector for StateCollector {
             let samples = self.samples(*metric, &stats, &in_doubt);
             ((metric.as_str(), metric.help()), metric.kind(), samples)
         });
-        let tables = self.0.consensus.with_state(table_state_samples);
-        for ((name, help), kind, samples) in
-            listed.chain([(TABLE_STATES, MetricType::Gauge, tables)])
-        {
+        let gauges = [
+            (
+                TABLE_STATES,
+                self.0.consensus.with_state(table_state_samples),
+            ),
+            (
+                CUTOVER_UNFINISHED,
+                self.stall_samples(|_, _, job, view| status::unfinished_cutover(job, view.now)),
+            ),
+        ];
+        let gauges = gauges.map(|(name, samples)| (name, MetricType::Gauge, samples));
+        for ((name, help), kind, samples) in listed.chain(gauges) {
             if samples.is_empty() {
                 continue;
             }
@@ -237,7 +251,7 @@ impl StateCollector {
             | Metric::CdcHeadroomBytes
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
-            Metric::JobStalled => self.stall_samples(),
+            Metric::JobStalled => self.stall_samples(status::stall),
             Metric::JobQueuePosition => self.queue_samples(),
             Metric::TransactionsInDoubt => in_doubt_samples(in_doubt, |(count, _)| count.into()),
             Metric::InDoubtSeconds => in_doubt_samples(in_doubt, |(_, age)| age),
@@ -276,14 +290,17 @@ impl StateCollector {
             .collect()
     }
 
-    fn stall_samples(&self) -> Samples {
+    fn stall_samples(
+        &self,
+        detect: impl Fn(&State, JobId, &Job, &ClusterView) -> Option<status::Stall>,
+    ) -> Samples {
         if !self.0.role().leading {
             return Samples::new();
         }
         self.0.consensus.with_state(|state| {
             self.0.with_view(|view| {
                 let sample = |(id, job): (_, &Job)| {
-                    let is_stalled = status::stall(state, id, job, view).is_some();
+                    let is_stalled = detect(state, id, job, view).is_some();
                     (vec![("job", job.spec.name.clone())], flag(is_stalled))
                 };
                 newest_of_each_name(state).into_iter().map(sample).collect()
@@ -499,7 +516,7 @@ fn job_cdc_samples(metric: Metric, name: &str, follow: &FollowStatus) -> Samples
 
 /// Returns the newest job of each name. Names can be reused after a job ends, and duplicate series
 /// would be invalid.
-fn newest_of_each_name(state: &State) -> Vec<(common::base::id::JobId, &Job)> {
+fn newest_of_each_name(state: &State) -> Vec<(JobId, &Job)> {
     let is_newest = |id, job: &Job| {
         state
             .job_named(&job.spec.name)
