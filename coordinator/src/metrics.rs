@@ -39,6 +39,10 @@ const TICK_HISTOGRAM: (&str, &str) = (
 
 /// Name and help text of a gauge that the released [`Metric`] cannot list.
 const TABLE_STATES: (&str, &str) = ("sterna_tables", "Number of the job's tables in each state");
+const QUEUE_POSITION: (&str, &str) = (
+    "sterna_job_queue_position",
+    "The job's position in the admission queue, or 0; exported by the leader only",
+);
 const CUTOVER_UNFINISHED: (&str, &str) = (
     "sterna_cutover_unfinished",
     "1 while a cutover is stuck after its commit point or in its rollback; exported by the leader only",
@@ -73,8 +77,6 @@ metrics! {
     JobState = "sterna_job_state", Gauge: "1 for the job's current phase, 0 for all other phases";
     JobPaused = "sterna_job_paused", Gauge: "1 while the user has paused the job";
     JobStalled = "sterna_job_stalled", Gauge: "1 while the job has work but has made no progress for its stall_after time; exported by the \
-         leader only";
-    JobQueuePosition = "sterna_job_queue_position", Gauge: "The job's position in the admission queue, or 0 if it is not queued; exported by the \
          leader only";
     JobDifferences = "sterna_job_differences_found", Gauge: "1 if the job or its last cutover attempt ended because verification found differences";
     JobAuthority = "sterna_job_authority", Gauge: "1 for the active side of a CDC job, to which applications write; 0 for both if unknown";
@@ -188,6 +190,7 @@ impl Collector for StateCollector {
             ((metric.as_str(), metric.help()), metric.kind(), samples)
         });
         let gauges = [
+            (QUEUE_POSITION, self.queue_samples()),
             (
                 TABLE_STATES,
                 self.0.consensus.with_state(table_state_samples),
@@ -252,7 +255,6 @@ impl StateCollector {
             | Metric::CdcHeadroomSeconds => self.cdc_samples(metric),
             Metric::Throttled | Metric::ThrottledSeconds => self.throttle_samples(metric),
             Metric::JobStalled => self.stall_samples(status::stall),
-            Metric::JobQueuePosition => self.queue_samples(),
             Metric::TransactionsInDoubt => in_doubt_samples(in_doubt, |(count, _)| count.into()),
             Metric::InDoubtSeconds => in_doubt_samples(in_doubt, |(_, age)| age),
             Metric::Notifications => notification_samples(),
