@@ -40,7 +40,7 @@ pub use self::failure_json::failure_to_json;
 pub use self::resync::ResyncProgress;
 pub use self::retained_log::{logs_to_measure, retained_log_bytes};
 pub use self::stall::{Stall, stall};
-pub use self::table_states::{JobStatusExtension, TableStateStatus};
+pub use self::table_states::{AppliedChanges, JobStatusExtension, TableStateStatus};
 pub use self::throttle::ThrottleStatus;
 pub use self::unfinished_cutover::unfinished_cutover;
 pub use self::verification_method_and_notes::VerificationBasis;

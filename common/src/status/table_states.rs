@@ -7,9 +7,12 @@ use serde::{Deserialize, Serialize};
 use super::admission::{OvercommitStatus, QueueStatus, overcommit_status, queue_status};
 use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
-use crate::base::id::JobId;
+use crate::base::count_formatting::format_count;
+use crate::base::id::{JobId, TableNo};
+use crate::base::remedy::Action;
 use crate::control::cluster_observations::ClusterView;
 use crate::schema::inventory::Inventory;
+use crate::spec::job::exact_pattern;
 use crate::state::{Job, Phase, State, TableChangeCounts};
 
 /// Additions to [`JobStatus`]. Older coordinators send none.
@@ -35,6 +38,9 @@ pub struct JobStatusExtension {
     /// failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retained_log_bytes: Option<u64>,
+    /// The applied row changes that the `changes` of no table include.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unattributed_changes: Option<u64>,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -48,6 +54,57 @@ pub struct TableStateStatus {
     /// In a completed job, the table's row count at its final verification or last verified cutover.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rows_verified: Option<u64>,
+    /// Whether the job, or its reverse replication, has failed at this table.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_failed: bool,
+    /// `None` unless a worker has reported the counts to this leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<AppliedChanges>,
+}
+
+/// The row changes of one table that CDC has committed since the job started or last switched sides.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct AppliedChanges {
+    pub inserts: u64,
+    pub updates: u64,
+    pub deletes: u64,
+}
+
+impl TableStateStatus {
+    /// Returns the state to display.
+    pub fn label(&self) -> &str {
+        if self.has_failed {
+            "failed"
+        } else {
+            self.state.as_str()
+        }
+    }
+
+    /// Formats the inserts, updates and deletes.
+    pub fn format_changes(&self) -> Option<[String; 3]> {
+        self.changes
+            .map(|it| [it.inserts, it.updates, it.deletes].map(format_count))
+    }
+}
+
+/// Returns the patterns of the tables at which the job has failed.
+fn failed_patterns(job: &Job) -> Vec<String> {
+    let Some((failure, plan)) = job.failure.as_ref().zip(job.plan.as_ref()) else {
+        return Vec::new();
+    };
+    let of_unit = job.failed_on.and_then(|no| plan.tables.get(no.0 as usize));
+    let name = of_unit
+        .map(|it| it.source.full_name())
+        .or_else(|| failure.table.clone());
+    let mut patterns = Vec::from_iter(name.as_deref().map(exact_pattern));
+    // A schema change can stop several tables, which only its remedy lists.
+    for remedy in failure.remedies() {
+        if let Some(Action::Reload { tables, .. }) = &remedy.action {
+            patterns.extend(tables.trim_matches('\'').split(',').map(str::to_owned));
+        }
+    }
+    patterns
 }
 
 /// Clients poll the status of a running job, which may select one table out of very many.
@@ -74,10 +131,14 @@ impl JobStatusExtension {
         // A table that was created again follows the dropped one, and replaces it here.
         let tables = state.table_states(stream.map_or(id, |(stream, _)| stream));
         let is_counted = job.phase == Phase::Completed;
+        let failed = failed_patterns(stream.map_or(job, |(_, stream)| stream));
         let entries = tables.into_iter().map(|table| {
+            let has_failed = !failed.is_empty() && failed.contains(&exact_pattern(&table.name));
             let status = TableStateStatus {
+                has_failed,
+                changes: None,
                 state: table.state.name().to_owned(),
-                in_sync: table.state.is_in_sync(),
+                in_sync: table.state.is_in_sync() && !has_failed,
                 reason: table.reason,
                 rows_verified: table
                     .no
@@ -101,20 +162,53 @@ impl JobStatusExtension {
 
     /// Like [`JobStatusExtension::from_state`], with what only the leader knows.
     pub fn from_view(state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
-        JobStatusExtension {
+        let mut extension = JobStatusExtension {
             queued: queue_status(state, id, view),
             retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),
             ..JobStatusExtension::from_state(state, id)
+        };
+        extension.add_change_counts(state, id, view);
+        extension
+    }
+
+    /// Adds the counts that workers have last reported for the tables.
+    fn add_change_counts(&mut self, state: &State, id: JobId, view: &ClusterView) {
+        let is_cut_over = state.job(id).is_some_and(|job| job.phase == Phase::CutOver);
+        let stream = state.stream_of(id).filter(|_| is_cut_over);
+        let id = stream.map_or(id, |(stream, _)| stream);
+        let plan = state.job(id).and_then(|job| job.plan.as_ref());
+        let Some((plan, counts)) = plan.zip(view.throttles.table_counts.get(&id)) else {
+            return;
+        };
+        self.unattributed_changes = Some(counts.unattributed).filter(|rows| *rows > 0);
+        for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
+            if let Some(status) = self.table_states.get_mut(&table.source.full_name()) {
+                status.changes = counts
+                    .get(no)
+                    .map(|[inserts, updates, deletes]| AppliedChanges {
+                        inserts,
+                        updates,
+                        deletes,
+                    });
+            }
         }
     }
 
     /// Returns the state of one of the tables in `job`.
     pub fn state_of(&self, job: &JobStatus, table: &TableStatus) -> Option<&TableStateStatus> {
+        self.table_states.get(self.active_name(job, table))
+    }
+
+    /// Returns the name of one of the tables in `job` on the active side.
+    pub fn active_name<'a>(&self, job: &JobStatus, table: &'a TableStatus) -> &'a str {
         let is_reversed =
             job.phase == Phase::CutOver && job.authority.is_some_and(|side| !side.is_source());
-        let renamed = self.table_states.get(&table.target).filter(|_| is_reversed);
-        renamed.or_else(|| self.table_states.get(&table.name))
+        if is_reversed && self.table_states.contains_key(&table.target) {
+            &table.target
+        } else {
+            &table.name
+        }
     }
 
     /// Returns a value that serializes as `status` with the further keys.

@@ -5,21 +5,30 @@ use common::access::Caller;
 use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::shell_word;
 use common::cutover::Side;
-use common::spec::job::JobSpec;
+use common::cutover::reverse_replication_plan::verification_spec;
+use common::protocol::table_sync::SyncRequest;
+use common::spec::job::{JobSpec, exact_pattern};
 use common::spec::job_file::{
     ConfigEntry, ConfigNode, ConfigValue, FileProblem, merge_tree, read_throttle, remove_key,
     throttle_to_tree,
 };
+use common::status::JobsStatus;
+use common::status::verification_job::{
+    derive_verify_spec, last_number, reverse_job_name, verify_job_name,
+};
+use common::verify::TableRange;
 use proto::v1;
 use proto::v1::admin_server::Admin;
+use proto::v1::jobs_server::Jobs;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use super::assessment::Commands;
-use super::{Dashboard, request_as};
+use super::queries::{JobSummary, Query};
+use super::{Dashboard, decode, request_as};
 use crate::api::request_validation::invalid_request;
 
-/// The answer that confirms a cutover or failback, as on the command line.
+/// The answer that confirms an action, as on the command line.
 const CONFIRMATION: &str = "yes";
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -47,6 +56,27 @@ pub enum JobAction {
     Abort {},
     /// Confirms that the writers were stopped manually.
     Stopped {},
+    /// Starts a job that compares both sides.
+    Verify {},
+    /// Rewrites the differing rows of one table, which has this name on the active side.
+    Sync {
+        table: String,
+        #[serde(default)]
+        confirm: String,
+    },
+    Reload {
+        table: String,
+        #[serde(default)]
+        confirm: String,
+    },
+    Resync {
+        #[serde(default)]
+        confirm: String,
+    },
+    Complete {
+        #[serde(default)]
+        confirm: String,
+    },
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
@@ -70,6 +100,13 @@ impl WorkerAction {
 impl JobAction {
     /// Returns the command that has the same effect.
     pub fn command(&self, commands: Commands) -> String {
+        let of_table = |verb: &str, table: &str| {
+            format!(
+                "{} -t {}",
+                commands.of(verb),
+                shell_word(&exact_pattern(table))
+            )
+        };
         match self {
             JobAction::Pause {} => commands.of("pause"),
             JobAction::Resume {} => commands.of("resume"),
@@ -85,6 +122,33 @@ impl JobAction {
             JobAction::Reverse { .. } => commands.of("reverse"),
             JobAction::Abort {} => commands.of("cutover abort"),
             JobAction::Stopped {} => commands.of("cutover stopped"),
+            JobAction::Verify {} => commands.of("verify"),
+            JobAction::Sync { table, .. } => {
+                of_table("verify", table) + " --plan repair.json; sterna repair --plan repair.json"
+            }
+            JobAction::Reload { table, .. } => of_table("reload", table),
+            JobAction::Resync { .. } => commands.of("resync"),
+            JobAction::Complete { .. } => commands.of("complete"),
+        }
+    }
+
+    /// Fails if the action moves applications, rewrites rows or ends the job, and is not confirmed.
+    fn require_confirmation(&self) -> Result<(), Status> {
+        match self {
+            JobAction::Cutover { confirm }
+            | JobAction::Reverse { confirm }
+            | JobAction::Sync { confirm, .. }
+            | JobAction::Reload { confirm, .. }
+            | JobAction::Resync { confirm }
+            | JobAction::Complete { confirm }
+                if confirm.trim() != CONFIRMATION =>
+            {
+                let failure = Failure::new(Code::Usage, "the operation was not confirmed");
+                Err(refusal(
+                    failure.fix(format!("confirm with \"{CONFIRMATION}\"")),
+                ))
+            }
+            _ => Ok(()),
         }
     }
 }
@@ -104,6 +168,7 @@ impl Dashboard {
         job: &str,
         action: &JobAction,
     ) -> Result<(), Status> {
+        action.require_confirmation()?;
         let set_intent = async |intent: &str| {
             let (job, intent) = (job.to_owned(), intent.to_owned());
             let request = request_as(caller, v1::SetIntentRequest { job, intent });
@@ -116,9 +181,26 @@ impl Dashboard {
                 let limits = rate_limits(rows, bytes).collect();
                 return self.set_rate_limits(caller, job, limits).await;
             }
+            JobAction::Complete { .. } => return set_intent("complete").await,
+            JobAction::Verify {} => return Box::pin(self.verify(caller, job)).await,
+            JobAction::Sync { table, .. } => return self.sync_table(caller, job, table).await,
+            JobAction::Reload { table, .. } => {
+                let (job, tables) = (job.to_owned(), vec![exact_pattern(table)]);
+                let request = request_as(caller, v1::ReloadTablesRequest { job, tables });
+                return self.admin.reload_tables(request).await.map(drop);
+            }
+            JobAction::Resync { .. } => {
+                let request = request_as(
+                    caller,
+                    v1::ResyncJobRequest {
+                        job: job.to_owned(),
+                    },
+                );
+                return self.admin.resync_job(request).await.map(drop);
+            }
             JobAction::Check { to } => ("look", Some(*to)),
-            JobAction::Cutover { confirm } => ("begin", Some(confirmed(Side::Target, confirm)?)),
-            JobAction::Reverse { confirm } => ("begin", Some(confirmed(Side::Source, confirm)?)),
+            JobAction::Cutover { .. } => ("begin", Some(Side::Target)),
+            JobAction::Reverse { .. } => ("begin", Some(Side::Source)),
             JobAction::Abort {} => ("abort", None),
             JobAction::Stopped {} => ("stopped", None),
         };
@@ -132,16 +214,79 @@ impl Dashboard {
         self.admin.cut_over(request).await.map(drop)
     }
 
+    async fn read_spec(&self, caller: &Caller, job: &str) -> Result<JobSpec, Status> {
+        let request = request_as(
+            caller,
+            v1::GetJobRequest {
+                job: job.to_owned(),
+            },
+        );
+        decode(self.admin.get_spec(request).await)
+    }
+
+    /// Submits the job that `sterna verify -j` would, unless it is running.
+    async fn verify(&self, caller: &Caller, job: &str) -> Result<(), Status> {
+        let migration: Box<JobSummary> = self.read(caller, Query::Job(job.to_owned())).await?;
+        let reverse = reverse_job_name(&migration.status).map_err(refusal)?;
+        let name = reverse.unwrap_or(job);
+        let stream: Box<JobSummary> = self.read(caller, Query::Job(name.to_owned())).await?;
+        let mut spec = self.read_spec(caller, name).await?;
+        if !spec.purpose.is_migration() {
+            return Err(invalid_request(
+                Code::Usage,
+                format!("job {job} is not a migration"),
+            ));
+        }
+        if reverse.is_some() {
+            spec = verification_spec(spec);
+        }
+        spec = derive_verify_spec(&migration.status, &stream.status, spec, Default::default())
+            .map_err(refusal)?;
+        let all: JobsStatus = decode(self.admin.list_jobs(request_as(caller, v1::Empty {})).await)?;
+        let last = last_number(
+            job,
+            &Vec::from_iter(all.jobs.iter().map(|it| it.job.as_str())),
+        );
+        spec.name = verify_job_name(job, last);
+        let is_running = all
+            .jobs
+            .iter()
+            .any(|it| it.job == spec.name && !it.phase.is_ended());
+        if is_running && self.read_spec(caller, &spec.name).await? == spec {
+            return Ok(());
+        }
+        spec.name = verify_job_name(job, last + 1);
+        let request = v1::SubmitJobRequest {
+            spec: proto::to_json(&spec),
+            uid: uuid::Uuid::now_v7().simple().to_string(),
+        };
+        self.admin
+            .submit_job(request_as(caller, request))
+            .await
+            .map(drop)
+    }
+
+    /// Requests a sync of a whole table, with every safeguard in force.
+    async fn sync_table(&self, caller: &Caller, job: &str, table: &str) -> Result<(), Status> {
+        let whole = TableRange {
+            table: table.to_owned(),
+            columns: Vec::new(),
+            ranges: Vec::new(),
+            keys: Vec::new(),
+        };
+        let sync = SyncRequest::new(vec![whole], Vec::new(), Default::default());
+        let (job, options) = (job.to_owned(), proto::to_json(&sync));
+        let request = request_as(caller, v1::JobRequest { job, options });
+        self.jobs.sync_tables(request).await.map(drop)
+    }
+
     async fn set_rate_limits(
         &self,
         caller: &Caller,
         job: &str,
         limits: Vec<(&str, &str)>,
     ) -> Result<(), Status> {
-        let job = job.to_owned();
-        let request = request_as(caller, v1::GetJobRequest { job: job.clone() });
-        let known = self.admin.get_spec(request).await?.into_inner();
-        let known: JobSpec = proto::from_json("spec", &known.json)?;
+        let (known, job) = (self.read_spec(caller, job).await?, job.to_owned());
         let mut tree = throttle_to_tree(&known.throttle);
         for (key, value) in limits {
             let path = ["throttle", "max_rate", key].map(str::to_owned);
@@ -179,14 +324,8 @@ impl Dashboard {
     }
 }
 
-fn confirmed(to: Side, answer: &str) -> Result<Side, Status> {
-    if answer.trim() == CONFIRMATION {
-        return Ok(to);
-    }
-    let what = format!("the switch to the {to} was not confirmed");
-    let failure = Failure::new(Code::Usage, what).fix(format!("confirm with \"{CONFIRMATION}\""));
-    let status = proto::failure_to_status(tonic::Code::InvalidArgument, &failure);
-    Err(status)
+fn refusal(failure: Failure) -> Status {
+    proto::failure_to_status(tonic::Code::FailedPrecondition, &failure)
 }
 
 /// Returns a job file that has only the key `path`.

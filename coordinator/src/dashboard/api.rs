@@ -24,8 +24,9 @@ use super::actions::{JobAction, WorkerAction};
 use super::assessment::Commands;
 use super::history::Range;
 use super::pages::{self, Viewer};
-use super::queries::{EventFilter, JobSummary, Query, TableFilter};
-use super::resources::{ClusterResource, CutoverResource, JobResource, JobsResource};
+use super::paging::PageFilter;
+use super::queries::{EventFilter, JobSummary, Query};
+use super::resources::{ClusterResource, CutoverResource, JobFilter, JobResource, JobsResource};
 use super::{Dashboard, decode, request_as};
 
 type Shared = State<Arc<Dashboard>>;
@@ -37,6 +38,8 @@ pub fn router() -> Router<Arc<Dashboard>> {
         .route("/api/v1/jobs", get(list_jobs))
         .route("/api/v1/jobs/{job}", get(show_job))
         .route("/api/v1/jobs/{job}/tables", get(list_tables))
+        .route("/api/v1/jobs/{job}/columns", get(list_columns))
+        .route("/api/v1/jobs/{job}/inventory", get(list_inventory))
         .route("/api/v1/jobs/{job}/partitions", get(show_partitions))
         .route("/api/v1/jobs/{job}/history", get(show_history))
         .route("/api/v1/jobs/{job}/cutover", get(show_cutover))
@@ -140,12 +143,15 @@ fn json_reply(resource: &impl Serialize) -> Response {
     .into_response()
 }
 
-async fn list_jobs(State(dashboard): Shared, client: Client) -> Reply {
+async fn list_jobs(
+    State(dashboard): Shared,
+    client: Client,
+    filter: Parameters<JobFilter>,
+) -> Reply {
     let jobs: Vec<JobSummary> = dashboard.read(&client.caller, Query::Jobs).await?;
+    let policy_errors = dashboard.read(&client.caller, Query::PolicyErrors).await;
     let jobs = jobs.into_iter().map(|job| dashboard.job_resource(job));
-    let jobs = JobsResource {
-        jobs: jobs.collect(),
-    };
+    let jobs = JobsResource::new(jobs.collect(), filter?.0, policy_errors.ok());
     client.reply(&jobs, pages::jobs::render)
 }
 
@@ -172,11 +178,33 @@ async fn list_tables(
     State(dashboard): Shared,
     client: Client,
     Path(job): Path<String>,
-    filter: Parameters<TableFilter>,
+    filter: Parameters<PageFilter>,
 ) -> Reply {
     let query = Query::Tables(job, filter?.0);
     let page = dashboard.read(&client.caller, query).await?;
     client.reply(&page, pages::tables::render_tables)
+}
+
+async fn list_columns(
+    State(dashboard): Shared,
+    client: Client,
+    Path(job): Path<String>,
+    filter: Parameters<PageFilter>,
+) -> Reply {
+    let query = Query::Columns(job, filter?.0);
+    let page = dashboard.read(&client.caller, query).await?;
+    client.reply(&page, pages::plan::render_columns)
+}
+
+async fn list_inventory(
+    State(dashboard): Shared,
+    client: Client,
+    Path(job): Path<String>,
+    filter: Parameters<PageFilter>,
+) -> Reply {
+    let query = Query::Inventory(job, filter?.0);
+    let page = dashboard.read(&client.caller, query).await?;
+    client.reply(&page, pages::plan::render_inventory)
 }
 
 async fn show_partitions(
@@ -219,16 +247,18 @@ async fn show_cluster(State(dashboard): Shared, client: Client) -> Reply {
     let (admin, request) = (&dashboard.admin, || {
         request_as(&client.caller, v1::Empty {})
     });
-    let (peers, workers, transactions) = tokio::join!(
+    let (peers, workers, transactions, policy_errors) = tokio::join!(
         admin.list_peers(request()),
         admin.list_workers(request()),
         admin.list_transactions(request()),
+        dashboard.read(&client.caller, Query::PolicyErrors),
     );
     let workers = decode::<WorkersStatus>(workers).ok();
     let transactions = decode::<TransactionsStatus>(transactions).ok();
     let cluster = ClusterResource {
         peers: decode::<PeersStatus>(peers)?.peers,
         workers: workers.map(|status| status.workers),
+        policy_errors: policy_errors.ok(),
         transactions: transactions.map(|status| status.transactions),
     };
     client.reply(&cluster, pages::cluster::render)
@@ -241,7 +271,7 @@ async fn change_job(
     action: Result<Json<JobAction>, JsonRejection>,
 ) -> Reply {
     let (Json(action), address) = (action?, client.address.as_str());
-    dashboard.change_job(&client.caller, &job, &action).await?;
+    Box::pin(dashboard.change_job(&client.caller, &job, &action)).await?;
     let command = action.command(Commands { address, job: &job });
     Ok(json_reply(&json!({ "command": command })))
 }

@@ -1,12 +1,11 @@
 //! Decides whether a job is healthy, and what its operator should do next.
 
 use common::base::count_formatting::{format_seconds, plural};
-use common::base::error_code::Failure;
+use common::base::error_code::{Code, Failure};
 use common::base::shell_quoting::shell_word;
-use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::state::{Intent, Phase};
-use common::status::{CutoverStatus, FollowStage, NO_WORKER};
+use common::status::{CutoverStatus, FollowStage, JobStatus, NO_WORKER};
 use serde::Serialize;
 
 use super::queries::JobSummary;
@@ -14,14 +13,16 @@ use super::queries::JobSummary;
 /// A replication lag above this is a warning, unless the lag is shrinking.
 const LAG_WARNING_MS: u64 = 60_000;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+/// From worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Health {
-    Healthy,
-    Warning,
-    Stalled,
-    Paused,
     Failed,
+    Stalled,
+    Warning,
+    Paused,
+    Queued,
+    Healthy,
     Completed,
     Cancelled,
 }
@@ -74,11 +75,25 @@ pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment
     let cutover = job.status.cutover.as_deref();
     let cutover = cutover.filter(|it| !it.step.is_over() && !it.dry_run);
     ended(job, commands)
-        .or_else(|| cutover.map(|cutover| switching(cutover, commands)))
+        .or_else(|| cutover.map(|cutover| switching(job, cutover, commands)))
         .or_else(|| stopped(job, commands))
         .or_else(|| delayed(job, has_eta))
         .or_else(|| unready_to_switch(job, commands))
+        .or_else(|| {
+            warning(
+                job.details.overcommitted.as_ref()?.to_string(),
+                "Start another worker.",
+            )
+        })
         .unwrap_or_else(|| running(job, commands))
+}
+
+/// Returns false if the job's state was restored from a snapshot that the databases have outrun.
+pub fn can_resume(status: &JobStatus) -> bool {
+    status
+        .failure
+        .iter()
+        .all(|it| it.code != Code::StateOutdated)
 }
 
 fn first_remedy(failure: &Failure) -> &str {
@@ -91,6 +106,10 @@ fn ended(job: &JobSummary, commands: Commands) -> Option<Assessment> {
         (Phase::Failed, _) => {
             let title = status.failure.as_ref().map(|failure| failure.code.title());
             let summary = format!("The job has failed: {}.", title.unwrap_or("unknown error"));
+            if !can_resume(status) {
+                let next = status.next_step_after_failure().unwrap_or_default();
+                return Some(Assessment::new(Health::Failed, summary, next));
+            }
             let needs_resync = status.failure.as_ref().is_some_and(Failure::needs_resync);
             let verb = if needs_resync { "resync" } else { "resume" };
             let next = format!("Fix the cause as the error describes, then {verb} the job.");
@@ -129,8 +148,24 @@ fn ended(job: &JobSummary, commands: Commands) -> Option<Assessment> {
     })
 }
 
-fn switching(cutover: &CutoverStatus, commands: Commands) -> Assessment {
+fn switching(job: &JobSummary, cutover: &CutoverStatus, commands: Commands) -> Assessment {
     let summary = format!("Applications are being switched to the {}", cutover.to);
+    if let Some(stall) = job
+        .status
+        .stalled
+        .as_ref()
+        .filter(|_| cutover.by_hand.is_none())
+    {
+        let next = cutover
+            .tried_again
+            .as_ref()
+            .map_or("Remove the cause.", first_remedy);
+        return Assessment::new(
+            Health::Stalled,
+            format!("{summary}: {}", stall.reason),
+            next,
+        );
+    }
     match (&cutover.by_hand, &cutover.tried_again) {
         (Some(step), _) => {
             let summary = format!("{summary}, which needs a manual step.");
@@ -161,6 +196,10 @@ fn stopped(job: &JobSummary, commands: Commands) -> Option<Assessment> {
         let summary = "The job cannot run, because the cluster has no worker.";
         let start = format!("sterna worker --join {}", shell_word(commands.address));
         return Some(Assessment::new(Health::Stalled, summary, "Start a worker.").run(start));
+    }
+    if let Some(queue) = &job.details.queued {
+        let summary = format!("Number {} in the queue: {}", queue.position, queue.reason);
+        return Some(Assessment::new(Health::Queued, summary, &queue.remedy));
     }
     let stall = status.stalled.as_ref()?;
     let summary = format!(
@@ -214,8 +253,7 @@ fn delayed(job: &JobSummary, has_eta: bool) -> Option<Assessment> {
 fn unready_to_switch(job: &JobSummary, commands: Commands) -> Option<Assessment> {
     if let Some(comparison) = &job.differences_found_by {
         let summary = format!("The job {comparison} found differences between source and target.");
-        let next =
-            "Repair them before you switch applications. Its report can write a repair plan.";
+        let next = "Sync the tables that differ and verify again, before you switch applications.";
         let report = Commands {
             job: comparison,
             ..commands
@@ -266,13 +304,21 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
             return in_sync.run(commands.of("cutover") + " --dry-run");
         }
         (Phase::CutOver, _) => {
-            let side = status.authority.unwrap_or(Side::Target);
-            let next = "Complete the job once you no longer need to switch back.";
-            let switched = healthy(&format!("Applications write to the {side}."), next);
+            let summary = match status.authority {
+                Some(side) => format!("Applications write to the {side}."),
+                None => "The active side is unknown.".to_owned(),
+            };
+            let switched = healthy(
+                &summary,
+                "Complete the job once you no longer need to switch back.",
+            );
             return switched.run(commands.of("complete"));
         }
         (_, Some((FollowStage::Replaying, _))) => {
             "Changes made during the copy are being replayed."
+        }
+        (Phase::Following, _) if replication.is_none_or(|it| it.lag_bytes.is_none()) => {
+            "The state of replication is unknown until a worker reports it."
         }
         (Phase::Following, _) => "Replication is catching up with the source.",
         (Phase::Checking, _) => "Both databases are being checked.",

@@ -47,7 +47,7 @@ pub struct Point {
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Forecast {
     pub rows_per_second: Option<f64>,
-    /// The shortest and longest time until the copy, comparison or catch-up ends.
+    /// The shortest and longest time until the copy, index build, comparison or catch-up ends.
     pub eta_ms: Option<(u64, u64)>,
 }
 
@@ -117,6 +117,8 @@ impl History {
         let is_behind = summary.replication.as_ref().is_some_and(|it| !it.in_sync);
         let eta_ms = if status.stalled.is_some() {
             None
+        } else if let Some(step) = summary.current_step() {
+            step.eta_ms.map(|ms| (ms, ms))
         } else if progress.percent < 100 && remaining > 0 {
             let band = job.meter.eta(status, remaining, progress.row_bytes);
             band.map(|(low, high)| (low.as_millis() as u64, high.as_millis() as u64))

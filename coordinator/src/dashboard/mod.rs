@@ -9,9 +9,12 @@ mod assessment;
 mod guard;
 mod history;
 mod pages;
+mod paging;
 mod partition_map;
+mod plan;
 pub(crate) mod queries;
 mod resources;
+mod table_list;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -30,6 +33,7 @@ use self::queries::{JobSummary, Query, Samples};
 use self::resources::JobResource;
 use crate::AccessConfig;
 use crate::api::admin_service::AdminService;
+use crate::api::jobs_service::JobsService;
 use crate::api::operator_service::OperatorService;
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
@@ -37,6 +41,7 @@ pub(crate) struct Dashboard {
     shared: CoordinatorContext,
     admin: AdminService,
     operator: OperatorService,
+    jobs: JobsService,
     /// This coordinator's gRPC address, for the commands that the pages show.
     address: String,
     history: Mutex<History>,
@@ -55,6 +60,7 @@ impl Dashboard {
         let dashboard = Arc::new(Dashboard {
             admin: AdminService::new(shared.clone()),
             operator: OperatorService::new(shared.clone()),
+            jobs: JobsService::new(shared.clone()),
             address: addresses[0].to_owned(),
             history: Mutex::default(),
             plaintext: Arc::new(PlaintextAccess {

@@ -3,28 +3,30 @@
 //! The size of an answer does not grow with the number of tables, partitions or events.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use common::base::id::{JobId, Millis};
 use common::control::cluster_observations::ClusterView;
 use common::cutover::check_lag;
 use common::plan::preflight_result::Check;
 use common::protocol::lease::WorkUnit;
+use common::protocol::table_sync::SyncOutcome;
 use common::state::{Event, EventKind, Intent, Job, Phase, State};
-use common::status::progress::{is_copied, mean_row_bytes, table_progress, total_progress};
-use common::status::{
-    self, FollowStatus, JobStatus, JobStatusExtension, TableStateStatus, TableStatus,
-};
+use common::status::completion::{describe_cleanup, describe_dropped_tables};
+use common::status::progress::{mean_row_bytes, total_progress};
+use common::status::verification_job::last_number;
+use common::status::{self, FollowStatus, JobStatus, JobStatusExtension, StepKind, StepProgress};
 use common::verify::TableVerdict;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tonic::Status;
 
+use super::paging::{PageFilter, page_rows};
 use super::partition_map::{PartitionMap, partition_map};
+use super::plan::{column_page, inventory_page};
+use super::table_list::{failed_comparison, is_replicating, table_page};
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
-/// Number of tables or events per page, unless the request asks for another.
-const PAGE_ROWS: usize = 50;
-const PAGE_ROWS_MAX: usize = 1_000;
 /// The job list has every active or failed job and this many of the newest ended ones.
 const ENDED_JOBS_MAX: usize = 20;
 const NOTES_MAX: usize = 20;
@@ -33,9 +35,12 @@ const NOTES_MAX: usize = 20;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Query {
     Samples,
+    PolicyErrors,
     Jobs,
     Job(String),
-    Tables(String, TableFilter),
+    Tables(String, PageFilter),
+    Columns(String, PageFilter),
+    Inventory(String, PageFilter),
     Partitions(String),
     Events(EventFilter),
 }
@@ -49,12 +54,25 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
                 Some(retired) => Ok(status::retired_job_status(state, retired)),
                 None => find(name).map(|(id, job)| status::job_status(state, id, job, Some(view))),
             };
+            let retained = |name: &str| match state.retired_job(name) {
+                Some(_) => Ok(None),
+                None => find(name).map(|(_, job)| Some(job)),
+            };
             Ok(match query {
                 Query::Samples => proto::to_json(&samples(state, view)),
+                Query::PolicyErrors => proto::to_json(&policy_errors(state, view)),
                 Query::Jobs => proto::to_json(&job_list(state, view)),
                 Query::Job(name) => proto::to_json(&summarize(state, view, status(name)?)),
                 Query::Tables(name, filter) => {
-                    proto::to_json(&table_page(state, &status(name)?, filter))
+                    let status = status(name)?;
+                    let states = JobStatusExtension::from_view(state, status.id, view);
+                    proto::to_json(&table_page(state, &status, &states, filter))
+                }
+                Query::Columns(name, filter) => {
+                    proto::to_json(&column_page(retained(name)?, filter))
+                }
+                Query::Inventory(name, filter) => {
+                    proto::to_json(&inventory_page(retained(name)?, filter))
                 }
                 Query::Partitions(name) if state.retired_job(name).is_some() => {
                     proto::to_json(&PartitionMap::default())
@@ -64,6 +82,19 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
             })
         })
     })
+}
+
+/// Why workers cannot load their policy, by worker name.
+pub type PolicyErrors = BTreeMap<String, String>;
+
+fn policy_errors(state: &State, view: &ClusterView) -> PolicyErrors {
+    let errors = view.report_extensions().iter().filter_map(|(id, report)| {
+        Some((
+            state.worker(*id)?.hello.name.clone(),
+            report.policy_error.clone()?,
+        ))
+    });
+    errors.collect()
 }
 
 /// The measurements of all active jobs at one moment.
@@ -143,6 +174,68 @@ pub struct JobSummary {
     /// The omitted items, in one line for each consequence.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub omissions: Vec<String>,
+    /// Whether the job replicates to a database, or has failed while doing so.
+    #[serde(default)]
+    pub is_replicating: bool,
+    /// The newest job named `JOB-verify-N`.
+    pub verification: Option<Verification>,
+    /// The most recent request to sync tables, without its rows by table.
+    pub sync: Option<SyncOutcome>,
+    /// What completing the job would remove.
+    pub completion_effect: Option<String>,
+    /// The further keys of the status, without table states and the inventory.
+    #[serde(default)]
+    pub details: Box<JobStatusExtension>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Verification {
+    pub job: String,
+    pub phase: Phase,
+    pub ended_at_ms: Option<Millis>,
+    pub exit_code: u8,
+    pub has_differences: bool,
+}
+
+fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> {
+    let later = state.jobs().filter(|(id, _)| *id > parent.id);
+    let own = later.filter(|(_, job)| last_number(&parent.job, &[job.spec.name.as_str()]) > 0);
+    let (_, job) = own.max_by_key(|(id, _)| *id)?;
+    Some(Verification {
+        job: job.spec.name.clone(),
+        phase: job.phase,
+        ended_at_ms: job.ended_at,
+        exit_code: status::exit_code(job),
+        has_differences: status::has_differences(job),
+    })
+}
+
+impl JobSummary {
+    /// Returns whether a cutover or failback is running.
+    pub fn is_switching(&self) -> bool {
+        self.status
+            .cutover
+            .iter()
+            .any(|it| !it.step.is_over() && !it.dry_run)
+    }
+
+    /// Returns the index builds or the verification on which the job's phase waits.
+    pub fn current_step(&self) -> Option<&StepProgress> {
+        let kind = match self.status.phase {
+            Phase::Indexing => StepKind::Indexes,
+            Phase::Verifying if self.rows_differing.is_none() => StepKind::Verification,
+            _ => return None,
+        };
+        self.details.steps.iter().find(|step| step.kind == kind)
+    }
+
+    /// Returns the progress of the current step, or else of the copy, if it is known.
+    pub fn percent(&self) -> Option<u64> {
+        match self.current_step() {
+            Some(step) => step.permille.map(|it| u64::from(it / 10)),
+            None => (self.progress.tables > 0).then_some(self.progress.percent),
+        }
+    }
 }
 
 /// The progress of a copy or comparison.
@@ -176,6 +269,13 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
             sum(|it| it.ranges_done.into()) * 100 / sum(|it| it.ranges.into()).max(1);
         sum(|it| it.counts.differing())
     });
+    let completion_effect = match status.phase {
+        Phase::CutOver => Some(describe_cleanup(&status, false)),
+        _ => describe_dropped_tables(&status),
+    };
+    let mut details = Box::new(JobStatusExtension::from_view(state, status.id, view));
+    let omissions = std::mem::take(&mut details.inventory).describe_omissions();
+    details.table_states.clear();
     status.tables = Vec::new();
     if status.notes.len() > NOTES_MAX {
         let omitted = status.notes.split_off(NOTES_MAX).len();
@@ -189,11 +289,16 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         state.job(reloads.or(job.spec.reverse.as_ref().map(|reverse| reverse.of))?)
     });
     JobSummary {
-        omissions: state
-            .job(status.id)
-            .map(|job| job.inventory().describe_omissions())
-            .unwrap_or_default(),
-        differences_found_by: switchable.and_then(|job| failed_comparison(state, job)),
+        omissions,
+        differences_found_by: failed_comparison(state, &status).map(|job| job.spec.name.clone()),
+        is_replicating: is_replicating(state, &status),
+        completion_effect,
+        verification: last_verification(state, &status),
+        sync: state.sync_outcome(status.id).map(|mut outcome| {
+            outcome.rows.clear();
+            outcome
+        }),
+        details,
         parent: parent.map(|job| job.spec.name.clone()),
         progress,
         replication: replication(state, view, status.id),
@@ -203,20 +308,6 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         rows_differing,
         status,
     }
-}
-
-fn failed_comparison(state: &State, job: &Job) -> Option<String> {
-    let is_comparison = |other: &&Job| {
-        !other.spec.purpose.is_migration()
-            && other.phase == Phase::Completed
-            && other.submitted_at >= job.submitted_at
-            && other.spec.source.url == job.spec.source.url
-            && other.spec.target.url == job.spec.target.url
-    };
-    let newest = { state.jobs().map(|(_, other)| other) }
-        .filter(is_comparison)
-        .last()?;
-    status::has_differences(newest).then(|| newest.spec.name.clone())
 }
 
 /// Returns the newest job of each name: the active and failed jobs, then the others, newest first.
@@ -232,109 +323,6 @@ fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
     shown
         .map(|(id, job)| summarize(state, view, status::job_status(state, id, job, Some(view))))
         .collect()
-}
-
-/// Selects a page of a job's tables.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub struct TableFilter {
-    /// Text that the name must contain, in any case.
-    pub search: String,
-    pub offset: usize,
-    pub limit: Option<usize>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct TablePage {
-    pub total: usize,
-    pub matching: usize,
-    pub offset: usize,
-    pub limit: usize,
-    pub tables: Vec<TableRow>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct TableRow {
-    pub state: CopyProgress,
-    /// Set while the job replicates changes, or the table needs a sync or reload.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replication: Option<TableStateStatus>,
-    pub percent: u64,
-    #[serde(flatten)]
-    pub table: TableStatus,
-}
-
-/// How far a table is copied and verified. Tables are listed in this order, and then by size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CopyProgress {
-    Differs,
-    Copying,
-    Comparing,
-    Waiting,
-    Copied,
-    Indexed,
-    Verified,
-    Dropped,
-}
-
-fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyProgress, u64) {
-    let state = match verdict {
-        _ if table.gone => CopyProgress::Dropped,
-        Some(verdict) if verdict.counts.differing() > 0 => CopyProgress::Differs,
-        Some(verdict) if verdict.ranges_done < verdict.ranges => CopyProgress::Comparing,
-        Some(_) => CopyProgress::Verified,
-        None if table.verified => CopyProgress::Verified,
-        None if is_copied(table) && table.indexed => CopyProgress::Indexed,
-        None if is_copied(table) => CopyProgress::Copied,
-        None if table.rows_copied + table.rows_in_flight > 0 => CopyProgress::Copying,
-        None => CopyProgress::Waiting,
-    };
-    let compared =
-        |it: &TableVerdict| u64::from(it.ranges_done) * 100 / u64::from(it.ranges.max(1));
-    let percent = verdict.map_or_else(|| table_progress(table).percent(), compared);
-    (state, percent)
-}
-
-fn page_rows(limit: Option<usize>) -> usize {
-    limit.unwrap_or(PAGE_ROWS).clamp(1, PAGE_ROWS_MAX)
-}
-
-fn table_page(state: &State, status: &JobStatus, filter: &TableFilter) -> TablePage {
-    let states = JobStatusExtension::from_state(state, status.id);
-    let is_replicating = matches!(status.phase, Phase::Following | Phase::CutOver);
-    let replication = |table: &TableStatus| {
-        states.state_of(status, table).filter(|it| {
-            is_replicating
-                || matches!(
-                    it.state.as_str(),
-                    "stale" | "syncing" | "suspended" | "reloading"
-                )
-        })
-    };
-    let search = filter.search.trim().to_lowercase();
-    let verdict = |at: usize| status.verify.as_ref()?.tables.get(at);
-    let mut found: Vec<_> = { status.tables.iter().enumerate() }
-        .filter(|(_, table)| table.name.to_lowercase().contains(&search))
-        .map(|(at, table)| (copy_progress(table, verdict(at)), table))
-        .collect();
-    found.sort_by_key(|((state, _), table)| (*state, Reverse(table.bytes_estimated), &table.name));
-    found.sort_by_key(|(_, table)| replication(table).is_none_or(|it| it.in_sync));
-    let limit = page_rows(filter.limit);
-    let page = found.iter().skip(filter.offset).take(limit);
-    let rows = page.map(|&((state, percent), table)| TableRow {
-        state,
-        percent,
-        replication: replication(table).cloned(),
-        table: table.clone(),
-    });
-    TablePage {
-        total: status.tables.len(),
-        matching: found.len(),
-        offset: filter.offset,
-        limit,
-        tables: rows.collect(),
-    }
 }
 
 /// Selects a page of events.

@@ -1,18 +1,85 @@
 //! The resources of the HTTP API that combine the leader's answers with this coordinator's history.
 
+use std::cmp::Reverse;
+
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::state::{Intent, Phase};
 use common::status::{PeerListEntry, TransactionListEntry, WorkerStatus};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::assessment::Assessment;
+use super::assessment::{Assessment, Health};
 use super::history::Forecast;
-use super::queries::JobSummary;
+use super::paging::matches_search;
+use super::queries::{JobSummary, PolicyErrors};
 
 #[derive(Serialize)]
 pub struct JobsResource {
     pub jobs: Vec<JobResource>,
+    pub policy_errors: Option<PolicyErrors>,
+    #[serde(skip)]
+    pub filter: JobFilter,
+}
+
+/// Selects and orders the job list.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub struct JobFilter {
+    /// Text that the name or an address of a job must contain.
+    pub search: String,
+    pub sort: JobOrder,
+    pub reverse: bool,
+}
+
+/// The column by which jobs are sorted. Each starts with its worst value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum JobOrder {
+    #[default]
+    Health,
+    Name,
+    Phase,
+    Progress,
+    Eta,
+    Lag,
+}
+
+impl JobsResource {
+    pub fn new(
+        mut jobs: Vec<JobResource>,
+        filter: JobFilter,
+        policy_errors: Option<PolicyErrors>,
+    ) -> JobsResource {
+        jobs.retain(|job| {
+            let it = &job.summary.status;
+            matches_search(&filter.search, || {
+                format!("{} {} {}", it.job, it.source, it.target)
+            })
+        });
+        jobs.sort_by_key(|job| {
+            // Applications may be unable to write during a stalled cutover.
+            let is_outage = job.assessment.health == Health::Stalled && job.summary.is_switching();
+            (!is_outage, job.assessment.health)
+        });
+        match filter.sort {
+            JobOrder::Health => {}
+            JobOrder::Name => jobs.sort_by_cached_key(|job| job.summary.status.job.clone()),
+            JobOrder::Phase => jobs.sort_by_key(|job| job.summary.status.phase),
+            JobOrder::Progress => jobs.sort_by_key(|job| job.summary.percent()),
+            JobOrder::Eta => jobs.sort_by_key(|job| Reverse(job.forecast.eta_ms)),
+            JobOrder::Lag => jobs.sort_by_key(|job| {
+                Reverse(job.summary.replication.as_ref().and_then(|it| it.lag_ms))
+            }),
+        }
+        if filter.reverse {
+            jobs.reverse();
+        }
+        JobsResource {
+            jobs,
+            policy_errors,
+            filter,
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -30,6 +97,7 @@ pub struct JobResource {
 pub struct ClusterResource {
     pub peers: Vec<PeerListEntry>,
     pub workers: Option<Vec<WorkerStatus>>,
+    pub policy_errors: Option<PolicyErrors>,
     pub transactions: Option<Vec<TransactionListEntry>>,
 }
 
@@ -79,6 +147,7 @@ fn checklist(job: &JobSummary) -> Vec<Check> {
             status.authority.unwrap_or(Side::Source).other()
         )),
         _ if status.intent == Intent::Pause => Some("the job is paused".to_owned()),
+        (Some(it), None) if it.lag_bytes.is_none() => Some("no worker has reported it".to_owned()),
         (_, stall) => stall.as_ref().map(|stall| stall.reason.clone()),
     };
     let stopped = stopped.map(failed);

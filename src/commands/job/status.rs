@@ -176,9 +176,11 @@ fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
 }
 
 fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
+    let has_changes = states.table_states.values().any(|it| it.changes.is_some());
     let rows = status.tables.iter().map(|table| {
+        let state = states.state_of(status, table);
         let yes = |done: bool| if done { "yes" } else { "-" }.to_owned();
-        vec![
+        let mut cells = vec![
             table.name.clone(),
             output::format_count(table.rows_copied),
             format!("~{}", output::format_count(table.rows_estimated)),
@@ -186,17 +188,21 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
             output::format_bytes(table.bytes_copied),
             yes(table.indexed),
             yes(table.verified),
-            states
-                .state_of(status, table)
-                .map_or("-", |it| it.state.as_str())
-                .to_owned(),
+            state.map_or("-", |it| it.label()).to_owned(),
+        ];
+        if has_changes {
+            let changes = state.and_then(|it| it.format_changes());
+            cells.extend(changes.unwrap_or_else(|| ["unknown"; 3].map(str::to_owned)));
+        }
+        cells.push(
             table
                 .cut
                 .as_ref()
                 .map_or_else(String::new, SplitSummary::to_string),
-        ]
+        );
+        cells
     });
-    let headers = [
+    let mut headers = vec![
         "TABLE",
         "#ROWS",
         "#ESTIMATE",
@@ -205,9 +211,19 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
         "INDEXED",
         "VERIFIED",
         "STATE",
-        "SPLIT",
     ];
-    output::render_table(&headers, rows.collect())
+    if has_changes {
+        headers.extend(["#INSERTS", "#UPDATES", "#DELETES"]);
+    }
+    headers.push("SPLIT");
+    let table = output::render_table(&headers, rows.collect());
+    match states.unattributed_changes {
+        Some(rows) => format!(
+            "{table}\nthe counts omit {}",
+            output::plural(rows, "earlier change")
+        ),
+        None => table,
+    }
 }
 
 fn next_step_hint(status: &JobStatus) -> Option<String> {

@@ -149,6 +149,8 @@ async fn responses_stay_small_with_many_tables() {
         "jobs",
         "jobs/shop",
         "jobs/shop/tables",
+        "jobs/shop/columns",
+        "jobs/shop/inventory",
         "jobs/shop/partitions",
         "events?all=true",
     ] {

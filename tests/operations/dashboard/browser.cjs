@@ -96,9 +96,13 @@ async function logIn() {
     await page.keyboard.press("Enter");
     await see("#freshness", "live");
   });
-  await tile("Time left", "The copy ends by about");
+  for (const direction of ["descending", "ascending"]) {
+    await press("button", "Lag");
+    await see(`th[aria-sort=${direction}]`, "Lag");
+  }
   await audit("jobs");
   await follow("shop", "shop");
+  await tile("Time left", "The copy ends by about");
   assert.ok(await page.getByRole("button", { name: "Pause" }).isDisabled());
   await page.goto(`${settings.url}/jobs/shop#token=${settings.operateToken}`);
   await page.waitForURL(`${settings.url}/jobs/shop`);
@@ -157,6 +161,11 @@ async function loseTheConnectionAndTheLeader() {
 async function cutOverAndReverse() {
   await follow("Jobs", "Jobs");
   await follow("shop", "shop");
+  await act("Verify", / verify -j shop$/);
+  await tile("Last verification", "ended at");
+  await follow("Plan", "Plan");
+  await see("th.name", settings.markupName);
+  await audit("plan");
   await follow("Cutover", "Cutover");
   await see(".sides .busy", "Source");
   await act("Run checks", / cutover -j shop --dry-run$/);
@@ -175,7 +184,7 @@ async function cutOverAndReverse() {
   await see("td", "authority changed");
   await audit("events");
   await follow("Jobs", "Jobs");
-  await see("article", "a failback is possible");
+  await see("tr", "a failback is possible");
   assert.equal(await page.getByText("run the checks").count(), 0);
 }
 

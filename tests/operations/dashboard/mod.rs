@@ -2,6 +2,7 @@
 
 mod api;
 mod browser;
+mod live_job;
 mod protection;
 
 use serde_json::Value;

@@ -29,13 +29,13 @@ class Region {
     this.filter?.addEventListener("submit", (event) => event.preventDefault());
     this.filter?.addEventListener("input", () => {
       // A new search starts on its first page.
-      for (const input of this.#inputs()) if (input.type === "hidden") input.value = "0";
+      this.#setFields("offset=0&before=0");
       this.refreshAfter(TYPING_MS);
     });
     root.addEventListener("click", ({ target }) => {
       if (target instanceof HTMLButtonElement) this.#press(target);
     });
-    for (const [name, value] of new URLSearchParams(location.search)) this.#setField(name, value);
+    this.#setFields(location.search);
   }
 
   /** @param {number} ms */
@@ -48,24 +48,21 @@ class Region {
     return this.loadedAt !== undefined && (!!this.failure || Date.now() - this.loadedAt > STALE_MS);
   }
 
-  #inputs() {
-    return [...(this.filter?.querySelectorAll("input") ?? [])];
-  }
-
-  /**
-   * @param {string} name
-   * @param {string} value
-   */
-  #setField(name, value) {
-    for (const input of this.#inputs()) if (input.name === name) input.value = value;
+  /** @param {string} query The new values of some fields of the filter. */
+  #setFields(query) {
+    const values = new URLSearchParams(query);
+    for (const input of this.filter?.querySelectorAll("input") ?? []) {
+      const value = values.get(input.name);
+      if (value !== null) input.value = value;
+    }
   }
 
   /** @param {HTMLButtonElement} button */
   #press(button) {
-    const { url, field, value } = button.dataset;
+    const { url, set } = button.dataset;
     if (url) openAction(button);
-    if (field && value) {
-      this.#setField(field, value);
+    if (set) {
+      this.#setFields(set);
       this.refreshAfter(0);
     }
   }

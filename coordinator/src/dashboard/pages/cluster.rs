@@ -6,6 +6,7 @@ use maud::{Markup, html};
 
 use super::widgets::{ActionButton, Tone, Viewer, badge, path_segment, table, time, word};
 use crate::dashboard::actions::WorkerAction;
+use crate::dashboard::queries::PolicyErrors;
 use crate::dashboard::resources::ClusterResource;
 
 pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
@@ -16,6 +17,7 @@ pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
                 "No leader answers, so jobs cannot advance. This is one coordinator's own view."
             }
         }
+        (policy_alerts(cluster.policy_errors.as_ref()))
         section.card {
             h2 { "Coordinators" }
             (coordinators(&cluster.peers))
@@ -41,6 +43,14 @@ pub fn render(cluster: &ClusterResource, viewer: Viewer) -> Markup {
                     (transaction_table(transactions, workers.unwrap_or_default()))
                 }
             }
+        }
+    }
+}
+
+pub fn policy_alerts(errors: Option<&PolicyErrors>) -> Markup {
+    html! {
+        @for (worker, error) in errors.into_iter().flatten() {
+            p.card.bad.lines { strong { "The worker " bdi { (worker) } " cannot load its policy: " } (error) }
         }
     }
 }

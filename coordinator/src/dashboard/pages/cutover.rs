@@ -1,13 +1,13 @@
 //! The cutover page: the active side, the checklist and the steps of the latest attempt.
 
-use common::base::count_formatting::format_seconds;
+use common::base::count_formatting::{format_seconds, plural};
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::state::{CutoverStep, Phase};
 use common::status::{CutoverStatus, JobStatus};
 use maud::{Markup, html};
 
-use super::job::{assessment_card, lag_tile};
+use super::job::{assessment_card, complete_button, lag_tile, verification_tile, verify_button};
 use super::widgets::{
     ActionButton, Tone, Viewer, badge, button_row, failure_card, table, tile, time,
 };
@@ -22,7 +22,11 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
         .filter(|_| page.job.summary.parent.is_none())
     else {
         return html! { p.card {
-            "A cutover needs a planned job that replicates changes (" code { "--follow" } ")."
+            @if let Some(side) = status.describe_active_side().filter(|_| status.authority.is_none()) {
+                "The active side is " (side) "."
+            } @else {
+                "A cutover needs a planned job that replicates changes (" code { "--follow" } ")."
+            }
         } };
     };
     let commands = Commands {
@@ -40,9 +44,10 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     let reverse_failure = latest.and_then(|it| it.reverse.as_ref()?.failure.as_ref());
     html! {
         (assessment_card(&page.job, button_row(&buttons(&page.job, active, commands), viewer)))
+        @if let Some(attempt) = attempt.filter(|it| !it.step.is_over()) { (steps(status, attempt)) }
         .sides {
-            (side_card(Side::Source, &status.source, active))
-            (side_card(Side::Target, &status.target, active))
+            (side_card(Side::Source, &status.source, status))
+            (side_card(Side::Target, &status.target, status))
         }
         @if let Some(failure) = latest.and_then(|it| it.failure.as_ref().or(it.tried_again.as_ref())) {
             (failure_card("Cutover error", failure))
@@ -51,9 +56,10 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
         dl.tiles {
             (lag_tile(&page.job))
             (downtime_tiles(status, attempt))
+            (verification_tile(&page.job.summary))
         }
         @if !page.checklist.is_empty() { (checklist(page, latest.filter(|it| it.to != active))) }
-        @if let Some(attempt) = attempt { (steps(status, attempt)) }
+        @if let Some(attempt) = attempt.filter(|it| it.step.is_over()) { (steps(status, attempt)) }
     }
 }
 
@@ -76,6 +82,7 @@ fn buttons(job: &JobResource, active: Side, commands: Commands) -> Vec<ActionBut
     }
     if matches!(status.phase, Phase::Following | Phase::CutOver) {
         let (to, confirm) = (active.other(), String::new());
+        buttons.extend(verify_button(&job.summary, commands));
         let effect = "The checks run on both databases. Applications are not affected.";
         buttons.push(button(JobAction::Check { to }, "Run checks", effect));
         let (action, label) = match to {
@@ -91,18 +98,33 @@ fn buttons(job: &JobResource, active: Side, commands: Commands) -> Vec<ActionBut
             },
         );
     }
+    if status.phase == Phase::CutOver {
+        buttons.extend(complete_button(&job.summary, commands));
+    }
     buttons
 }
 
-fn side_card(side: Side, url: &str, active: Side) -> Markup {
+fn side_card(side: Side, url: &str, status: &JobStatus) -> Markup {
+    let is_active = status.authority == Some(side);
+    let observed = match is_active {
+        true => status
+            .describe_active_side()
+            .map(|it| format!("The active side is the {it}.")),
+        false => status
+            .describe_failback()
+            .map(|it| format!("Failback {it}.")),
+    };
     html! {
-        section.card.busy[side == active] {
+        section.card.busy[is_active] {
             h2 {
                 @match side { Side::Source => "Source ", Side::Target => "Target ", }
-                @if side == active { (badge(Tone::Busy, "active side")) }
+                @if is_active { (badge(Tone::Busy, "active side")) }
             }
             p.route.muted { bdi { (url) } }
-            p { @if side == active { "Applications write here." } @else { "Applications must not write here." } }
+            p {
+                @if !is_active { "Applications must not write here. " }
+                @if let Some(text) = observed { (text) } @else if is_active { "Applications write here." }
+            }
         }
     }
 }
@@ -128,6 +150,7 @@ fn checklist(page: &CutoverResource, latest: Option<&CutoverStatus>) -> Markup {
     let checked = latest.into_iter().flat_map(|it| &it.checks);
     let mut checked = Vec::from_iter(checked.filter(|check| !is_live(check)));
     checked.sort_by_key(|check| std::cmp::Reverse(check.grade));
+    let passed = checked.split_off(checked.partition_point(|it| it.grade != CheckOutcome::Passed));
     html! {
         section.card {
             h2 { "Checklist" }
@@ -141,6 +164,12 @@ fn checklist(page: &CutoverResource, latest: Option<&CutoverStatus>) -> Markup {
                 }
             }
             ul.checks { @for check in checked { (check_item(check)) } }
+            @if !passed.is_empty() {
+                details {
+                    summary { (plural(passed.len() as u64, "check")) " passed" }
+                    ul.checks { @for check in passed { (check_item(check)) } }
+                }
+            }
         }
     }
 }
@@ -167,12 +196,13 @@ fn check_item(check: &Check) -> Markup {
 }
 
 fn steps(status: &JobStatus, attempt: &CutoverStatus) -> Markup {
+    let wait = status.cutover_wait().filter(|_| !attempt.step.is_over());
     let longest = attempt.took.iter().map(|step| step.ms).max().unwrap_or(0);
-    let row = |step: CutoverStep, ms: u64, is_running: bool| {
+    let row = |step: CutoverStep, label: &str, ms: u64, is_running: bool| {
         let blocks_writes = (CutoverStep::Holding..=CutoverStep::Releasing).contains(&step);
         html! {
             tr {
-                th scope="row" { @if is_running { (badge(Tone::Busy, "next")) " " } (step.title()) }
+                th scope="row" { @if is_running { (badge(Tone::Busy, "running")) " " } (label) }
                 td.number { (ms) " ms" }
                 td.bar { progress max=(longest.max(ms) + 1) value=(ms) aria-label="Relative time" {} }
                 td { @if blocks_writes { (badge(Tone::Warn, "blocked")) } }
@@ -180,9 +210,9 @@ fn steps(status: &JobStatus, attempt: &CutoverStatus) -> Markup {
         }
     };
     let rows = html! {
-        @for step in &attempt.took { (row(step.step, step.ms, false)) }
+        @for (took, (label, ms)) in attempt.took.iter().zip(attempt.finished_steps()) { (row(took.step, &label, ms, false)) }
         @if !attempt.step.is_over() {
-            (row(attempt.step, status.now_ms.since(attempt.step_since_ms), true))
+            (row(attempt.step, attempt.step.activity(), status.now_ms.since(attempt.step_since_ms), true))
         }
     };
     html! {
@@ -191,6 +221,7 @@ fn steps(status: &JobStatus, attempt: &CutoverStatus) -> Markup {
                 "Attempt " (attempt.round) ", to the " (attempt.to)
                 @if attempt.step.is_over() { ": " (attempt.step.title()) " at " (time(attempt.step_since_ms)) }
             }
+            @if let Some(wait) = wait { p { strong { "Waiting for " } (wait) } }
             (table("Cutover steps", &["Step", "#Time", "Relative time", "Writes"], rows))
         }
     }

@@ -6,17 +6,19 @@ use common::base::count_formatting::{
     format_bytes, format_compact, format_count, format_seconds, plural,
 };
 use common::cdc::FollowMode;
+use common::cutover::Side;
 use common::state::{Intent, Phase};
-use common::status::JobStatus;
 use common::status::progress::format_eta;
+use common::status::{JobStatus, StepProgress};
 use maud::{Markup, html};
 
 use super::widgets::{
     ActionButton, Tone, Viewer, button_row, duration_or_unknown, failure_card, health_badge,
-    job_path, progress_bar, tile, time,
+    job_path, progress_bar, table, tile, time,
 };
 use crate::dashboard::actions::JobAction;
-use crate::dashboard::assessment::Commands;
+use crate::dashboard::assessment::{Commands, can_resume};
+use crate::dashboard::queries::JobSummary;
 use crate::dashboard::resources::JobResource;
 
 pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
@@ -25,10 +27,18 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
         address: viewer.address,
         job: &status.job,
     };
-    let buttons = match job.summary.parent {
-        Some(_) => Vec::new(),
-        None => buttons(status, commands),
-    };
+    let mut buttons = Vec::new();
+    if job.summary.parent.is_none() && can_resume(status) {
+        buttons = run_buttons(status, commands);
+        buttons.extend(verify_button(&job.summary, commands));
+        buttons.extend(resync_button(&job.summary, commands));
+        buttons.extend(complete_button(&job.summary, commands));
+    }
+    let sync = job
+        .summary
+        .sync
+        .as_ref()
+        .filter(|it| it.is_finished && !status.phase.is_ended());
     html! {
         (route(status))
         @if let Some(parent) = &job.summary.parent {
@@ -36,6 +46,12 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
         }
         (assessment_card(job, button_row(&buttons, viewer)))
         @if let Some(failure) = &status.failure { (failure_card("Error", failure)) }
+        @if let Some(failure) = sync.and_then(|it| it.failure.as_ref()) {
+            (failure_card("The last sync was given up with", failure))
+        }
+        @if let Some(log) = status.retained_log(job.summary.details.retained_log_bytes) {
+            p.card.warn { strong { "Retained change log: " } (log) "." }
+        }
         (phases(job))
         dl.tiles {
             (progress_tile(job))
@@ -43,12 +59,15 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
             (bottleneck_tile(status))
             (lag_tile(job))
             (headroom_tile(job))
+            (verification_tile(&job.summary))
             (recovery_tiles(status))
         }
+        @for step in &job.summary.details.steps { (step_card(step)) }
         @if !job.summary.omissions.is_empty() {
             details.card open {
                 summary { "Omitted items" }
                 ul { @for group in &job.summary.omissions { li { (group) } } }
+                a href={ (job_path(&status.job)) "/plan" } { "All omissions and their reasons" }
             }
         }
         @if !status.notes.is_empty() {
@@ -60,7 +79,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
     }
 }
 
-pub fn route(status: &JobStatus) -> Markup {
+fn route(status: &JobStatus) -> Markup {
     html! { p.route.muted { bdi { (status.source) } " → " bdi { (status.target) } } }
 }
 
@@ -78,7 +97,7 @@ pub fn assessment_card(job: &JobResource, buttons: Markup) -> Markup {
     }
 }
 
-fn buttons(status: &JobStatus, commands: Commands) -> Vec<ActionButton> {
+fn run_buttons(status: &JobStatus, commands: Commands) -> Vec<ActionButton> {
     let button = |action, label, effect| ActionButton::for_job(&action, label, effect, commands);
     let mut buttons = Vec::new();
     if status.intent == Intent::Cancel || matches!(status.phase, Phase::Completed) {
@@ -106,6 +125,111 @@ fn buttons(status: &JobStatus, commands: Commands) -> Vec<ActionButton> {
         ));
     }
     buttons
+}
+
+pub fn verify_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
+    let status = &job.status;
+    let is_ready = match status.phase {
+        Phase::Completed => job.rows_differing.is_none() && status.authority != Some(Side::Target),
+        _ => job.is_replicating && status.intent == Intent::Run && !job.is_switching(),
+    };
+    let effect = "A new job reads and compares all rows of both sides. It changes nothing.";
+    is_ready.then(|| ActionButton::for_job(&JobAction::Verify {}, "Verify", effect, commands))
+}
+
+fn resync_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
+    let action = JobAction::Resync {
+        confirm: String::new(),
+    };
+    let effect = "Replication restarts from a new position. In every table, the rows that differ \
+        are rewritten on the inactive side, and rows that the active side lacks are deleted.";
+    (job.is_replicating && !job.is_switching())
+        .then(|| ActionButton::for_job(&action, "Sync all tables", effect, commands))
+}
+
+pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
+    let status = &job.status;
+    if status.follow.as_ref()?.completing || job.is_switching() {
+        return None;
+    }
+    let outcome = match status.phase {
+        Phase::Following => {
+            "The job applies the changes logged so far and ends without a cutover. \
+            Later writes to the source are not replicated."
+        }
+        Phase::CutOver => "The job ends:",
+        _ => return None,
+    };
+    let effect = format!(
+        "{outcome}\n{}",
+        job.completion_effect.as_deref().unwrap_or_default()
+    );
+    let action = JobAction::Complete {
+        confirm: String::new(),
+    };
+    Some(ActionButton::for_job(
+        &action,
+        "Complete",
+        effect.trim_end(),
+        commands,
+    ))
+}
+
+pub fn verification_tile(job: &JobSummary) -> Markup {
+    let Some(verification) = &job.verification else {
+        return html! {};
+    };
+    let result = match verification.phase {
+        Phase::Completed if verification.has_differences => "differences",
+        Phase::Completed if verification.exit_code == 0 => "equal",
+        Phase::Completed => "inconclusive",
+        Phase::Failed => "failed",
+        Phase::Cancelled => "cancelled",
+        _ => "running",
+    };
+    let detail = html! {
+        a href=(job_path(&verification.job)) { (verification.job) }
+        @if let Some(ended) = verification.ended_at_ms { " ended at " (time(ended)) }
+    };
+    tile("Last verification", result, detail)
+}
+
+/// Shows the progress of the index builds or the verification, and of their running tasks.
+fn step_card(step: &StepProgress) -> Markup {
+    let bar = |label: &str, permille: Option<u32>| match permille.map(|it| u64::from(it / 10)) {
+        Some(percent) => html! { (progress_bar(label, percent)) " " (percent) " %" },
+        None => html! { span.muted { "progress unknown" } },
+    };
+    let rows = html! {
+        @for task in &step.running {
+            tr {
+                th.name.wide scope="row" { bdi { (task.name) } }
+                td.bar { (bar(&task.name, task.permille)) }
+                td.details { (task.stage.as_deref().unwrap_or_default()) }
+            }
+        }
+    };
+    html! {
+        section.card.step {
+            .heading {
+                h2 { (step.kind.label()) }
+                span.bar {
+                    (bar(step.kind.label(), step.permille))
+                    " · " (step.tasks_done) " of " (plural(step.tasks_total.into(), "task")) " done"
+                    " · time left: " (duration_or_unknown(step.eta_ms))
+                }
+            }
+            @if !step.running.is_empty() { (table(step.kind.label(), &["Running", "Progress", "Stage"], rows)) }
+        }
+    }
+}
+
+pub fn time_left(job: &JobResource) -> Option<String> {
+    let (low, high) = job.forecast.eta_ms?;
+    Some(format_eta((
+        Duration::from_millis(low),
+        Duration::from_millis(high),
+    )))
 }
 
 /// Shows the phases that a job of this kind passes through.
@@ -141,7 +265,7 @@ fn phases(job: &JobResource) -> Markup {
     }
 }
 
-pub fn progress_tile(job: &JobResource) -> Markup {
+fn progress_tile(job: &JobResource) -> Markup {
     let (status, progress) = (&job.summary.status, &job.summary.progress);
     let name = match job.summary.rows_differing {
         Some(_) => "Compared",
@@ -164,16 +288,16 @@ pub fn progress_tile(job: &JobResource) -> Markup {
     tile(name, &format!("{} %", progress.percent), detail)
 }
 
-pub fn eta_tile(job: &JobResource) -> Markup {
+fn eta_tile(job: &JobResource) -> Markup {
     const NAME: &str = "Time left";
     let (status, progress) = (&job.summary.status, &job.summary.progress);
     if let Some(ended) = status.ended_at_ms {
         let took = format_seconds(ended.since(status.submitted_at_ms));
         return tile("Ran for", &took, html! { "Ended at " (time(ended)) });
     }
-    if let Some((low, high)) = job.forecast.eta_ms {
-        let eta = format_eta((Duration::from_millis(low), Duration::from_millis(high)));
+    if let Some((eta, (_, high))) = time_left(job).zip(job.forecast.eta_ms) {
         let what = match job.summary.rows_differing {
+            _ if job.summary.current_step().is_some() => "This phase ends",
             _ if progress.percent == 100 => "The target catches up",
             Some(_) => "The comparison ends",
             None => "The copy ends",
@@ -226,7 +350,7 @@ pub fn eta_tile(job: &JobResource) -> Markup {
     tile(NAME, value, html! { (detail) })
 }
 
-pub fn bottleneck_tile(status: &JobStatus) -> Markup {
+fn bottleneck_tile(status: &JobStatus) -> Markup {
     html! {
         @if !status.phase.is_ended() {
             .tile {

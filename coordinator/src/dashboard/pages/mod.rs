@@ -6,6 +6,7 @@ pub mod cutover;
 pub mod events;
 pub mod job;
 pub mod jobs;
+pub mod plan;
 pub mod tables;
 mod widgets;
 
@@ -53,6 +54,10 @@ pub fn router() -> Router {
             "/jobs/{job}/cutover",
             get(async |Path(job): Path<String>| cutover_page(&job)),
         )
+        .route(
+            "/jobs/{job}/plan",
+            get(async |Path(job): Path<String>| plan_page(&job)),
+        )
         .route("/cluster", get(async || cluster_page()))
         .route("/events", get(async || events_page()))
         .route(
@@ -76,8 +81,15 @@ fn root(headers: &HeaderMap) -> Response {
         return text.into_response();
     }
     let content = html! {
-        h1 { "Jobs" }
-        div data-source="/api/v1/jobs" {}
+        .heading {
+            h1 { "Jobs" }
+            form #job-filter role="search" {
+                label { "Search " input type="search" name="search" autocomplete="off"; }
+                input type="hidden" name="sort" value="health";
+                input type="hidden" name="reverse" value="false";
+            }
+        }
+        .card data-source="/api/v1/jobs" data-filter="job-filter" {}
     };
     frame("Jobs", "/", content).into_response()
 }
@@ -87,6 +99,7 @@ fn job_header(job: &str, current: &str) -> Markup {
     let events = format!("/events?job={}", path_segment(job));
     let tabs = [
         ("Overview", path.clone()),
+        ("Plan", format!("{path}/plan")),
         ("Cutover", format!("{path}/cutover")),
         ("Events", events),
     ];
@@ -124,22 +137,39 @@ fn job_page(job: &str) -> Html<String> {
                 figure #lag { figcaption { "Replication lag in seconds" } }
             }
         }
+        (searchable_list("Tables", job, "tables"))
         section.card {
             h2 { "Partitions" }
             div data-source={ (api) "/partitions" } {}
         }
+    };
+    frame(job, "/", content)
+}
+
+/// A card that shows one page of a job's `resource`.
+fn searchable_list(title: &str, job: &str, resource: &str) -> Markup {
+    let filter = format!("{resource}-filter");
+    html! {
         section.card {
             .heading {
-                h2 { "Tables" }
-                form #table-filter role="search" {
+                h2 { (title) }
+                form id=(filter) role="search" aria-label=(title) {
                     label { "Search " input type="search" name="search" autocomplete="off"; }
                     input type="hidden" name="offset" value="0";
                 }
             }
-            div data-source={ (api) "/tables" } data-filter="table-filter" {}
+            div data-source={ "/api/v1" (job_path(job)) "/" (resource) } data-filter=(filter) {}
         }
+    }
+}
+
+fn plan_page(job: &str) -> Html<String> {
+    let content = html! {
+        (job_header(job, "Plan"))
+        (searchable_list("Omissions", job, "inventory"))
+        (searchable_list("Type mappings", job, "columns"))
     };
-    frame(job, "/", content)
+    frame(&format!("Plan of {job}"), "/", content)
 }
 
 fn cutover_page(job: &str) -> Html<String> {
@@ -239,7 +269,7 @@ fn action_dialog() -> Markup {
         dialog #action aria-labelledby="action-title" {
             form {
                 h2 #action-title {}
-                p #action-effect {}
+                p #action-effect .lines {}
                 fieldset name="limits" {
                     label { "Rows per second " input name="rows" placeholder="such as 50k/s"; }
                     label { "Bytes per second " input name="bytes" placeholder="such as 200MB/s"; }

@@ -1,69 +1,145 @@
 //! A job's table list and its map of partitions.
 
 use common::base::count_formatting::{format_bytes, format_count, plural};
+use common::status::TableStateStatus;
 use maud::{Markup, html};
 
-use super::widgets::{Tone, Viewer, badge, page_button, progress_bar, table, word};
+use super::widgets::{ActionButton, Tone, Viewer, badge, pager, progress_bar, table, word};
+use crate::dashboard::actions::JobAction;
+use crate::dashboard::assessment::Commands;
 use crate::dashboard::partition_map::{Cell, PartitionMap};
-use crate::dashboard::queries::{CopyProgress, TablePage, TableRow};
+use crate::dashboard::table_list::{CopyProgress, TableContext, TablePage, TableRow};
 
-pub fn render_tables(page: &TablePage, _: Viewer) -> Markup {
-    let headers = [
-        "Table",
-        "State",
-        "Progress",
-        "#Rows copied",
-        "#Estimated",
-        "#Size",
-        "#Partitions",
-    ];
-    let end = page.offset.saturating_add(page.tables.len());
-    let previous = (page.offset > 0).then(|| page.offset.saturating_sub(page.limit) as u64);
-    let next = (end < page.matching).then_some(end as u64);
-    let rows = html! { @for row in &page.tables { (table_row(row)) } };
-    html! {
-        @if page.total == 0 {
-            p.muted { "No tables are known." }
-        } @else if page.matching == 0 {
-            p.muted { "None of the " (plural(page.total as u64, "table")) " matches." }
-        } @else {
-            (table("Table list", &headers, rows))
+pub fn render_tables(page: &TablePage, viewer: Viewer) -> Markup {
+    let context = &page.context;
+    let mut headers = vec!["Table", "State"];
+    headers.extend(match context.has_changes {
+        true => ["#Inserts", "#Updates", "#Deletes"],
+        false => ["Progress", "#Partitions", "#Estimated rows"],
+    });
+    headers.extend(["#Rows copied", "#Size"]);
+    headers.extend(context.can_rewrite.then_some("#Actions"));
+    let rows = html! {
+        @for (name, state) in &context.new_tables {
+            tr {
+                th.name scope="row" { bdi { (name) } }
+                td.state { (replication_state(state, context)) }
+                @if context.has_changes { (change_cells(Some(state))) } @else { td colspan="3" {} }
+                td.number.muted colspan="2" { "created after planning" }
+                @if context.can_rewrite { td.actions { (table_buttons(name, context, viewer)) } }
+            }
         }
-        @if previous.or(next).is_some() {
-            .buttons {
-                (page_button("Previous", "offset", previous))
-                (page_button("Next", "offset", next))
-                span.muted {
-                    (format_count(page.offset.saturating_add(1) as u64)) " to " (format_count(end as u64))
-                    " of " (format_count(page.matching as u64))
+        @for row in &page.tables { (table_row(row, context, viewer)) }
+    };
+    html! {
+        @if page.paging.matching + context.new_tables.len() > 0 {
+            (table("Table list", &headers, rows))
+        } @else if page.paging.total == 0 {
+            p.muted { "No tables are known." }
+        }
+        (pager(page.paging, "table"))
+        @if context.has_changes {
+            p.muted.small {
+                "Changes are counted since replication started in its current direction."
+                @if let Some(rows) = context.unattributed_changes {
+                    " The counts omit " (plural(rows, "earlier change")) "."
                 }
             }
         }
     }
 }
 
-fn table_row(row: &TableRow) -> Markup {
+fn replication_state(table: &TableStateStatus, context: &TableContext) -> Markup {
+    let (tone, label) = match table.label() {
+        label if table.has_failed => (Tone::Bad, label),
+        label @ ("stale" | "suspended" | "new" | "unverified") => (Tone::Warn, label),
+        label @ ("dropped" | "excluded" | "deferred") => (Tone::Idle, label),
+        _ if context.is_stopped => (Tone::Idle, "stopped"),
+        label if table.in_sync => (Tone::Good, label),
+        label => (Tone::Busy, label),
+    };
+    html! {
+        (badge(tone, &label.replace('_', " ")))
+        @if let Some(reason) = &table.reason { .muted.small { (reason) } }
+    }
+}
+
+fn change_cells(table: Option<&TableStateStatus>) -> Markup {
+    html! {
+        @if let Some(counts) = table.and_then(TableStateStatus::format_changes) {
+            @for count in &counts { td.number { (count) } }
+        } @else {
+            @for _ in 0..3 { td.number.muted { "unknown" } }
+        }
+    }
+}
+
+fn table_buttons(name: &str, context: &TableContext, viewer: Viewer) -> Markup {
+    let commands = Commands {
+        address: viewer.address,
+        job: &context.job,
+    };
+    let sync = ActionButton::for_job(
+        &JobAction::Sync {
+            table: name.to_owned(),
+            confirm: String::new(),
+        },
+        "Sync",
+        &format!(
+            "The rows of {name} that differ are rewritten on the inactive side, and rows that the \
+             active side lacks are deleted. The changes of all tables wait meanwhile."
+        ),
+        commands,
+    );
+    let reload = ActionButton::for_job(
+        &JobAction::Reload {
+            table: name.to_owned(),
+            confirm: String::new(),
+        },
+        "Reload",
+        &format!("A new copy of {name} replaces its rows on the inactive side."),
+        commands,
+    );
+    html! { (sync.render(viewer)) " " (reload.render(viewer)) }
+}
+
+fn table_row(row: &TableRow, context: &TableContext, viewer: Viewer) -> Markup {
     let tone = match row.state {
         CopyProgress::Differs => Tone::Bad,
+        CopyProgress::Verified => Tone::Good,
+        _ if context.is_stopped => Tone::Idle,
         CopyProgress::Copying | CopyProgress::Comparing => Tone::Busy,
         CopyProgress::Waiting | CopyProgress::Dropped => Tone::Idle,
-        CopyProgress::Copied | CopyProgress::Indexed | CopyProgress::Verified => Tone::Good,
+        CopyProgress::Copied | CopyProgress::Indexed => Tone::Good,
     };
     let state = match &row.replication {
-        Some(it) if it.in_sync => badge(tone, &it.state),
-        Some(it) => badge(Tone::Busy, &it.state),
-        None => badge(tone, &word(row.state)),
+        Some(it) if !it.in_sync => replication_state(it, context),
+        _ if row.rows_differing > 0 => html! {
+            (badge(Tone::Bad, "differs")) " "
+            span.muted.small { (plural(row.rows_differing, "row")) " when last verified" }
+        },
+        Some(it) if row.state != CopyProgress::Verified || context.can_rewrite => {
+            replication_state(it, context)
+        }
+        _ => badge(tone, &word(row.state)),
     };
     let table = &row.table;
     html! {
         tr {
             th.name scope="row" { bdi { (table.name) } }
-            td { (state) }
-            td.bar { (progress_bar(&table.name, row.percent)) " " (row.percent) " %" }
+            td.state { (state) }
+            @if context.has_changes {
+                (change_cells(row.replication.as_ref()))
+            } @else {
+                td.bar { (progress_bar(&table.name, row.percent)) " " (row.percent) " %" }
+                td.number { (table.partitions_committed) " of " (table.partitions) }
+                td.number { (format_count(table.rows_estimated)) }
+            }
             td.number { (format_count(table.rows_copied + table.rows_in_flight)) }
-            td.number { (format_count(table.rows_estimated)) }
             td.number { (format_bytes(table.bytes_estimated.max(table.bytes_copied))) }
-            td.number { (table.partitions_committed) " of " (table.partitions) }
+            @if context.can_rewrite {
+                td.actions { @if !table.gone { (table_buttons(&row.active_name, context, viewer)) } }
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use common::base::count_formatting::format_seconds;
+use common::base::count_formatting::{format_count, format_seconds, plural};
 use common::base::error_code::Failure;
 use common::base::id::Millis;
 use maud::{Markup, html};
@@ -10,6 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::dashboard::actions::JobAction;
 use crate::dashboard::assessment::{Commands, Health};
+use crate::dashboard::paging::Paging;
 
 /// The user for whom a page is rendered.
 #[derive(Clone, Copy)]
@@ -39,7 +40,7 @@ impl Tone {
             Health::Healthy | Health::Completed => Tone::Good,
             Health::Warning | Health::Paused => Tone::Warn,
             Health::Stalled | Health::Failed => Tone::Bad,
-            Health::Cancelled => Tone::Idle,
+            Health::Queued | Health::Cancelled => Tone::Idle,
         }
     }
 }
@@ -109,8 +110,33 @@ pub fn table(label: &str, headers: &[&str], rows: Markup) -> Markup {
 /// A button that shows another page of a list by setting a field of its filter.
 pub fn page_button(label: &str, field: &str, value: Option<u64>) -> Markup {
     html! {
-        button type="button" data-field=(field) data-value=[value]
+        button type="button" data-set=[value.map(|value| format!("{field}={value}"))]
             aria-disabled=[value.is_none().then_some("true")] { (label) }
+    }
+}
+
+/// The buttons below one page of a list, or the message that no `noun` matches the search.
+pub fn pager(paging: Paging, noun: &str) -> Markup {
+    let end = paging
+        .offset
+        .saturating_add(paging.limit)
+        .min(paging.matching);
+    let previous = (paging.offset > 0).then(|| paging.offset.saturating_sub(paging.limit) as u64);
+    let next = (end < paging.matching).then_some(end as u64);
+    html! {
+        @if paging.matching == 0 && paging.total > 0 {
+            p.muted { "No match among " (plural(paging.total as u64, noun)) "." }
+        }
+        @if previous.or(next).is_some() {
+            .buttons {
+                (page_button("Previous", "offset", previous))
+                (page_button("Next", "offset", next))
+                span.muted {
+                    (format_count(paging.offset.saturating_add(1) as u64)) " to " (format_count(end as u64))
+                    " of " (format_count(paging.matching as u64))
+                }
+            }
+        }
     }
 }
 

@@ -55,6 +55,9 @@ impl TableCounter {
 
     /// Attributes the growth of the job's counts to one table.
     pub fn add(&mut self, table: TableNo, before: ChangeCounts, after: ChangeCounts) {
+        if before == after {
+            return;
+        }
         let [inserts, updates, deletes] = self.pending.entry(table).or_default();
         *inserts += after.inserts - before.inserts;
         *updates += after.updates - before.updates;

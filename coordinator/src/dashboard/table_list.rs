@@ -1,0 +1,202 @@
+//! One page of a job's tables, with those that need attention first.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::state::{Intent, Job, Phase, State};
+use common::status::progress::{is_copied, table_progress};
+use common::status::{self, JobStatus, JobStatusExtension, TableStateStatus, TableStatus};
+use common::verify::TableVerdict;
+use serde::{Deserialize, Serialize};
+
+use super::paging::{PageFilter, Paging, matches_search};
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TablePage {
+    #[serde(flatten)]
+    pub paging: Paging,
+    #[serde(flatten)]
+    pub context: TableContext,
+    pub tables: Vec<TableRow>,
+}
+
+/// What applies to all tables of a page.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TableContext {
+    pub job: String,
+    /// Whether the initial copy is done and the job has applied changes since.
+    pub has_changes: bool,
+    /// Whether the job or its reverse replication is paused, failed or cancelled.
+    pub is_stopped: bool,
+    /// Whether tables can be synced and reloaded.
+    pub can_rewrite: bool,
+    pub unattributed_changes: Option<u64>,
+    /// On the first page, the tables that were created after planning and are not in the plan.
+    pub new_tables: BTreeMap<String, TableStateStatus>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct TableRow {
+    pub state: CopyProgress,
+    /// Set once the job applies changes, or if the table has failed or needs a sync or reload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<TableStateStatus>,
+    /// The name on the active side.
+    #[serde(default)]
+    pub active_name: String,
+    /// The differences that this job, or its newest verification, has found.
+    #[serde(default)]
+    pub rows_differing: u64,
+    pub percent: u64,
+    #[serde(flatten)]
+    pub table: TableStatus,
+}
+
+/// How far a table is copied and verified. Tables are listed in this order, and then by size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CopyProgress {
+    Differs,
+    Copying,
+    Comparing,
+    Waiting,
+    Copied,
+    Indexed,
+    Verified,
+    Dropped,
+}
+
+fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyProgress, u64) {
+    let state = match verdict {
+        _ if table.gone => CopyProgress::Dropped,
+        Some(verdict) if verdict.counts.differing() > 0 => CopyProgress::Differs,
+        Some(verdict) if verdict.ranges_done < verdict.ranges => CopyProgress::Comparing,
+        Some(_) => CopyProgress::Verified,
+        None if table.verified => CopyProgress::Verified,
+        None if is_copied(table) && table.indexed => CopyProgress::Indexed,
+        None if is_copied(table) => CopyProgress::Copied,
+        None if table.rows_copied + table.rows_in_flight > 0 => CopyProgress::Copying,
+        None => CopyProgress::Waiting,
+    };
+    let compared =
+        |it: &TableVerdict| u64::from(it.ranges_done) * 100 / u64::from(it.ranges.max(1));
+    let percent = verdict.map_or_else(|| table_progress(table).percent(), compared);
+    (state, percent)
+}
+
+/// Returns the newest completed `verify` or `repair` in the direction in which the job replicates,
+/// if it left differences.
+pub fn failed_comparison<'a>(state: &'a State, status: &JobStatus) -> Option<&'a Job> {
+    let can_switch = matches!(status.phase, Phase::Following | Phase::CutOver);
+    let (_, job) = state.stream_of(status.id).filter(|_| can_switch)?;
+    let is_comparison = |other: &&Job| {
+        !other.spec.purpose.is_migration()
+            && other.phase == Phase::Completed
+            && other.submitted_at >= job.submitted_at
+            && other.spec.source.url == job.spec.source.url
+            && other.spec.target.url == job.spec.target.url
+    };
+    let newest = { state.jobs().map(|(_, other)| other) }
+        .filter(is_comparison)
+        .last()?;
+    status::has_differences(newest).then_some(newest)
+}
+
+/// Returns whether the job replicates to a database, or has failed while doing so.
+pub fn is_replicating(state: &State, status: &JobStatus) -> bool {
+    state.stream_of(status.id).is_some_and(|(_, job)| {
+        job.is_followed()
+            && status.authority.is_some()
+            && !job.spec.target.is_archive()
+            && job.intent != Intent::Cancel
+            && (job.phase == Phase::Following
+                || (job.phase == Phase::Failed && job.failed_in >= Some(Phase::Following)))
+    })
+}
+
+fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension) -> TableContext {
+    let stream = state.stream_of(status.id);
+    let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
+    let is_replicating = is_replicating(state, status);
+    TableContext {
+        job: status.job.clone(),
+        has_changes: is_replicating || states.table_states.values().any(|it| it.changes.is_some()),
+        is_stopped: status.phase != Phase::Completed
+            && stream.is_none_or(|(_, job)| job.phase.is_ended() || job.intent != Intent::Run),
+        can_rewrite: is_replicating && state.job(status.id).is_some_and(is_own),
+        unattributed_changes: states.unattributed_changes,
+        new_tables: BTreeMap::new(),
+    }
+}
+
+fn differences_by_table(comparison: &Job) -> BTreeMap<String, u64> {
+    let tables = comparison.plan.iter().flat_map(|plan| &plan.tables);
+    let counts = tables.zip(&comparison.verdicts);
+    counts
+        .map(|(table, it)| (table.source.full_name(), it.counts.differing()))
+        .collect()
+}
+
+pub fn table_page(
+    state: &State,
+    status: &JobStatus,
+    states: &JobStatusExtension,
+    filter: &PageFilter,
+) -> TablePage {
+    let mut context = table_context(state, status, states);
+    let comparison = failed_comparison(state, status).or(state.job(status.id));
+    let differences = comparison.map(differences_by_table).unwrap_or_default();
+    let is_shown = |it: &&TableStateStatus| {
+        context.has_changes
+            || it.has_failed
+            || matches!(status.phase, Phase::Following | Phase::CutOver)
+            || matches!(
+                it.state.as_str(),
+                "stale" | "syncing" | "suspended" | "reloading"
+            )
+    };
+    let mut rows = Vec::from_iter(status.tables.iter().enumerate().map(|(at, table)| {
+        let verdict = status.verify.as_ref().and_then(|it| it.tables.get(at));
+        let (state, percent) = copy_progress(table, verdict);
+        let name = states.active_name(status, table);
+        TableRow {
+            state,
+            percent,
+            replication: states.table_states.get(name).filter(is_shown).cloned(),
+            active_name: name.to_owned(),
+            rows_differing: differences.get(name).copied().unwrap_or(0),
+            table: table.clone(),
+        }
+    }));
+    rows.sort_by_cached_key(|row| {
+        let health = row
+            .replication
+            .as_ref()
+            .map_or((true, true), |it| (!it.has_failed, it.in_sync));
+        let size = Reverse(row.table.bytes_estimated);
+        (
+            health,
+            row.rows_differing == 0,
+            row.state,
+            size,
+            row.table.name.clone(),
+        )
+    });
+    let planned = BTreeSet::from_iter(rows.iter().map(|row| row.active_name.clone()));
+    let (paging, tables) = filter.select(rows, |row| row.table.name.clone());
+    let new = states.table_states.iter().filter(|&(name, _)| {
+        paging.offset == 0
+            && !planned.contains(name)
+            && matches_search(&filter.search, || name.clone())
+    });
+    context.new_tables = new
+        .take(paging.limit)
+        .map(|(name, it)| (name.clone(), it.clone()))
+        .collect();
+    TablePage {
+        paging,
+        context,
+        tables,
+    }
+}
