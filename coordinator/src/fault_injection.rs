@@ -1,15 +1,22 @@
 //! Fault injection for tests: executes the actions that `STERNA_FAULT` configures for the
 //! coordinator's fault points.
 
-use std::path::Path;
-use std::sync::OnceLock;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
-use common::base::fault_injection::{Fault, FaultAction, FaultRegistry};
+use common::base::fault_injection::{
+    Fault, FaultAction, FaultRegistry, HOLD_DIR_VARIABLE, step_point,
+};
+use common::state::{CutoverStep, State};
 
 /// Interval between checks for removal of the file that blocks a fault point.
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+static HOLD_DIR: LazyLock<Option<PathBuf>> =
+    LazyLock::new(|| std::env::var_os(HOLD_DIR_VARIABLE).map(PathBuf::from));
 static ARMED_FAULTS: OnceLock<FaultRegistry> = OnceLock::new();
 
 /// Runs the action configured for a fault point, if any. Returns true if the caller must simulate a
@@ -18,6 +25,30 @@ pub(crate) async fn inject(fault: Fault) -> bool {
     match ARMED_FAULTS.get_or_init(read_environment).hit(fault) {
         None => false,
         Some(action) => run_action(fault, action).await,
+    }
+}
+
+/// Returns the step of the cutover, if this is the cluster of a drill.
+pub(crate) fn drill_step(state: &State) -> Option<CutoverStep> {
+    HOLD_DIR.as_ref()?;
+    state
+        .active_jobs()
+        .find_map(|(_, job)| Some(job.cutover.as_deref()?.step))
+}
+
+/// Waits while a drill holds the cutover step; see [`HOLD_DIR_VARIABLE`].
+pub(crate) async fn wait_for_drill(step: Option<CutoverStep>) {
+    let (Some(dir), Some(step)) = (&*HOLD_DIR, step) else {
+        return;
+    };
+    while let Ok(mut file) = File::options()
+        .append(true)
+        .open(dir.join(step_point(&step)))
+        && file
+            .write_all(format!("{}\n", std::process::id()).as_bytes())
+            .is_ok()
+    {
+        tokio::time::sleep(HOLD_POLL_INTERVAL).await;
     }
 }
 

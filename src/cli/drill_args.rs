@@ -27,37 +27,47 @@ pub enum DrillCommand {
     List,
     /// Run scenarios on a local cluster, with sample data or a staging source and target
     Run(Box<DrillRunArgs>),
+    /// Drop the scratch databases and replication slots of live drills that were killed
+    Clean {
+        /// URL of any database on the source server
+        source: String,
+        /// URL of any database on the target server
+        target: String,
+    },
 }
 
 #[derive(Clone, Debug, Args)]
 #[command(
-    after_help = "Each scenario copies the source once. The source is only read, and must not be
-written to meanwhile. The target must be empty; the drill drops its copy again.
+    after_help = "Each standard scenario copies the source once. The source is only read, and must not
+be written to meanwhile. The target must be empty; the drill drops its copy again.
+Each live scenario creates a scratch database on both servers, and cuts it over and
+back under its own write load. It uses the URLs' databases only to log in.
 Exits with status 0 if every scenario passes, and with 22 if one fails.
 
 Examples:
   sterna drill run standard --seed 42 --html drill.html
+  sterna drill run live mysql://me@db1/shop postgres://me@db2/shop
   sterna drill run freeze-worker mysql://me@db1/shop postgres://me@db2/drill"
 )]
 pub struct DrillRunArgs {
-    /// Name of a scenario from `sterna drill list`, or `standard` for all
+    /// Name of a scenario from `sterna drill list`, or of a suite: `standard` or `live`
     pub scenario: String,
     /// URL of the source database [default: sample data]
     #[arg(requires = "target")]
     pub source: Option<String>,
-    /// URL of an empty target database
+    /// URL of the target database
     pub target: Option<String>,
     /// Choose the sample data and the moments of the faults [default: a random seed]
     #[arg(long, value_name = "N")]
     pub seed: Option<u32>,
-    /// Set the number of rows in the sample database
+    /// Set the number of sample rows for standard scenarios
     #[arg(long, default_value_t = 100_000, conflicts_with = "source")]
     #[arg(value_parser = clap::value_parser!(u32).range(1_000..=50_000_000))]
     pub rows: u32,
     /// Write a self-contained HTML report to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
-    /// Keep the logs, and the last scenario's copy on the target
+    /// Keep the logs, and the last standard scenario's copy on the target
     #[arg(long)]
     pub keep: bool,
     /// Include only tables that match this pattern (may be repeated)

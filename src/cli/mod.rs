@@ -151,7 +151,7 @@ pub enum Command {
     Restore(Box<RestoreArgs>),
     /// Copy sample data on a local cluster, kill two of its processes, and verify the result
     Demo(DemoArgs),
-    /// Inject faults into copies on a local cluster, and count lost and duplicated rows
+    /// Inject faults into copies, CDC and cutovers, and count lost and duplicated writes
     #[command(subcommand)]
     Drill(DrillCommand),
     /// Run a coordinator, which stores the cluster state and assigns work

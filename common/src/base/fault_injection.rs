@@ -1,10 +1,20 @@
 //! Fault injection points, at which a test or a failure drill can crash the process, delay it or
 //! simulate a lost response. They are enabled with `STERNA_FAULT=name=action[,name=action]`; a
-//! disabled point costs one atomic load. This module only defines and parses the points; callers
+//! disabled point costs two atomic loads. This module only defines and parses the points; callers
 //! perform the actions.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The environment variable that names a directory through which a drill holds running processes. While
+/// a file there has the name of a worker's fault point or of a [`step_point`], a process that reaches
+/// that point waits, and keeps appending its process id to the file.
+pub const HOLD_DIR_VARIABLE: &str = "STERNA_HOLD_DIR";
+
+/// Returns the name of the point before each of the leader's proposals during a cutover step.
+pub fn step_point(step: &impl fmt::Debug) -> String {
+    format!("leader-in-{step:?}").to_lowercase()
+}
 
 macro_rules! faults {
     ($( $name:ident = $text:literal: $doc:literal; )*) => {

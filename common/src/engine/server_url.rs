@@ -46,6 +46,12 @@ impl<'a> ServerUrl<'a> {
         format!("{}{hosts}{}", self.before_hosts, self.after_hosts)
     }
 
+    /// Returns the URL with the percent-encoded `database` in place of its own.
+    pub fn with_database(&self, database: &str) -> String {
+        let options = self.after_hosts.trim_start_matches(|c: char| c != '?');
+        format!("{}{}/{database}{options}", self.before_hosts, self.hosts)
+    }
+
     /// Returns the decoded value of the last option called `name`.
     pub fn option(&self, name: &str) -> Option<String> {
         let (_, query) = self.after_hosts.split_once('?')?;

@@ -208,6 +208,11 @@ impl LeaderLoop {
         if commands.is_empty() {
             return TickOutcome::Idle;
         }
+        let step = self
+            .shared
+            .consensus
+            .with_state(fault_injection::drill_step);
+        fault_injection::wait_for_drill(step).await;
         let is_switch = |command: &Command| matches!(command, Command::SwitchAuthority { .. });
         let switches = commands.iter().any(is_switch);
         if fault_injection::inject(Fault::LeaderBeforePropose).await

@@ -11,6 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
+use common::base::fault_injection::HOLD_DIR_VARIABLE;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, ChildStdout, Command};
@@ -46,12 +47,14 @@ impl ChildProcess {
         Ok(command)
     }
 
-    /// Starts `command` and appends its log to `NAME.log` in `dir`.
+    /// Starts `command` and appends its log to `NAME.log` in `dir`, which also has its hold files.
     pub fn spawn(name: &str, command: &mut Command, dir: &Path) -> Result<ChildProcess> {
         let failed = |error| io_failure(Code::Internal, name, &error);
         let log = dir.join(format!("{name}.log"));
         let stderr = File::options().create(true).append(true).open(&log);
         let mut child = command
+            .env(HOLD_DIR_VARIABLE, dir)
+            .env("NO_PROXY", "127.0.0.1")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(stderr.map_err(failed)?)
@@ -78,6 +81,10 @@ impl ChildProcess {
         let (name, log) = (&self.name, self.read_log());
         let what = format!("process {name} did not start:\n{}", log.trim_end());
         Err(Failure::new(Code::Internal, what))
+    }
+
+    pub fn id(&self) -> Option<u32> {
+        self.child.id()
     }
 
     pub fn read_log(&self) -> String {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits::PARTITION_BYTES;
+use common::cutover::Side;
 use common::engine::server_url::is_host_list;
 use common::plan::{Plan, build_plan};
 use common::spec::job::{Endpoint, FollowMode, JobSpec, SecretRef};
@@ -28,6 +29,7 @@ const DEFAULT_PORTS: [(&str, u16); 3] = [("postgres", 5432), ("mysql", 3306), ("
 /// URL options that override the host or port, so that a connection would bypass a relay.
 const ADDRESS_OPTIONS: [&str; 4] = ["host", "hostaddr", "port", "socket"];
 
+#[derive(Clone)]
 pub struct Databases {
     /// The job as this process runs it, with direct connections and in-process passwords.
     pub spec: JobSpec,
@@ -72,7 +74,14 @@ impl Databases {
         self.open(&self.spec.target)
     }
 
-    fn open(&self, endpoint: &Endpoint) -> Result<Box<dyn Connector>> {
+    pub fn endpoint(&self, side: Side) -> &Endpoint {
+        match side {
+            Side::Source => &self.spec.source,
+            Side::Target => &self.spec.target,
+        }
+    }
+
+    pub fn open(&self, endpoint: &Endpoint) -> Result<Box<dyn Connector>> {
         worker::connector::open(endpoint, &self.secrets).map_err(|error| error.failure)
     }
 
@@ -108,7 +117,7 @@ impl Databases {
     }
 
     /// Returns the job as the workers run it, and their setup with its policy file written to `dir`.
-    /// They connect through those of `relays` that exist.
+    /// They connect through those of `relays` that exist. The policy starts with `rules`.
     ///
     /// Any local user can submit a job to the cluster. The policy keeps such a job from sending the
     /// passwords to another server, and from using files in other directories.
@@ -116,8 +125,9 @@ impl Databases {
         &self,
         relays: &DatabaseRelays,
         dir: &Path,
+        mut rules: String,
     ) -> Result<(JobSpec, WorkerSetup)> {
-        let (mut spec, mut rules) = (self.spec.clone(), String::new());
+        let mut spec = self.spec.clone();
         for (role, endpoint) in [("source", &mut spec.source), ("target", &mut spec.target)] {
             if let Some((_, relay)) = relays.iter().find(|(relayed, _)| *relayed == role) {
                 *endpoint = through_relay(endpoint, relay);

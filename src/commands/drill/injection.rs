@@ -188,39 +188,27 @@ impl Injector<'_> {
         };
         let description = format!("{description} the connections to: {peers}");
         self.record(fault, victim, description);
-        self.set_links(&leader, state);
+        self.cluster.set_links(&leader, self.database_relays, state);
         self.release()?;
         let slow_until = Instant::now() + SLOW_PERIOD;
         let is_over = async |this: &mut Self| {
             // The fault follows the leadership, which a busy machine can move.
-            this.set_links(&this.cluster.wait_for_leader().await?, state);
+            let leader = this.cluster.wait_for_leader().await?;
+            this.cluster.set_links(&leader, this.database_relays, state);
             match state {
                 LinkState::Cut => this.is_lost(victim).await,
                 _ => Ok(this.watch.has_ended() || Instant::now() > slow_until),
             }
         };
         let waited = self.until("the leases to expire", is_over).await;
-        self.set_links(&leader, LinkState::Open);
+        self.cluster
+            .set_links(&leader, self.database_relays, LinkState::Open);
         waited?;
         self.log.step("restored the connections");
         let relays = self.cluster.relays.iter().chain(self.database_relays);
         match relays.map(|(_, relay)| relay.take_disturbances()).sum() {
             0_u64 => Err(Failure::new(Code::Internal, "the fault hit no connection")),
             _ => Ok(()),
-        }
-    }
-
-    /// Sets the state of the connections to the leader and the databases, and opens all others.
-    fn set_links(&self, leader: &str, state: LinkState) {
-        for (name, relay) in &self.cluster.relays {
-            relay.set_state(if *name == leader {
-                state
-            } else {
-                LinkState::Open
-            });
-        }
-        for (_, relay) in self.database_relays {
-            relay.set_state(state);
         }
     }
 

@@ -15,7 +15,7 @@ use secrecy::{ExposeSecret, SecretString};
 use tokio::time::{Instant, sleep};
 
 use super::child_process::ChildProcess;
-use super::relay::Relay;
+use super::relay::{LinkState, Relay};
 use crate::cluster_client::{AdminStub, ClusterClient};
 use crate::output::error::Result;
 
@@ -42,7 +42,7 @@ pub struct WorkerSetup {
 }
 
 pub struct LocalCluster {
-    dir: PathBuf,
+    pub dir: PathBuf,
     /// The advertised address of each coordinator, by name.
     pub relays: Vec<(&'static str, Relay)>,
     pub client: ClusterClient,
@@ -119,10 +119,9 @@ impl LocalCluster {
         Ok(())
     }
 
-    /// Starts workers and waits until they have joined. `faults` is their `STERNA_FAULT`.
-    pub async fn start_workers(&mut self, names: &[&str], faults: &str) -> Result<()> {
-        let (setup, first) = (&self.worker_setup, self.workers.len());
-        let known = self.list_workers().await?;
+    /// Starts workers without waiting for them. `faults` is their `STERNA_FAULT`.
+    pub fn spawn_workers(&mut self, names: &[&str], faults: &str) -> Result<()> {
+        let setup = &self.worker_setup;
         for name in names {
             let mut command = ChildProcess::command("worker", name)?;
             command.args(["--join", &self.addresses()]);
@@ -135,6 +134,13 @@ impl LocalCluster {
             let process = ChildProcess::spawn(name, &mut command, &setup.dir)?;
             self.workers.push(process);
         }
+        Ok(())
+    }
+
+    /// Starts workers and waits until they have joined.
+    pub async fn start_workers(&mut self, names: &[&str], faults: &str) -> Result<()> {
+        let (known, first) = (self.list_workers().await?, self.workers.len());
+        self.spawn_workers(names, faults)?;
         for worker in &mut self.workers[first..] {
             worker.read_startup_line().await?;
         }
@@ -181,6 +187,26 @@ impl LocalCluster {
             Ok(None)
         })
         .await
+    }
+
+    /// Sets the state of the connections to the leader and the databases, and opens all others.
+    pub fn set_links(&self, leader: &str, databases: &[(&str, Relay)], state: LinkState) {
+        for (name, relay) in &self.relays {
+            relay.set_state(if *name == leader {
+                state
+            } else {
+                LinkState::Open
+            });
+        }
+        for (_, relay) in databases {
+            relay.set_state(state);
+        }
+    }
+
+    pub fn process_name(&self, id: u32) -> Option<String> {
+        let mut processes = self.workers.iter().chain(&self.coordinators);
+        let found = processes.find(|process| process.id() == Some(id));
+        found.map(|process| process.name.clone())
     }
 
     pub fn signal_worker(&self, name: &str, signal: Signal) {

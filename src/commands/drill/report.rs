@@ -33,7 +33,7 @@ const TABLE_HEADERS: [&str; 6] = [
 
 /// The JSON format of `sterna drill run`, described in docs/guides/fault-drills.md.
 #[derive(Serialize)]
-pub struct DrillReport {
+pub struct DrillReport<Report> {
     pub api_version: &'static str,
     pub passed: bool,
     pub seed: u32,
@@ -42,7 +42,7 @@ pub struct DrillReport {
     pub target: Option<String>,
     pub replay: String,
     pub duration_ms: u64,
-    pub scenarios: Vec<ScenarioReport>,
+    pub scenarios: Vec<Report>,
     /// The scenarios after a failed one.
     pub not_run: Vec<&'static str>,
     pub exit_code: u8,
@@ -191,27 +191,67 @@ impl ScenarioReport {
     }
 }
 
-impl DrillReport {
-    fn summary_rows(&self) -> Vec<Vec<String>> {
-        Vec::from_iter(self.scenarios.iter().map(ScenarioReport::summary_row))
-    }
+/// The formats of a suite's result.
+pub trait SuiteReport: Serialize {
+    fn render_text(&self) -> String;
+    fn render_html(&self) -> String;
+}
 
-    fn conclusion(&self) -> String {
-        let passed = self.scenarios.iter().filter(|s| s.passed).count();
+impl<Report> DrillReport<Report> {
+    /// Returns the verdict of a drill on `data`. Only its last scenario can have failed.
+    pub fn conclusion_on(&self, data: &str) -> String {
+        let passed = self.scenarios.len() - usize::from(!self.passed);
         let total = plural(
             (self.scenarios.len() + self.not_run.len()) as u64,
             "scenario",
         );
-        let rows = plural(self.scenarios.last().map_or(0, |s| s.rows), "row");
         let (verdict, time) = (verdict(self.passed), format_ms(Some(self.duration_ms)));
-        let mut text = format!("{verdict}: {passed} of {total} passed on {rows} in {time}");
+        let mut text = format!("{verdict}: {passed} of {total} passed on {data} in {time}");
         if !self.not_run.is_empty() {
             text += &format!("; not run: {}", self.not_run.join(", "));
         }
         text
     }
 
-    pub fn render_text(&self) -> String {
+    /// Returns the HTML page around a suite's `details`.
+    pub fn render_page(&self, conclusion: &str, details: &str) -> String {
+        let data = match (&self.source, &self.target) {
+            (Some(source), Some(target)) => escape(&format!("{source} → {target}")),
+            _ => "Sample data".to_owned(),
+        };
+        let (class, seed) = (html_class(self.passed), self.seed);
+        let (conclusion, replay) = (escape(conclusion), escape(&self.replay));
+        let body = format!(
+            "<p class=\"{class}\">{conclusion}</p>\n<p class=\"soft\">{data}, seed {seed}</p>\n\
+             {details}<h2>Replay</h2>\n<pre>{replay}</pre>\n"
+        );
+        html::render_page("Sterna fault drill", &body)
+    }
+}
+
+impl DrillReport<ScenarioReport> {
+    fn summary_rows(&self) -> Vec<Vec<String>> {
+        Vec::from_iter(self.scenarios.iter().map(ScenarioReport::summary_row))
+    }
+
+    fn conclusion(&self) -> String {
+        self.conclusion_on(&plural(self.scenarios.last().map_or(0, |s| s.rows), "row"))
+    }
+
+    fn fault_rows(&self) -> Vec<Vec<String>> {
+        let rows = self.scenarios.iter().flat_map(|scenario| {
+            scenario.job.faults.iter().map(|fault| {
+                let recovery = format_ms(fault.recovery_ms);
+                let cells = [scenario.name, &fault.description, fault.point, &recovery];
+                Vec::from(cells.map(str::to_owned))
+            })
+        });
+        rows.collect()
+    }
+}
+
+impl SuiteReport for DrillReport<ScenarioReport> {
+    fn render_text(&self) -> String {
         let mut text = text_table(&SCENARIO_HEADERS, self.summary_rows());
         for scenario in self.scenarios.iter().filter(|scenario| !scenario.passed) {
             text += &format!("\n\n{} failed:", scenario.name);
@@ -226,25 +266,13 @@ impl DrillReport {
         format!("{text}\n\n{}\nreplay: {}", self.conclusion(), self.replay)
     }
 
-    pub fn render_html(&self) -> String {
-        let class = |is_good: bool| if is_good { "good" } else { "bad" };
-        let conclusion = escape(&self.conclusion());
-        let mut body = format!("<p class=\"{}\">{conclusion}</p>\n", class(self.passed));
-        let data = match (&self.source, &self.target) {
-            (Some(source), Some(target)) => format!("{source} → {target}"),
-            _ => "Sample data".to_owned(),
-        };
-        body += &format!(
-            "<p class=\"soft\">{}, seed {}</p>\n",
-            escape(&data),
-            self.seed
-        );
+    fn render_html(&self) -> String {
         let rows = |label, count: fn(&ScenarioReport) -> u64| {
             let total: u64 = self.scenarios.iter().map(count).sum();
-            (label, format_count(total), class(total == 0))
+            (label, format_count(total), html_class(total == 0))
         };
         let longest = self.scenarios.iter().filter_map(|s| s.recovery_ms).max();
-        body += &html::render_counts(&[
+        let mut body = html::render_counts(&[
             rows("Rows lost", |scenario| scenario.rows_lost),
             rows("Rows duplicated", |scenario| scenario.rows_duplicated),
             rows("Rows unexpected", |scenario| scenario.rows_unexpected),
@@ -264,38 +292,30 @@ impl DrillReport {
         let headers = ["Scenario", "Fault", "Fault point", "#Recovery"];
         body += "<h2>Faults</h2>\n";
         body += &html_table("Injected faults", &headers, self.fault_rows());
-        body += &format!("<h2>Replay</h2>\n<pre>{}</pre>\n", escape(&self.replay));
-        html::render_page("Sterna fault drill", &body)
-    }
-
-    fn fault_rows(&self) -> Vec<Vec<String>> {
-        let rows = self.scenarios.iter().flat_map(|scenario| {
-            scenario.job.faults.iter().map(|fault| {
-                let recovery = format_ms(fault.recovery_ms);
-                let cells = [scenario.name, &fault.description, fault.point, &recovery];
-                Vec::from(cells.map(str::to_owned))
-            })
-        });
-        rows.collect()
+        self.render_page(&self.conclusion(), &body)
     }
 }
 
-fn verdict(has_passed: bool) -> &'static str {
+pub fn html_class(is_good: bool) -> &'static str {
+    if is_good { "good" } else { "bad" }
+}
+
+pub fn verdict(has_passed: bool) -> &'static str {
     if has_passed { "PASS" } else { "FAIL" }
 }
 
-fn format_ms(time: Option<u64>) -> String {
+pub fn format_ms(time: Option<u64>) -> String {
     time.map_or("-".to_owned(), |ms| {
         format_duration(Duration::from_millis(ms))
     })
 }
 
-fn text_table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
+pub fn text_table(headers: &[&str], rows: Vec<Vec<String>>) -> String {
     let headers = Vec::from_iter(headers.iter().map(|header| header.to_uppercase()));
     output::render_table(&Vec::from_iter(headers.iter().map(String::as_str)), rows)
 }
 
-fn html_table(caption: &str, headers: &[&str], rows: Vec<Vec<String>>) -> String {
+pub fn html_table(caption: &str, headers: &[&str], rows: Vec<Vec<String>>) -> String {
     let cell = |(header, text): (&&str, String)| {
         if header.starts_with('#') {
             HtmlCell::Number(text)

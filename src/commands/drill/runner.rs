@@ -4,7 +4,7 @@
 //! [`Drill::finish`] ends all processes and cleans the target.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
@@ -34,9 +34,9 @@ pub enum DrillData {
     Staging(Box<Databases>),
 }
 
-pub enum DrillOutcome {
+pub enum DrillOutcome<Report = ScenarioReport> {
     /// The reports of the scenarios, up to the first that did not pass.
-    Finished(Vec<ScenarioReport>),
+    Finished(Vec<Report>),
     Stopped(StopSignal),
 }
 
@@ -53,22 +53,10 @@ pub struct Drill {
 impl Drill {
     /// Creates the drill's private directory, whose name starts with `prefix`.
     pub async fn new(prefix: &str, data: DrillData, seed: u32, quiet: bool) -> Result<Drill> {
-        // `STERNA_FAULT` cannot name a hold file whose path contains one of its separators.
-        let is_usable = |dir: &PathBuf| !dir.to_string_lossy().contains([',', '@']);
-        let parent = Some(std::env::temp_dir()).filter(is_usable);
-        let parent = parent.unwrap_or_else(|| "/tmp".into());
-        let dir = tempfile::Builder::new()
-            .prefix(prefix)
-            .permissions(PermissionsExt::from_mode(0o700))
-            .tempdir_in(&parent)
-            .map_err(|error| io_failure(Code::Internal, parent.display(), &error))?;
-        let url = |name: &str| format!("sqlite:{}", dir.path().join(name).display());
+        let dir = create_private_dir(prefix)?;
         let (databases, sample_rows) = match data {
             DrillData::Staging(databases) => (*databases, None),
-            DrillData::Sample { rows } => {
-                let databases = Databases::from_urls(&url("source.db"), &url("target.db"))?;
-                (databases, Some(rows))
-            }
+            DrillData::Sample { rows } => (sample_databases(dir.path())?, Some(rows)),
         };
         Ok(Drill {
             databases,
@@ -171,7 +159,9 @@ impl Drill {
         if scenario.disturbs_network() {
             database_relays = self.databases.start_relays().await?;
         }
-        let (mut spec, setup) = self.databases.for_workers(&database_relays, &dir)?;
+        let (mut spec, setup) =
+            self.databases
+                .for_workers(&database_relays, &dir, String::new())?;
         scenario.name.clone_into(&mut spec.name);
         let faults = scenario.plan(self.seed, count_transactions(plan));
         let holds = Holds {
@@ -241,13 +231,37 @@ impl Drill {
             Some(_) => (Ok(()), "databases and logs"),
             None => (self.clean_target().await, "logs"),
         };
-        let is_empty = std::fs::read_dir(&self.dir).is_ok_and(|mut files| files.next().is_none());
-        if (keep || has_failed) && !is_empty {
-            let dir = self.dir.keep();
-            output::print_note(false, &format!("{content} are in {}", dir.display()));
+        if keep || has_failed {
+            keep_dir(self.dir, content);
         }
         cleaned
     }
+}
+
+pub fn create_private_dir(prefix: &str) -> Result<TempDir> {
+    // `STERNA_FAULT` cannot name a hold file whose path contains one of its separators.
+    let is_usable = |dir: &PathBuf| !dir.to_string_lossy().contains([',', '@']);
+    let parent = Some(std::env::temp_dir()).filter(is_usable);
+    let parent = parent.unwrap_or_else(|| "/tmp".into());
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(PermissionsExt::from_mode(0o700))
+        .tempdir_in(&parent)
+        .map_err(|error| io_failure(Code::Internal, parent.display(), &error))
+}
+
+/// Keeps a drill's directory and prints its path, unless it is empty.
+pub fn keep_dir(dir: TempDir, content: &str) {
+    if !std::fs::read_dir(&dir).is_ok_and(|mut files| files.next().is_none()) {
+        let dir = dir.keep();
+        output::print_note(false, &format!("{content} are in {}", dir.display()));
+    }
+}
+
+/// Returns the databases of a drill without URLs, which are files in `dir`.
+pub fn sample_databases(dir: &Path) -> Result<Databases> {
+    let url = |name: &str| format!("sqlite:{}", dir.join(name).display());
+    Databases::from_urls(&url("source.db"), &url("target.db"))
 }
 
 /// Returns the number of transactions in which the plan's partitions are copied.

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::local_cluster::WORKERS;
 use crate::output::error::Result;
 
-/// The name that selects all scenarios.
+/// The name that selects all scenarios of the bulk copy.
 pub const STANDARD: &str = "standard";
 const DELAY_MS_MIN: u64 = 100;
 const DELAY_MS_MAX: u64 = 300;
@@ -121,10 +121,8 @@ pub fn select(name: &str) -> Result<&'static [Scenario]> {
     }
     let found = SCENARIOS.iter().find(|scenario| scenario.name == name);
     found.map(std::slice::from_ref).ok_or_else(|| {
-        let names = Vec::from_iter(SCENARIOS.iter().map(|scenario| scenario.name));
         let name = crate::config::endpoint_url::redact(name);
-        Failure::new(Code::Usage, format!("unknown scenario {name:?}"))
-            .fix(format!("use {STANDARD} or one of: {}", names.join(", ")))
+        Failure::new(Code::Usage, format!("unknown scenario {name:?}")).fix("sterna drill list")
     })
 }
 

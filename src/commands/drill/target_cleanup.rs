@@ -22,9 +22,9 @@ use connector_base::{Connector, DdlRequest, LeaseCheck, ResolveRequest, Result, 
 use super::databases::{Databases, file_path};
 
 /// An epoch and a task number above any that a job reaches.
-const BEYOND_JOB: u32 = 1 << 30;
-const ATTEMPTS: u32 = 3;
-const RETRY_DELAY: Duration = Duration::from_secs(1);
+pub const BEYOND_JOB: u32 = 1 << 30;
+pub const ATTEMPTS: u32 = 3;
+pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The suffixes of a database file and of its journals.
 const FILE_SUFFIXES: [&str; 4] = ["", "-wal", "-shm", "-journal"];
 
@@ -138,24 +138,10 @@ impl TargetCleanup {
         Ok(())
     }
 
-    /// Rolls back the job's prepared transactions, and removes its fence and ledger rows.
     async fn resolve(&mut self) -> Result<()> {
         let prepared = self.prepared_transactions().await?;
-        let units = prepared.iter().map(|txn| ResolveUnit {
-            partition: txn.partition,
-            fence: Epoch(BEYOND_JOB),
-            decided: None,
-        });
-        let request = ResolveRequest {
-            job: self.job.clone(),
-            task: self.next_task(),
-            epoch: Epoch(1),
-            units: units.collect(),
-            drop_bookkeeping: true,
-            completes: false,
-            partitions: 0,
-        };
-        self.target.writable()?.resolve(request).await.map(drop)
+        let task = self.next_task();
+        remove_job(&*self.target, &self.job, task, &prepared).await
     }
 
     /// Drops tables and objects in the reverse order of their creation. Those on which others still
@@ -260,4 +246,29 @@ impl TargetCleanup {
         self.last_task += 1;
         TaskNo(self.last_task)
     }
+}
+
+/// Rolls back the job's prepared transactions, and removes its fence and ledger rows.
+pub async fn remove_job(
+    target: &dyn Connector,
+    job: &JobUid,
+    task: TaskNo,
+    prepared: &[TxnId],
+) -> Result<()> {
+    let own = prepared.iter().filter(|txn| txn.job == *job);
+    let units = own.map(|txn| ResolveUnit {
+        partition: txn.partition,
+        fence: Epoch(BEYOND_JOB),
+        decided: None,
+    });
+    let request = ResolveRequest {
+        job: job.clone(),
+        task,
+        epoch: Epoch(1),
+        units: units.collect(),
+        drop_bookkeeping: true,
+        completes: false,
+        partitions: 0,
+    };
+    target.writable()?.resolve(request).await.map(drop)
 }

@@ -26,6 +26,7 @@ async fn standard_drill_runs_every_listed_scenario() {
         .await
         .json();
     let listed = names(list["scenarios"].as_array().expect("a list"));
+    let listed = Vec::from_iter(listed.into_iter().take_while(|name| *name != "live"));
     assert_eq!(names(&scenarios), listed[1..]);
     let page = read(&html);
     assert!(listed.iter().all(|name| page.contains(name)), "{page}");
@@ -127,7 +128,8 @@ async fn demo_keeps_its_cluster_running_for_its_own_files_only() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_arguments_start_nothing() {
     let dir = TestDir::new();
-    let cases: [&[&str]; 6] = [
+    let cases: [&[&str]; 7] = [
+        &["live", "sqlite:a.db", "sqlite:b.db", "--table", "orders"],
         &["kill-everyone"],
         &["standard", "sqlite:a.db"],
         &["standard", "sqlite:a.db", "sqlite:b.db", "--rows", "5000"],

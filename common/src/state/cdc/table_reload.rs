@@ -490,7 +490,7 @@ fn hash_definitions(plan: &Plan) -> u64 {
 }
 
 /// Derives the UID of a child job deterministically, so that every coordinator gets the same one.
-pub(crate) fn child_job_uid(parent: &JobUid, number: u64) -> JobUid {
+pub fn child_job_uid(parent: &JobUid, number: u64) -> JobUid {
     let text = format!("{parent}/{number}");
     let hash = xxhash_rust::xxh3::xxh3_128(text.as_bytes());
     JobUid(format!("{hash:032x}"))

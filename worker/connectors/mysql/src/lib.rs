@@ -48,6 +48,7 @@ use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::shared::connection::scratch_database::{ScratchServer, ScratchSession};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
 use connector_base::shared::read::null_count::ServerCounts;
@@ -66,6 +67,7 @@ use self::catalog::roles_and_grants::AccountScope;
 use self::catalog::{inspection, object_visibility, occupancy, roles_and_grants, value_format};
 use self::cdc::binlog::position;
 use self::cdc::schema_trace::{SchemaTracer, ddl_log};
+use self::connection::scratch_database::MysqlScratch;
 use self::connection::session::{MysqlHost, SessionUse};
 use self::connection::{capacity, load_probe, lock_holders, lock_probe, quote};
 use self::ddl::{dry_run, schema_tasks, sql_builder};
@@ -368,6 +370,14 @@ impl Connector for MysqlConnector {
 
     fn set_block_scope(&mut self, scope: BlockScope) {
         self.block_scope = scope;
+    }
+
+    async fn scratch_server(&self) -> Result<Box<dyn ScratchServer>> {
+        Ok(Box::new(MysqlScratch::open_server(&self.host).await?))
+    }
+
+    async fn scratch_session(&self) -> Result<Box<dyn ScratchSession>> {
+        Ok(Box::new(MysqlScratch::open_client(&self.host).await?))
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

@@ -49,6 +49,7 @@ use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::{ObjectEditor, ObjectObstacle, ViewRefresh};
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::shared::connection::scratch_database::{ScratchServer, ScratchSession};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
 use connector_base::shared::read::null_count::ServerCounts;
@@ -68,6 +69,7 @@ use self::catalog::{
     inspection, occupancy, roles_and_grants, standby_unlogged_tables, value_format,
 };
 use self::cdc::{position, slot_and_publication, source_operations, toast_fetch, wal_end};
+use self::connection::scratch_database::PgScratch;
 use self::connection::session::{PgEndpoint, PgPurpose};
 use self::connection::{capacity, load_probe, lock_holders, quote};
 use self::ddl::{dry_run, foreign_keys, reload_staging_tables, sql_builder};
@@ -381,6 +383,14 @@ impl Connector for Postgres {
 
     fn set_block_scope(&mut self, scope: BlockScope) {
         self.block_scope = scope;
+    }
+
+    async fn scratch_server(&self) -> Result<Box<dyn ScratchServer>> {
+        Ok(Box::new(PgScratch::open_server(&self.host).await?))
+    }
+
+    async fn scratch_session(&self) -> Result<Box<dyn ScratchSession>> {
+        Ok(Box::new(PgScratch::open_client(&self.host).await?))
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

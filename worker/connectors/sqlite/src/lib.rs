@@ -43,6 +43,7 @@ use connector_base::api::native_value_conversion::{ArchiveSupport, DynamicTyping
 use connector_base::api::object_editor::ObjectEditor;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::api::snapshot::{Snapshot, SnapshotRequest};
+use connector_base::shared::connection::scratch_database::ScratchSession;
 use connector_base::shared::fault_injection;
 use connector_base::shared::read::null_count::ServerCounts;
 use connector_base::{
@@ -475,6 +476,10 @@ impl Connector for SqliteConnector {
 
     fn set_block_scope(&mut self, scope: BlockScope) {
         self.block_scope = scope;
+    }
+
+    async fn scratch_session(&self) -> Result<Box<dyn ScratchSession>> {
+        connection::scratch_database::open_client(&self.path).await
     }
 
     fn guardable(&self) -> Result<&dyn WriteBlocker> {

@@ -35,6 +35,7 @@ use super::row_reader::{ReadRequest, SourceReader};
 use super::snapshot::{Snapshot, SnapshotRequest};
 use super::target::TargetConnector;
 use super::write_block::WriteBlocker;
+use crate::shared::connection::scratch_database::{ScratchServer, ScratchSession};
 use crate::shared::connection::server_instance_pin::InstancePin;
 use crate::shared::preflight::privileged_query_result::NotVisible;
 use crate::shared::read::null_count::ServerCounts;
@@ -431,6 +432,18 @@ pub trait Connector: Send + Sync {
     /// Limits the write blocks of [`Connector::guardable`] to the rows in `scope`.
     fn set_block_scope(&mut self, scope: BlockScope) {
         let _ = scope;
+    }
+
+    /// Opens a session that creates and drops the scratch databases of a live drill on this server.
+    async fn scratch_server(&self) -> Result<Box<dyn ScratchServer>> {
+        let what = "this engine cannot create scratch databases";
+        Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Opens a session for the write load of a live drill in this scratch database.
+    async fn scratch_session(&self) -> Result<Box<dyn ScratchSession>> {
+        let what = "this engine does not support live drills";
+        Err(Error::permanent(Code::NotBuilt, what))
     }
 
     /// Returns the interface for blocking writes during a cutover. Fails if the engine cannot block

@@ -14,6 +14,7 @@ pub(crate) mod packet_framing;
 pub(crate) mod privileges;
 pub(crate) mod quote;
 pub(crate) mod replica_status;
+pub(crate) mod scratch_database;
 pub(crate) mod server_variables;
 pub(crate) mod session;
 mod table_tracking;

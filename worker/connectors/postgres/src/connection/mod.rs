@@ -10,6 +10,7 @@ pub(crate) mod managed_services;
 pub(crate) mod pg_stat_visibility;
 pub(crate) mod quote;
 pub(crate) mod replication;
+pub(crate) mod scratch_database;
 pub(crate) mod session;
 pub(crate) mod session_settings;
 pub(crate) mod startup;

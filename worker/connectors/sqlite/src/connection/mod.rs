@@ -5,5 +5,6 @@ mod hash_function;
 pub(crate) mod lock_holders;
 mod lock_probe;
 mod reuse;
+pub(crate) mod scratch_database;
 pub(crate) mod session;
 pub(crate) mod value_types;

@@ -9,6 +9,7 @@ pub mod own_statement_counts;
 pub mod percent_decoding;
 pub mod pool;
 pub mod query_batch;
+pub mod scratch_database;
 pub mod secret_command;
 pub mod secrets;
 pub mod server_instance_pin;

@@ -1,0 +1,435 @@
+//! Takes one job through CDC, a cutover, reverse replication and a failback, with a scenario's faults.
+//!
+//! The leader waits before its first proposal in a step. The drill then either injects the fault, or
+//! sets the hold for the step's worker and lets the leader continue. No step can thus be missed.
+
+use std::time::Duration;
+
+use common::base::error_code::{Code, Failure};
+use common::base::fault_injection::{Fault, step_point};
+use common::base::id::JobUid;
+use common::cutover::{Hook, HookRun, Side};
+use common::plan::partitioner::hash_bucket;
+use common::spec::job::FollowMode;
+use common::state::{CutoverStep, Phase};
+use common::status::{CutoverStatus, JobStatus};
+use proto::v1::CutOverRequest;
+use tokio::time::{Instant, sleep};
+
+use super::faults::{Hold, LiveInjector};
+use super::history::Anomalies;
+use super::report::{LiveFaultReport, LiveReport, SwitchReport, switch_name};
+use super::scenario::{self, LiveFaults, LiveScenario, REPLICATION_FAULTS, ROLLBACK_STEPS};
+use super::write_load::WriteLoad;
+use crate::commands::drill::StepLog;
+use crate::commands::drill::databases::{Databases, file_path};
+use crate::commands::drill::local_cluster::{
+    LocalCluster, POLL_INTERVAL, SETTLE_DEADLINE, WORKERS, is_unavailable, timeout_failure,
+};
+use crate::commands::drill::scenario::Action;
+use crate::output::error::Result;
+use crate::output::{self, format_duration};
+
+/// The downtime limit and hook timeout. One switch must have time to recover from all its faults.
+const WRITE_STOP_MS_MAX: u64 = 600_000;
+
+pub struct Migration<'a> {
+    scenario: &'a LiveScenario,
+    databases: &'a Databases,
+    injector: LiveInjector<'a>,
+    load: WriteLoad,
+    status: JobStatus,
+    anomalies: Anomalies,
+    report: LiveReport,
+    seed: u32,
+    log: StepLog,
+}
+
+impl<'a> Migration<'a> {
+    /// Starts the write load, the cluster and the job.
+    pub async fn start(
+        scenario: &'a LiveScenario,
+        databases: &'a Databases,
+        cluster: &'a mut LocalCluster,
+        job: &JobUid,
+        seed: u32,
+        log: StepLog,
+    ) -> Result<Migration<'a>> {
+        let load = WriteLoad::start(databases).await?;
+        let relays = match scenario.faults {
+            LiveFaults::Replication(_) => databases.start_relays().await?,
+            _ => Vec::new(),
+        };
+        let hook_rule = format!("http {}\n", load.hook_url);
+        let (mut spec, setup) = databases.for_workers(&relays, &cluster.dir, hook_rule)?;
+        scenario.name.clone_into(&mut spec.name);
+        (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
+        let options = &mut spec.cutover;
+        options.max_write_stop_ms = WRITE_STOP_MS_MAX;
+        for hook in [&mut options.hold, &mut options.switch, &mut options.release] {
+            *hook = Some(Hook {
+                run: HookRun::Http(load.hook_url.clone()),
+                timeout_ms: WRITE_STOP_MS_MAX,
+            });
+        }
+        cluster.worker_setup = setup;
+        cluster.start_coordinators().await?;
+        output::print_note(
+            log.quiet,
+            &format!("dashboard: {}", cluster.dashboard_url()),
+        );
+        cluster.start_workers(&WORKERS, "").await?;
+        cluster.client.submit(&spec, &job.0).await?;
+        let status = cluster.client.job_status(scenario.name).await?;
+        Ok(Migration {
+            scenario,
+            databases,
+            injector: LiveInjector {
+                cluster,
+                relays,
+                frozen: Vec::new(),
+            },
+            load,
+            status,
+            anomalies: Anomalies::default(),
+            report: LiveReport::default(),
+            seed,
+            log,
+        })
+    }
+
+    /// Runs and judges the scenario. A job that does not reach CDC is an error, because it shows nothing
+    /// about recovery.
+    pub async fn run(mut self) -> Result<LiveReport> {
+        let deadline = Instant::now() + SETTLE_DEADLINE;
+        while self.status.phase != Phase::Following {
+            self.poll("CDC to start", deadline).await?;
+        }
+        let started = self.load.now();
+        let mut result = Box::pin(self.migrate()).await;
+        let ended = self.load.now();
+        if result.is_ok() {
+            result = Box::pin(self.drain()).await;
+        }
+        // Held and frozen workers may have locks for which the writers wait.
+        self.injector.cluster.kill(|_| true).await?;
+        self.load.stop().await;
+        let active = self.active_side();
+        for (side, is_current) in [(active, true), (active.other(), result.is_ok())] {
+            let due = if is_current {
+                Duration::MAX
+            } else {
+                Duration::ZERO
+            };
+            if !self.check(side, due).await? && is_current {
+                let problem = format!("the {side} has only parts of some transactions");
+                self.report.problems.push(problem);
+            }
+        }
+        let (mut report, history) = (self.report, self.load.history());
+        report.name = self.scenario.name;
+        report.duration_ms = millis(self.load.now());
+        report.write_downtime_ms = millis(history.write_downtime(started, ended));
+        report.judge(&history, &self.anomalies, result.err());
+        Ok(report)
+    }
+
+    async fn migrate(&mut self) -> Result<()> {
+        for to in [Side::Target, Side::Source] {
+            self.wait_for_replication().await?;
+            let (mut action, mut steps): (Action, &[CutoverStep]) = (Action::KillWorker, &[]);
+            match self.scenario.faults {
+                LiveFaults::Replication(side) if side == to => {
+                    Box::pin(self.disturb_replication(to)).await?;
+                }
+                LiveFaults::Rollback => {
+                    Box::pin(self.switch(to, action, ROLLBACK_STEPS)).await?;
+                    self.wait_for_replication().await?;
+                }
+                LiveFaults::Steps(chosen, at) => (action, steps) = (chosen, at),
+                LiveFaults::None | LiveFaults::Replication(_) => {}
+            }
+            Box::pin(self.switch(to, action, steps)).await?;
+        }
+        self.wait_for_replication().await
+    }
+
+    async fn disturb_replication(&mut self, to: Side) -> Result<()> {
+        let stage = if to.is_source() { "reverse" } else { "cdc" };
+        for (action, points) in REPLICATION_FAULTS {
+            let hold = self.injector.hold(self.choose(points).as_str())?;
+            Box::pin(self.inject(action, hold, stage, None)).await?;
+            self.wait_for_replication().await?;
+            let now = self.load.now();
+            self.report.record_recovery(now, |_| true);
+            self.wait_for_thaw().await?;
+        }
+        Ok(())
+    }
+
+    /// Switches to a side with a fault at each of `steps`. To reach those of a rollback, it aborts.
+    async fn switch(&mut self, to: Side, action: Action, steps: &[CutoverStep]) -> Result<()> {
+        let (name, aborts) = (switch_name(to), steps == ROLLBACK_STEPS);
+        let (started, earlier_faults) = (self.load.now(), self.report.faults.len());
+        let mut holds = Vec::new();
+        for step in steps {
+            holds.push((*step, self.injector.hold(&step_point(step))?));
+        }
+        let last_task = aborts.then(|| self.injector.hold(Fault::CutoverSettled.as_str()));
+        let last_task = last_task.transpose()?;
+        self.log.step(&format!("starting the {name}"));
+        self.load.history().switches.push((started, to));
+        Box::pin(self.request_switch(to)).await?;
+        if let Some(hold) = last_task {
+            self.wait_for_hold(&hold, true).await?;
+            self.log.step(&format!("aborting the {name}"));
+            let client = &self.injector.cluster.client;
+            Box::pin(client.control_cutover(self.scenario.name, "abort")).await?;
+        }
+        let missed = Box::pin(self.follow_switch(to, action, holds)).await?;
+        let failure = self.attempt().and_then(|attempt| attempt.failure.clone());
+        if let Some(failure) = failure.filter(|_| !aborts) {
+            return Err(failure);
+        }
+        if let Some(step) = missed
+            .iter()
+            .find(|step| !scenario::may_be_empty(**step, to))
+        {
+            let what = format!("the {name} passed the step {step:?} without its fault");
+            return Err(Failure::new(Code::Internal, what));
+        }
+        self.wait_for_commit().await?;
+        let now = self.load.now();
+        let downtime = self.load.history().write_downtime(started, now);
+        let switch = SwitchReport {
+            to,
+            rolled_back: aborts,
+            faults: self.report.faults.len() - earlier_faults,
+            write_downtime_ms: millis(downtime),
+            reported_downtime_ms: self.attempt().and_then(|attempt| attempt.stopped_ms),
+        };
+        self.report.switches.push(switch);
+        let (active, downtime) = (self.active_side(), format_duration(downtime));
+        self.log.step(&format!(
+            "the {active} is active; write downtime {downtime}"
+        ));
+        // A later sync or switch could bring back a transaction that the application has missed.
+        self.check(active, now).await?;
+        self.wait_for_thaw().await
+    }
+
+    /// Requests a switch, as soon as the job has finished any work that rules one out.
+    async fn request_switch(&mut self, to: Side) -> Result<()> {
+        let request = CutOverRequest {
+            job: self.scenario.name.to_owned(),
+            action: "begin".to_owned(),
+            to: to.to_string(),
+            without_reverse: false,
+        };
+        let deadline = Instant::now() + SETTLE_DEADLINE;
+        let previous = self.attempt().map(|attempt| attempt.round);
+        while self.attempt().map(|attempt| attempt.round) == previous {
+            let answer = self.injector.cluster.client.cut_over(request.clone()).await;
+            match answer {
+                Ok(status) => self.status = status,
+                Err(failure) if failure.code == Code::WrongState || is_unavailable(&failure) => {
+                    self.poll(
+                        &format!("the job to allow a switch: {}", failure.what),
+                        deadline,
+                    )
+                    .await?;
+                }
+                Err(failure) => return Err(failure),
+            }
+        }
+        Ok(())
+    }
+
+    /// Injects a fault at each step at which the leader is held, until the attempt is over. Returns the
+    /// steps that it did not reach.
+    async fn follow_switch(
+        &mut self,
+        to: Side,
+        action: Action,
+        mut holds: Vec<(CutoverStep, Hold)>,
+    ) -> Result<Vec<CutoverStep>> {
+        let blocks_at_once = file_path(self.databases.endpoint(to.other())).is_some();
+        let mut deadline = Instant::now() + SETTLE_DEADLINE;
+        while !self.is_attempt_over() {
+            self.poll("the next step of the switch", deadline).await?;
+            let reached = holds
+                .iter()
+                .position(|(_, hold)| self.injector.held_process(hold).is_some());
+            if let Some(index) = reached {
+                let (step, mut hold) = holds.remove(index);
+                let points = scenario::worker_points(action, step, blocks_at_once);
+                if !points.is_empty() {
+                    hold = self.injector.hold(self.choose(points).as_str())?;
+                }
+                Box::pin(self.inject(action, hold, switch_name(to), Some(step))).await?;
+                deadline = Instant::now() + SETTLE_DEADLINE;
+            }
+        }
+        Ok(Vec::from_iter(holds.iter().map(|(step, _)| *step)))
+    }
+
+    async fn inject(
+        &mut self,
+        action: Action,
+        hold: Hold,
+        stage: &'static str,
+        step: Option<CutoverStep>,
+    ) -> Result<()> {
+        let process = self.wait_for_hold(&hold, step.is_some()).await?;
+        let (point, at_ms) = (hold.point.clone(), millis(self.load.now()));
+        let description = Box::pin(self.injector.inject(action, hold, &process)).await?;
+        let fault = LiveFaultReport {
+            action,
+            stage,
+            step,
+            point,
+            process,
+            description,
+            at_ms,
+            recovery_ms: None,
+        };
+        self.log.step(&format!(
+            "{}: {} (at {})",
+            fault.moment(),
+            fault.description,
+            fault.point
+        ));
+        self.report.faults.push(fault);
+        Ok(())
+    }
+
+    fn choose(&self, points: &[Fault]) -> Fault {
+        let choice = hash_bucket(self.seed.into(), 0, self.report.faults.len() as u32);
+        points[(choice % points.len() as u64) as usize]
+    }
+
+    /// Returns the name of the process that reaches `hold`.
+    async fn wait_for_hold(&mut self, hold: &Hold, is_switching: bool) -> Result<String> {
+        let what = format!("a process to reach {}", hold.point);
+        let deadline = Instant::now() + SETTLE_DEADLINE;
+        loop {
+            if let Some(process) = self.injector.held_process(hold) {
+                return Ok(process);
+            }
+            if is_switching && self.is_attempt_over() {
+                let failure = self.attempt().and_then(|attempt| attempt.failure.clone());
+                return Err(failure.unwrap_or_else(|| timeout_failure(&what)));
+            }
+            self.poll(&what, deadline).await?;
+        }
+    }
+
+    /// Waits until a routed and a direct writer have each committed a new transaction. Returns the id of
+    /// the former.
+    async fn wait_for_commit(&mut self) -> Result<i64> {
+        let (since, deadline) = (self.load.now(), Instant::now() + SETTLE_DEADLINE);
+        loop {
+            let found =
+                [true, false].map(|is_routed| self.load.history().commit_after(since, is_routed));
+            if let [Some(id), Some(_)] = found {
+                return Ok(id);
+            }
+            self.poll("the active side to accept writes", deadline)
+                .await?;
+        }
+    }
+
+    /// Waits until a new transaction reaches the inactive side, which must then have all earlier ones.
+    async fn wait_for_replication(&mut self) -> Result<()> {
+        let (side, due) = (self.active_side().other(), self.load.now());
+        let id = self.wait_for_commit().await?;
+        self.wait_for_arrival(id).await?;
+        self.check(side, due).await.map(drop)
+    }
+
+    async fn wait_for_arrival(&mut self, id: i64) -> Result<()> {
+        let (side, deadline) = (self.active_side().other(), Instant::now() + SETTLE_DEADLINE);
+        let what = format!("transaction {id} to reach the {side}");
+        while !matches!(self.load.has_transaction(side, id).await, Ok(true)) {
+            self.poll(&what, deadline).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_thaw(&mut self) -> Result<()> {
+        let deadline = Instant::now() + SETTLE_DEADLINE;
+        while !self.injector.frozen.is_empty() {
+            self.poll("the frozen workers to continue", deadline)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the writers, and waits until the last transaction of each is replicated.
+    async fn drain(&mut self) -> Result<()> {
+        self.load.stop().await;
+        let active = self.active_side();
+        for id in self.load.read(active).await?.latest {
+            self.wait_for_arrival(id).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the anomalies of a side, and returns whether its tables are consistent with each other.
+    async fn check(&mut self, side: Side, due: Duration) -> Result<bool> {
+        let content = self.load.read(side).await?;
+        self.anomalies.check(&self.load.history(), &content, due);
+        Ok(content.is_consistent())
+    }
+
+    /// Waits for one polling interval and reads the status. Fails if the scenario cannot pass anymore.
+    async fn poll(&mut self, what: &str, deadline: Instant) -> Result<()> {
+        sleep(POLL_INTERVAL).await;
+        self.injector.thaw_workers();
+        let round = |status: &JobStatus| status.cutover.as_ref().map(|attempt| attempt.round);
+        let answer = Box::pin(self.injector.cluster.client.job_status(self.scenario.name)).await;
+        match answer {
+            // A restarted coordinator may be behind.
+            Ok(status) if round(&status) >= round(&self.status) => self.status = status,
+            Err(failure) if !is_unavailable(&failure) => return Err(failure),
+            _ => {}
+        }
+        let step = self.attempt().map(|attempt| attempt.step);
+        let now = self.load.now();
+        self.report
+            .record_recovery(now, |fault| fault.step.is_some() && fault.step < step);
+        let reverse = self
+            .attempt()
+            .and_then(|attempt| attempt.reverse.as_ref()?.failure.as_ref());
+        if let Some(failure) = self.status.failure.as_ref().or(reverse) {
+            return Err(failure.clone());
+        }
+        if self.load.history().commits_on_inactive_side() > 0 {
+            return Err(Failure::new(
+                Code::WrongState,
+                "the write block does not hold",
+            ));
+        }
+        if Instant::now() > deadline {
+            return Err(timeout_failure(what));
+        }
+        Ok(())
+    }
+
+    fn attempt(&self) -> Option<&CutoverStatus> {
+        self.status.cutover.as_ref()
+    }
+
+    fn is_attempt_over(&self) -> bool {
+        self.attempt().is_some_and(|attempt| attempt.step.is_over())
+    }
+
+    fn active_side(&self) -> Side {
+        self.attempt()
+            .map_or(Side::Source, |attempt| attempt.authority)
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis() as u64
+}

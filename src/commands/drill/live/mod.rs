@@ -1,0 +1,144 @@
+//! The `live` suite: migrates scratch databases under the drill's own write load, with faults during
+//! CDC, cutover and failback.
+//!
+//! Each scenario has its own cluster and databases. No job and no writer receives the URL of a user's
+//! database, and writes are blocked only with triggers, which affect no other database of a server.
+
+mod faults;
+mod history;
+mod migration;
+mod report;
+pub mod scenario;
+pub mod scratch;
+mod write_load;
+
+use std::path::Path;
+
+use common::base::error_code::{Code, Failure};
+use common::base::id::JobUid;
+use common::cutover::Side;
+
+use self::migration::Migration;
+use self::report::LiveReport;
+use self::scenario::LiveScenario;
+use self::scratch::Scratch;
+use super::databases::Databases;
+use super::local_cluster::LocalCluster;
+use super::runner::{DrillOutcome, create_private_dir, keep_dir, sample_databases};
+use super::{DIR_PREFIX, StepLog, SuiteRun};
+use crate::cli::DrillRunArgs;
+use crate::cluster_client::new_uid;
+use crate::output::error::{Result, io_failure};
+use crate::signals::Signals;
+
+const SIDES: [Side; 2] = [Side::Source, Side::Target];
+
+struct LiveDrill {
+    servers: Databases,
+    seed: u32,
+    log: StepLog,
+    cleanup_failure: Option<Failure>,
+}
+
+/// Runs the scenarios until one does not pass or a signal arrives, and cleans up.
+pub(super) async fn run_suite(
+    scenarios: &[LiveScenario],
+    args: &DrillRunArgs,
+    seed: u32,
+    quiet: bool,
+    signals: &mut Signals,
+) -> Result<SuiteRun<LiveReport>> {
+    if args.tables.len() + args.exclude.len() + args.accept.len() + args.casts.len() > 0 {
+        let what = "a live drill creates its own tables, so --table, --exclude, --accept and --cast \
+                    do not apply";
+        return Err(Failure::new(Code::Usage, what));
+    }
+    let (dir, log) = (create_private_dir(DIR_PREFIX)?, StepLog::new(quiet));
+    let servers = match (&args.source, &args.target) {
+        (Some(source), Some(target)) => Databases::from_urls(source, target)?,
+        _ => sample_databases(dir.path())?,
+    };
+    log.step(&format!("seed {seed}"));
+    let mut drill = LiveDrill {
+        servers,
+        seed,
+        log,
+        cleanup_failure: None,
+    };
+    let outcome = Box::pin(drill.run(scenarios, dir.path(), signals)).await;
+    let has_failed = match &outcome {
+        Ok(DrillOutcome::Finished(reports)) => reports.iter().any(|report| !report.passed),
+        Ok(DrillOutcome::Stopped(_)) => false,
+        Err(_) => true,
+    };
+    if args.keep || has_failed {
+        keep_dir(dir, "logs");
+    }
+    Ok(SuiteRun {
+        names: Vec::from_iter(scenarios.iter().map(|scenario| scenario.name)),
+        spec: drill.servers.spec,
+        log,
+        outcome,
+        has_failed,
+        cleanup_failure: drill.cleanup_failure,
+    })
+}
+
+impl LiveDrill {
+    async fn run(
+        &mut self,
+        scenarios: &[LiveScenario],
+        dir: &Path,
+        signals: &mut Signals,
+    ) -> Result<DrillOutcome<LiveReport>> {
+        for name in scratch::remove_abandoned(&self.servers).await? {
+            self.log.step(&format!(
+                "dropped {name}, which an earlier drill left behind"
+            ));
+        }
+        let mut reports = Vec::new();
+        for (number, scenario) in (1..).zip(scenarios) {
+            let (count, name) = (scenarios.len(), scenario.name);
+            self.log
+                .step(&format!("scenario {number} of {count}: {name}"));
+            let (dir, job) = (dir.join(name), JobUid(new_uid()));
+            std::fs::create_dir(&dir).map_err(|e| io_failure(Code::Internal, dir.display(), &e))?;
+            let mut cluster = LocalCluster::new(&dir).await?;
+            // A signal interrupts neither the creation of the databases nor their removal.
+            let mut scratch = Scratch::new(&self.servers);
+            let created = scratch.create(&job, &dir).await;
+            let running = Box::pin(async {
+                let databases = created?;
+                let starting = Migration::start(
+                    scenario,
+                    &databases,
+                    &mut cluster,
+                    &job,
+                    self.seed,
+                    self.log,
+                );
+                let migration = Box::pin(starting).await?;
+                Box::pin(migration.run()).await
+            });
+            let ended = tokio::select! {
+                biased;
+                stop = signals.wait_for_stop() => Err(stop),
+                report = running => Ok(report),
+            };
+            self.log
+                .step("ending all processes and dropping the scratch databases");
+            let killed = cluster.kill(|_| true).await;
+            self.cleanup_failure = scratch.remove().await.and(killed).err();
+            let report: LiveReport = match ended {
+                Ok(report) => report?,
+                Err(stop) => return Ok(DrillOutcome::Stopped(stop)),
+            };
+            let continues = report.passed && self.cleanup_failure.is_none();
+            reports.push(report);
+            if !continues {
+                break;
+            }
+        }
+        Ok(DrillOutcome::Finished(reports))
+    }
+}

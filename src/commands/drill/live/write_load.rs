@@ -1,0 +1,236 @@
+//! The application of a live drill. Routed writers follow the cutover hooks, like clients behind a
+//! proxy. One direct writer per side ignores them, so that only the write block stops it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::routing::post;
+use axum::{Json, Router};
+use common::base::error_code::Code;
+use common::cutover::{HookCall, HookKind, Side};
+use connector_base::Connector;
+use connector_base::shared::connection::scratch_database::ScratchSession;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use super::history::{Commit, Content, History, IDS_PER_WRITER};
+use crate::commands::drill::databases::Databases;
+use crate::output::error::{Result, io_failure};
+
+/// The side of each direct writer, or `None` for a routed one.
+const WRITERS: [Option<Side>; 4] = [None, None, Some(Side::Source), Some(Side::Target)];
+const WRITE_INTERVAL: Duration = Duration::from_millis(40);
+const TABLES: [&str; 4] = [
+    "CREATE TABLE drill_keyed (id BIGINT NOT NULL PRIMARY KEY)",
+    "CREATE TABLE drill_keyless (id BIGINT NOT NULL)",
+    "CREATE TABLE drill_latest (id BIGINT NOT NULL PRIMARY KEY)",
+    "CREATE TABLE drill_totals (writer BIGINT NOT NULL PRIMARY KEY, total BIGINT NOT NULL)",
+];
+
+/// A running write load. Dropping it cancels its tasks.
+pub struct WriteLoad {
+    /// The URL of the `hold`, `switch` and `release` hooks. Other users cannot guess its path.
+    pub hook_url: String,
+    shared: Arc<Shared>,
+    reader: Client,
+    writers: JoinSet<()>,
+    _hook_server: JoinSet<()>,
+}
+
+struct Shared {
+    connectors: [Box<dyn Connector>; 2],
+    started: Instant,
+    history: Mutex<History>,
+    route: watch::Sender<Route>,
+    /// False before the first cutover, and after its rollback. The target's direct writer holds the
+    /// lock while it writes.
+    target_has_block: tokio::sync::Mutex<bool>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Route {
+    side: Side,
+    is_paused: bool,
+    has_switched: bool,
+    is_stopped: bool,
+}
+
+/// At most one session per side, opened on demand.
+struct Client {
+    shared: Arc<Shared>,
+    sessions: [Option<Box<dyn ScratchSession>>; 2],
+}
+
+impl WriteLoad {
+    /// Creates the tables on the source, and starts the writers.
+    pub async fn start(databases: &Databases) -> Result<WriteLoad> {
+        let shared = Arc::new(Shared {
+            connectors: [databases.source()?, databases.target()?],
+            started: Instant::now(),
+            history: Mutex::default(),
+            route: watch::Sender::new(Route::default()),
+            target_has_block: tokio::sync::Mutex::new(false),
+        });
+        let mut reader = Client::new(&shared);
+        reader.run(Side::Target, "SELECT 1").await?;
+        for sql in TABLES {
+            reader.run(Side::Source, sql).await?;
+        }
+        for number in 0..WRITERS.len() {
+            let sql = format!("INSERT INTO drill_totals VALUES ({number}, 0)");
+            reader.run(Side::Source, &sql).await?;
+        }
+        let failed = |error| io_failure(Code::Internal, "no free port on 127.0.0.1", &error);
+        let socket = TcpListener::bind("127.0.0.1:0").await.map_err(failed)?;
+        let address = socket.local_addr().map_err(failed)?;
+        let path = format!("/{}", proto::tls::authority::new_token_secret());
+        let router: Router = Router::new()
+            .route(&path, post(on_hook))
+            .with_state(Arc::clone(&shared));
+        let (mut writers, mut hook_server) = (JoinSet::new(), JoinSet::new());
+        // The cutover reports a hook that does not answer.
+        hook_server.spawn(async move { drop(axum::serve(socket, router).await) });
+        for (number, direct) in (0..).zip(WRITERS) {
+            writers.spawn(run_writer(Arc::clone(&shared), number, direct));
+        }
+        Ok(WriteLoad {
+            hook_url: format!("http://{address}{path}"),
+            shared,
+            reader,
+            writers,
+            _hook_server: hook_server,
+        })
+    }
+
+    /// Returns the time since the start, as the history counts it.
+    pub fn now(&self) -> Duration {
+        self.shared.started.elapsed()
+    }
+
+    pub fn history(&self) -> MutexGuard<'_, History> {
+        self.shared.history()
+    }
+
+    /// Lets the writers finish their transactions and exit.
+    pub async fn stop(&mut self) {
+        self.shared
+            .route
+            .send_modify(|route| route.is_stopped = true);
+        while self.writers.join_next().await.is_some() {}
+    }
+
+    pub async fn has_transaction(&mut self, side: Side, id: i64) -> Result<bool> {
+        let sql = format!("SELECT id FROM drill_keyed WHERE id = {id}");
+        Ok(!self.reader.run(side, &sql).await?.is_empty())
+    }
+
+    pub async fn read(&mut self, side: Side) -> Result<Content> {
+        let reader = &mut self.reader;
+        let ids = |table: &str| format!("SELECT id FROM {table} ORDER BY id");
+        let totals = "SELECT total FROM drill_totals ORDER BY writer";
+        Ok(Content {
+            keyed: reader.run(side, &ids("drill_keyed")).await?,
+            keyless: reader.run(side, &ids("drill_keyless")).await?,
+            latest: reader.run(side, &ids("drill_latest")).await?,
+            totals: reader.run(side, totals).await?,
+        })
+    }
+}
+
+impl Shared {
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn on_hook(State(shared): State<Arc<Shared>>, Json(call): Json<HookCall>) {
+    shared.route.send_modify(|route| match call.hook {
+        HookKind::Switch => (route.side, route.has_switched) = (call.authority, true),
+        hook => route.is_paused = hook == HookKind::Hold,
+    });
+    let route = *shared.route.borrow();
+    if !route.has_switched {
+        *shared.target_has_block.lock().await = route.is_paused;
+    }
+}
+
+async fn run_writer(shared: Arc<Shared>, number: i64, direct: Option<Side>) {
+    let mut client = Client::new(&shared);
+    for id in number * IDS_PER_WRITER..(number + 1) * IDS_PER_WRITER {
+        sleep(WRITE_INTERVAL).await;
+        let route = *shared.route.borrow();
+        match direct {
+            _ if route.is_stopped => return,
+            None if route.is_paused => {}
+            None => client.write(route.side, id, true).await,
+            Some(Side::Source) => client.write(Side::Source, id, false).await,
+            Some(Side::Target) => {
+                let has_block = shared.target_has_block.lock().await;
+                if *has_block {
+                    client.write(Side::Target, id, false).await;
+                }
+            }
+        }
+    }
+}
+
+impl Client {
+    fn new(shared: &Arc<Shared>) -> Client {
+        Client {
+            shared: Arc::clone(shared),
+            sessions: [None, None],
+        }
+    }
+
+    /// Runs a statement. After an error, it rolls back, or else closes the session.
+    async fn run(&mut self, side: Side, sql: &str) -> Result<Vec<i64>> {
+        let mut session = match self.sessions[side as usize].take() {
+            Some(session) => session,
+            None => {
+                let opened = self.shared.connectors[side as usize]
+                    .scratch_session()
+                    .await;
+                opened.map_err(|error| error.failure)?
+            }
+        };
+        let result = session.run_sql(sql).await;
+        if result.is_ok() || session.run_sql("ROLLBACK").await.is_ok() {
+            self.sessions[side as usize] = Some(session);
+        }
+        result.map_err(|error| error.failure)
+    }
+
+    /// Runs one transaction and records its outcome. An id is never tried again.
+    async fn write(&mut self, side: Side, id: i64, is_routed: bool) {
+        let writer = id / IDS_PER_WRITER;
+        let first = writer * IDS_PER_WRITER;
+        for sql in [
+            "BEGIN".to_owned(),
+            format!("INSERT INTO drill_keyed VALUES ({id})"),
+            format!("INSERT INTO drill_keyless (id) VALUES ({id})"),
+            format!("UPDATE drill_totals SET total = total + 1 WHERE writer = {writer}"),
+            format!("INSERT INTO drill_latest VALUES ({id})"),
+            format!("DELETE FROM drill_latest WHERE id >= {first} AND id < {id}"),
+        ] {
+            if let Err(failure) = self.run(side, &sql).await {
+                tracing::debug!(%failure, %side, id, "a transaction of the drill was rejected");
+                self.shared.history().rejected += 1;
+                return;
+            }
+        }
+        let mut commit = Commit {
+            side,
+            is_routed,
+            sent: self.shared.started.elapsed(),
+            acknowledged: None,
+        };
+        self.shared.history().commits.insert(id, commit);
+        if self.run(side, "COMMIT").await.is_ok() {
+            commit.acknowledged = Some(self.shared.started.elapsed());
+            self.shared.history().commits.insert(id, commit);
+        }
+    }
+}
