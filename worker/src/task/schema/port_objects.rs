@@ -8,7 +8,7 @@ use common::base::fault_injection::Fault;
 use common::plan::TablePlan;
 use common::plan::objects::{self, PortStep, Porting};
 use common::protocol::task::{TaskKind, TaskResult};
-use common::schema::ported_object::{ObjectStatus, PortState};
+use common::schema::ported_object::{ObjectStatus, PortState, TargetObject};
 use common::spec::job::VerifyMode;
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::shared::fault_injection;
@@ -39,9 +39,20 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     let porting = objects::port_objects(ctx.plan()?, &ctx.job.spec);
     let editor = &mut *open_editor(ctx).await?;
     let mut statuses: Vec<ObjectStatus> = Vec::new();
-    for step in &porting.steps {
-        let creating = run_next_step(ctx, editor, &porting, &statuses);
-        let status = match ctx.meter.timed(WaitOn::Target, creating).await {
+    let mut created = 0;
+    for (position, step) in porting.steps.iter().enumerate() {
+        if position >= created {
+            let next = unhindered_objects(&porting, &statuses);
+            let creating = editor.create_leading(&next);
+            created = position + ctx.meter.timed(WaitOn::Target, creating).await?;
+        }
+        let status = if position < created {
+            created_status(ctx, step)
+        } else {
+            let creating = run_next_step(ctx, editor, &porting, &statuses);
+            ctx.meter.timed(WaitOn::Target, creating).await
+        };
+        let status = match status {
             Err(error) if error.class == ErrorClass::Permanent => ObjectStatus::omitted(
                 &step.object.source,
                 &describe_error("the target rejected it", error),
@@ -53,6 +64,22 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     }
     statuses.extend(porting.omitted);
     Ok(TaskResult::Ported(statuses))
+}
+
+/// Returns the objects of the steps after those that are `done`, up to one that must not be created.
+fn unhindered_objects<'a>(
+    porting: &'a Porting<'_>,
+    done: &[ObjectStatus],
+) -> Vec<&'a TargetObject> {
+    let is_omitted = |needed: &usize| {
+        done.get(*needed)
+            .is_some_and(|it| it.state == PortState::Omitted)
+    };
+    porting.steps[done.len()..]
+        .iter()
+        .take_while(|step| step.withheld.is_none() && !step.needs.iter().any(is_omitted))
+        .map(|step| &step.target)
+        .collect()
 }
 
 /// Runs the step that follows those whose results are `done`.

@@ -30,6 +30,13 @@ pub trait ObjectEditor: Send {
     /// Creates an absent object atomically, in a way that [`Self::presence`] recognizes.
     async fn create(&mut self, object: &TargetObject) -> Result<()>;
 
+    /// Creates any number of the first `objects` in few round trips, and returns that number. Stops
+    /// before an object that exists or that the target rejects.
+    async fn create_leading(&mut self, objects: &[&TargetObject]) -> Result<usize> {
+        let _ = objects;
+        Ok(0)
+    }
+
     /// Drops an object without cascading.
     async fn remove(&mut self, object: &TargetObject) -> Result<()>;
 

@@ -18,10 +18,10 @@ use connector_base::api::write_block::BLOCK_TRIGGER_PREFIX;
 use connector_base::shared::connection::query_batch::QueryBatch;
 
 use super::database_name_rewrite;
-use super::show_create_object::show_create;
+use super::show_create_object::{next_definition, show_create, show_create_sql};
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::{MysqlSession, SQL_MODE, TextRow};
-use crate::error::{MysqlError, NO_SUCH_TABLE};
+use crate::error::NO_SUCH_TABLE;
 
 /// The schema objects read from a database, and notes about those that cannot be migrated
 /// unchanged.
@@ -130,14 +130,34 @@ async fn next_listing(
     Ok(rows.into_iter().map(cells).collect())
 }
 
+/// Returns the names of the next listing, and the `queries` of each in the same order.
+async fn next_names<const N: usize>(
+    session: &mut MysqlSession,
+    listings: &mut QueryBatch,
+    queries: impl Fn(&str) -> [String; N],
+) -> Result<(Vec<String>, QueryBatch)> {
+    let names = next_listing(session, listings).await?.concat();
+    let batch = QueryBatch::new(names.iter().map(String::as_str).flat_map(queries));
+    Ok((names, batch))
+}
+
 async fn collect_sequences(
     session: &mut MysqlSession,
     listings: &mut QueryBatch,
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    for name in next_listing(session, listings).await?.into_iter().flatten() {
-        let Some(shown) = show_create(session, "SEQUENCE", database, &name).await? else {
+    let queries = |name: &str| {
+        [
+            show_create_sql("SEQUENCE", database, name),
+            sequence_state_sql(database, name),
+        ]
+    };
+    let (names, mut batch) = next_names(session, listings, queries).await?;
+    for name in names {
+        let shown = next_definition(session, &mut batch, "SEQUENCE", database, &name).await?;
+        let state = batch.next_rows(session).await;
+        let Some(shown) = shown else {
             continue;
         };
         let Some(create) = shown.cell(1) else {
@@ -157,7 +177,7 @@ async fn collect_sequences(
             kind: SEQUENCE_VALUE.to_owned(),
             undo: Vec::new(),
             stage: ObjectStage::AfterData,
-            statements: vec![setval_statement(session, database, &name).await?],
+            statements: vec![setval_statement(&name, &state?.concat())],
             name,
             optional: false,
             needs: Vec::new(),
@@ -169,27 +189,22 @@ async fn collect_sequences(
 /// The object kind that represents a sequence's current value.
 pub const SEQUENCE_VALUE: &str = "sequence value";
 
-/// Returns the statement that sets a target sequence to the source sequence's current value.
-async fn setval_statement(
-    session: &mut MysqlSession,
-    database: &str,
-    name: &str,
-) -> std::result::Result<String, MysqlError> {
-    let state = format!(
+fn sequence_state_sql(database: &str, name: &str) -> String {
+    format!(
         "SELECT next_not_cached_value, cycle_count FROM {}.{}",
         quote_ident(database),
         quote_ident(name)
-    );
-    let state = session.query_row(&state).await?.unwrap_or_default();
+    )
+}
+
+/// Returns the statement that sets a target sequence to the result of [`sequence_state_sql`].
+fn setval_statement(name: &str, state: &[Option<String>]) -> String {
     let number = |at: usize| -> i128 {
         let cell = state.get(at).and_then(|cell| cell.as_deref()?.parse().ok());
         cell.unwrap_or(0)
     };
     let (next, rounds) = (number(0), number(1));
-    Ok(format!(
-        "DO SETVAL({}, {next}, 0, {rounds})",
-        quote_ident(name)
-    ))
+    format!("DO SETVAL({}, {next}, 0, {rounds})", quote_ident(name))
 }
 
 /// Updates the sequence value objects with the source's current values.
@@ -198,14 +213,17 @@ pub async fn refresh_sequence_values(
     database: &str,
     objects: &mut [SchemaObject],
 ) -> Result<()> {
-    for object in objects
-        .iter_mut()
-        .filter(|object| object.kind == SEQUENCE_VALUE)
-    {
-        match setval_statement(session, database, &object.name).await {
+    let values = Vec::from_iter(objects.iter_mut().filter(|it| it.kind == SEQUENCE_VALUE));
+    let mut batch = QueryBatch::new(
+        values
+            .iter()
+            .map(|it| sequence_state_sql(database, &it.name)),
+    );
+    for object in values {
+        match batch.next_rows(session).await {
             // Final verification reports a dropped sequence.
             Err(failed) if failed.number == NO_SUCH_TABLE => {}
-            value => object.statements = vec![value?],
+            state => object.statements = vec![setval_statement(&object.name, &state?.concat())],
         }
     }
     Ok(())
@@ -224,19 +242,27 @@ async fn collect_routines(
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    for row in next_listing(session, listings).await? {
+    let rows = next_listing(session, listings).await?;
+    let mut batch = QueryBatch::new(rows.iter().filter_map(|row| match row.as_slice() {
+        [word, name] if !is_package(&word.to_lowercase()) => {
+            Some(show_create_sql(word, database, name))
+        }
+        _ => None,
+    }));
+    for row in rows {
         let [word, name] = row.as_slice() else {
             continue;
         };
         let kind = word.to_lowercase();
-        if is_package(&kind) {
+        let shown = if is_package(&kind) {
             session.run(SET_ORACLE_MODE).await?;
-        }
-        let shown = show_create(session, word, database, name).await;
-        if is_package(&kind) {
+            let shown = show_create(session, word, database, name).await;
             let back = format!("SET SESSION sql_mode = '{SQL_MODE}'");
             session.run(&back).await?;
-        }
+            shown
+        } else {
+            next_definition(session, &mut batch, word, database, name).await
+        };
         let Some(shown) = shown? else { continue };
         let Some(create) = shown.cell(2) else {
             found.note_unreadable(&kind, name);
@@ -257,9 +283,18 @@ async fn collect_views(
     found: &mut CollectedObjects,
 ) -> Result<()> {
     let (mut views, mut broken) = (Vec::new(), BTreeSet::new());
-    for name in next_listing(session, listings).await?.into_iter().flatten() {
+    let queries = |name: &str| {
+        [
+            show_create_sql("VIEW", database, name),
+            "SHOW WARNINGS".to_owned(),
+        ]
+    };
+    let (names, mut batch) = next_names(session, listings, queries).await?;
+    for name in names {
+        let shown = next_definition(session, &mut batch, "VIEW", database, &name).await;
+        let warnings = batch.next_rows(session).await;
         // SHOW CREATE VIEW can fail for an invalid view.
-        let shown = match show_create(session, "VIEW", database, &name).await {
+        let shown = match shown {
             Ok(Some(shown)) => shown,
             Ok(None) => continue,
             Err(error) if error.class != ErrorClass::Permanent => return Err(error),
@@ -275,10 +310,9 @@ async fn collect_views(
             }
         };
         // MariaDB shows an invalid view, with a warning.
-        let warnings = session.query_rows("SHOW WARNINGS").await?;
         let is_invalid =
             |row: &TextRow| row.get(1).and_then(Option::as_deref) == Some(VIEW_INVALID);
-        if warnings.iter().any(is_invalid) {
+        if warnings?.iter().any(is_invalid) {
             found.notes.push(format!(
                 "view {name} is invalid on the source, for example because a table it reads \
                  was dropped: it is created only if the target accepts it"
@@ -325,15 +359,19 @@ async fn collect_triggers(
     missing: &BTreeSet<String>,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    for row in next_listing(session, listings).await? {
+    let mut rows = next_listing(session, listings).await?;
+    // Skip Sterna's write-blocking triggers and the temporary triggers of pt-online-schema-change.
+    rows.retain(|row| !row[0].starts_with(BLOCK_TRIGGER_PREFIX) && !row[0].starts_with("pt_osc_"));
+    let mut batch = QueryBatch::new(rows.iter().filter_map(|row| match row.as_slice() {
+        [name, table] if !missing.contains(table) => {
+            Some(show_create_sql("TRIGGER", database, name))
+        }
+        _ => None,
+    }));
+    for row in rows {
         let [name, table] = row.as_slice() else {
             continue;
         };
-        // Skip Sterna's write-blocking triggers and the temporary triggers of
-        // pt-online-schema-change.
-        if name.starts_with(BLOCK_TRIGGER_PREFIX) || name.starts_with("pt_osc_") {
-            continue;
-        }
         if missing.contains(table) {
             found.notes.list(
                 Item::omitted(
@@ -350,7 +388,7 @@ async fn collect_triggers(
             );
             continue;
         }
-        let shown = match show_create(session, "TRIGGER", database, name).await {
+        let shown = match next_definition(session, &mut batch, "TRIGGER", database, name).await {
             // MariaDB lists a trigger to accounts that may write to its table.
             Err(error) if error.failure.code == Code::Privileges => {
                 found.note_unreadable("trigger", name);
@@ -376,8 +414,11 @@ async fn collect_events(
     database: &str,
     found: &mut CollectedObjects,
 ) -> Result<()> {
-    for name in next_listing(session, listings).await?.into_iter().flatten() {
-        let Some(shown) = show_create(session, "EVENT", database, &name).await? else {
+    let queries = |name: &str| [show_create_sql("EVENT", database, name)];
+    let (names, mut batch) = next_names(session, listings, queries).await?;
+    for name in names {
+        let Some(shown) = next_definition(session, &mut batch, "EVENT", database, &name).await?
+        else {
             continue;
         };
         let Some(create) = shown.cell(3) else {

@@ -2,6 +2,7 @@
 //! server stores a definition in the character set of the client that created it.
 
 use connector_base::Result;
+use connector_base::shared::connection::query_batch::QueryBatch;
 
 use crate::connection::quote::quote_ident;
 use crate::connection::session::{MysqlSession, TextRow};
@@ -27,12 +28,27 @@ pub async fn show_create(
     database: &str,
     name: &str,
 ) -> Result<Option<ShowCreateRow>> {
-    let sql = format!(
+    let mut batch = QueryBatch::new([show_create_sql(what, database, name)]);
+    next_definition(session, &mut batch, what, database, name).await
+}
+
+pub fn show_create_sql(what: &str, database: &str, name: &str) -> String {
+    format!(
         "SHOW CREATE {what} {}.{}",
         quote_ident(database),
         quote_ident(name)
-    );
-    let Some(shown) = query_definition(session, &sql).await? else {
+    )
+}
+
+/// Like [`show_create`], if the object's [`show_create_sql`] is the next query of `batch`.
+pub async fn next_definition(
+    session: &mut MysqlSession,
+    batch: &mut QueryBatch,
+    what: &str,
+    database: &str,
+    name: &str,
+) -> Result<Option<ShowCreateRow>> {
+    let Some(shown) = query_definition(session, batch).await? else {
         return Ok(None);
     };
     // The `character_set_client` column follows the definition column.
@@ -46,7 +62,8 @@ pub async fn show_create(
         return Ok(Some(shown));
     }
     session.run("SET character_set_results = utf8mb4").await?;
-    let converted = query_definition(session, &sql).await;
+    let mut again = QueryBatch::new([show_create_sql(what, database, name)]);
+    let converted = query_definition(session, &mut again).await;
     session.run("SET character_set_results = NULL").await?;
     // A routine's name is already UTF-8 and is corrupted by the conversion. Keep the original in
     // that case.
@@ -57,11 +74,14 @@ pub async fn show_create(
     Ok(converted?.filter(has_name).or(Some(shown)))
 }
 
-async fn query_definition(session: &mut MysqlSession, sql: &str) -> Result<Option<ShowCreateRow>> {
-    match session.query_row(sql).await {
+async fn query_definition(
+    session: &mut MysqlSession,
+    batch: &mut QueryBatch,
+) -> Result<Option<ShowCreateRow>> {
+    match batch.next_rows(session).await {
         Err(failed) if OBJECT_NOT_FOUND.contains(&failed.number) => Ok(None),
-        row => Ok(Some(ShowCreateRow {
-            row: row?.unwrap_or_default(),
+        rows => Ok(Some(ShowCreateRow {
+            row: rows?.into_iter().next().unwrap_or_default(),
         })),
     }
 }

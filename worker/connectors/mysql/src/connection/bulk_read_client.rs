@@ -1,7 +1,7 @@
 //! A minimal text protocol client for bulk reads. It copies values straight from the socket buffer
 //! into row batches, without allocating per row or value.
 //!
-//! It supports only session setup and sequential statements, and shares `mysql_common` with the
+//! It supports only session setup and text statements, and shares `mysql_common` with the
 //! driver. If anything more is needed, such as compression or another authentication method,
 //! [`TextProtocolClient::open`] returns `None`, and the driver reads the rows or reports the error.
 
@@ -22,8 +22,8 @@ use tokio::time::timeout;
 
 use super::handshake::AuthenticatedConnection;
 use super::packet_framing::{
-    END, ERROR, HEADER, OK, PACKET_MAX, parse_error_packet, payload_length, read_packet,
-    send_packet,
+    END, ERROR, HEADER, OK, PACKET_MAX, frame_packet, parse_error_packet, payload_length,
+    read_packet, send_packet,
 };
 use super::session::instance_identity::{GALERA_INSTANCE_QUERY, INSTANCE_QUERY};
 use super::session::{self, MysqlHost, SessionUse, session_setup_sql};
@@ -152,6 +152,51 @@ impl TextProtocolClient {
         let sent = send_packet(&mut self.wire, 0, &command).await;
         sent.map_err(|error| self.classify_error(&error.into()))?;
         self.read_response().await
+    }
+
+    /// Sends requests that neither return nor change rows in one round trip, and returns the server's
+    /// error for each. Fails only on connection errors.
+    pub(crate) async fn run_pipelined(
+        &mut self,
+        requests: &[String],
+        deadline_ms: u64,
+    ) -> std::result::Result<Vec<Option<MysqlError>>, MysqlError> {
+        self.set_read_deadline(deadline_ms);
+        self.watch.set_active();
+        let exchange = async {
+            let mut packets = Vec::new();
+            for sql in requests {
+                packets.extend(frame_packet(
+                    0,
+                    &[&[COM_QUERY][..], sql.as_bytes()].concat(),
+                )?);
+            }
+            self.wire.send(&packets).await?;
+            let mut errors = Vec::new();
+            while errors.len() < requests.len() {
+                own_statement_counts::record_statement(&self.name);
+                let packet = read_packet(&mut self.wire).await?;
+                let has_more =
+                    parse_status(&packet).contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS);
+                match packet.first() {
+                    Some(&OK) if has_more => {}
+                    Some(&OK) => errors.push(None),
+                    Some(&ERROR) => {
+                        errors.push(Some(self.classify_error(&self.server_error(&packet))))
+                    }
+                    _ => return Err(io::Error::from(io::ErrorKind::InvalidData)),
+                }
+            }
+            Ok(errors)
+        };
+        let errors = exchange.await;
+        self.watch.set_idle();
+        errors.map_err(|error: io::Error| self.classify_error(&error.into()))
+    }
+
+    /// Ends the session without returning it to the pool.
+    pub(crate) fn close(self) {
+        drop(IdleClient(Some(self)));
     }
 
     /// Reads the response to the next of the statements that were sent, up to the first row.

@@ -30,6 +30,11 @@ pub async fn send_packet(
     sequence: u8,
     payload: &[u8],
 ) -> io::Result<()> {
+    wire.send(&frame_packet(sequence, payload)?).await
+}
+
+/// Adds the header to a payload, which must be shorter than [`PACKET_MAX`].
+pub fn frame_packet(sequence: u8, payload: &[u8]) -> io::Result<Vec<u8>> {
     if payload.len() >= PACKET_MAX {
         return Err(io::ErrorKind::InvalidInput.into());
     }
@@ -37,7 +42,7 @@ pub async fn send_packet(
     packet.extend_from_slice(&(payload.len() as u32).to_le_bytes()[..3]);
     packet.push(sequence);
     packet.extend_from_slice(payload);
-    wire.send(&packet).await
+    Ok(packet)
 }
 
 /// Reads the next payload, reassembling it if it spans several packets.

@@ -16,6 +16,7 @@ use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::create_objects::restore_session_settings;
 
+const EVENTS_PER_REQUEST: usize = 100;
 const ENABLED: &str = "status = 'ENABLED'";
 /// MySQL 8.4 calls the status `REPLICA_SIDE_DISABLED`.
 const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
@@ -95,25 +96,31 @@ async fn alter(
     condition: &str,
     status: &str,
 ) -> Result<Option<Error>> {
-    let mut refused = None;
-    for (name, definer, collation) in list(session, host, condition).await? {
-        lease.still_ours().await?;
-        // ALTER EVENT stores the session's collation in the event.
-        session
-            .run(&format!(
+    let (mut refused, database) = (None, quote_ident(&host.database));
+    let events = list(session, host, condition).await?;
+    for events in events.chunks(EVENTS_PER_REQUEST) {
+        let mut statements = Vec::new();
+        for (name, definer, collation) in events {
+            // ALTER EVENT stores the session's collation in the event.
+            statements.push(format!(
                 "SET collation_connection = {}",
-                text_literal(&collation)
-            ))
-            .await?;
-        // Without DEFINER, the event would run with Sterna's privileges afterwards.
-        let database = quote_ident(&host.database);
-        let sql = format!("ALTER DEFINER = {definer} EVENT {database}.{name} {status}");
-        match session.run(&sql).await {
-            Err(failed) if failed.error.class == ErrorClass::Permanent => {
-                tracing::warn!(event = %name, error = %failed.error, "cannot change the status of a scheduled event");
-                refused = Some(failed.error);
+                text_literal(collation)
+            ));
+            // Without DEFINER, the event would run with Sterna's privileges afterwards.
+            statements.push(format!(
+                "ALTER DEFINER = {definer} EVENT {database}.{name} {status}"
+            ));
+        }
+        lease.still_ours().await?;
+        let outcomes = session.run_each(&statements).await?;
+        for (outcome, statement) in outcomes.into_iter().zip(&statements) {
+            match outcome {
+                Err(failed) if failed.error.class == ErrorClass::Permanent => {
+                    tracing::warn!(%statement, error = %failed.error, "cannot change the status of a scheduled event");
+                    refused = Some(failed.error);
+                }
+                outcome => drop(outcome?),
             }
-            outcome => drop(outcome?),
         }
         restore_session_settings(session).await?;
     }

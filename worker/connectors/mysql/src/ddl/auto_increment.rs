@@ -18,25 +18,26 @@ pub async fn advance_by_insert(
     counters: &[(&TableSchema, u64)],
 ) -> Result<()> {
     // In non-strict mode, NOT NULL columns get implicit defaults.
-    let lax = format!("SET SESSION sql_mode = '{SQL_MODE_LAX}'");
+    let lax = format!("SET SESSION sql_mode = '{SQL_MODE_LAX}', autocommit = 0");
     session.run(&lax).await?;
-    for (table, next) in counters {
-        let Some(column) = table.columns.iter().find(|column| column.auto_increment) else {
-            continue;
-        };
-        let (name, column) = (table_name(database, table), quote_ident(&column.name));
-        let row = format!(
-            "BEGIN; INSERT INTO {name} ({column}) VALUES ({}); ROLLBACK",
-            next - 1
-        );
-        match session.run_all(&row, limits::STATEMENT_DEADLINE_MS).await {
-            Err(failed) if failed.number == 0 => return Err(failed.into()),
-            // The caller detects a rejected insert by reading the counter again.
-            _ => {}
+    for counters in counters.chunks(limits::BATCH_TABLES_MAX) {
+        let mut statements = Vec::new();
+        for (table, next) in counters {
+            let Some(column) = table.columns.iter().find(|column| column.auto_increment) else {
+                continue;
+            };
+            let (name, column) = (table_name(database, table), quote_ident(&column.name));
+            statements.push(format!(
+                "INSERT INTO {name} ({column}) VALUES ({})",
+                next - 1
+            ));
+            statements.push("ROLLBACK".to_owned());
         }
+        // The caller detects a rejected insert by reading the counter again.
+        session.run_each(&statements).await?;
     }
     session.run("ROLLBACK").await?;
-    let strict = format!("SET SESSION sql_mode = '{SQL_MODE}'");
+    let strict = format!("SET SESSION sql_mode = '{SQL_MODE}', autocommit = 1");
     session.run(&strict).await?;
     Ok(())
 }

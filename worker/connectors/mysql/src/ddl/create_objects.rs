@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
+use common::base::limits;
 use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::TargetMode;
@@ -20,6 +21,7 @@ use connector_base::shared::preflight::object_conflicts::{
 use connector_base::{DdlRequest, Result};
 
 use super::leased_session::MysqlDdlSession;
+use super::pipeline::{DdlPipeline, OBJECTS_MAX};
 use super::routine_grants::{is_replacement, read_grants};
 use crate::catalog::database_name_rewrite;
 use crate::catalog::inspection::current_database;
@@ -42,6 +44,10 @@ pub async fn create_objects(
     if waiting.is_empty() {
         return Ok(());
     }
+    let mut pipeline = match DdlPipeline::job_of(work).filter(|_| stage == ObjectStage::AfterData) {
+        Some(job) => Box::pin(DdlPipeline::open(ddl, job, waiting.len())).await?,
+        None => None,
+    };
     let existing = existing_objects(&mut ddl.session, database, work).await?;
     ddl.session
         .run(&format!("USE {}", quote_ident(database)))
@@ -59,23 +65,22 @@ pub async fn create_objects(
     loop {
         let mut left = Vec::new();
         let mut last: Option<(MysqlError, &SchemaObject)> = None;
-        for object in &waiting {
-            let created = match object_state(object, &existing, work, ddl.is_retry)? {
-                TargetObjectState::Done => Ok(()),
-                TargetObjectState::Absent if is_replacement(object) => {
-                    replace_routine(ddl, database, object).await
-                }
-                TargetObjectState::Absent => {
-                    run_definition(ddl, database, &object.statements).await
-                }
-                TargetObjectState::Defined => {
-                    let state = object.statements.get(definition_statement_count(object)..);
-                    run_definition(ddl, database, state.unwrap_or_default()).await
-                }
-                TargetObjectState::Outdated(sql) => run_definition(ddl, database, &sql).await,
-                TargetObjectState::Replaceable => replace_object(ddl, database, object).await,
+        let mut pipelined = 0;
+        for (position, object) in waiting.iter().enumerate() {
+            if let Some(pipeline) = pipeline.as_mut().filter(|_| position >= pipelined) {
+                let next = plain_definitions(&waiting[position..], &existing, work, ddl.is_retry);
+                pipelined = position + run_pipelined(ddl, pipeline, database, &next).await?;
+            }
+            let created = if position < pipelined {
+                Ok(())
+            } else {
+                let created = match object_statements(object, &existing, work, ddl.is_retry)? {
+                    Some(statements) => run_definition(ddl, database, &statements).await,
+                    None => replace_routine(ddl, database, object).await,
+                };
+                restore_session_settings(&mut ddl.session).await?;
+                created
             };
-            restore_session_settings(&mut ddl.session).await?;
             match created {
                 Ok(()) => fault_injection::point(Fault::ObjectsMidway).await?,
                 Err(failed) if object.optional && failed.error.class == ErrorClass::Permanent => {
@@ -141,24 +146,31 @@ pub async fn reject_conflicting_objects(
     }
 }
 
-/// The state of a planned object on the target.
-enum TargetObjectState {
-    Absent,
-    /// The definition exists; only state such as a sequence value remains to be set.
-    Defined,
-    Done,
-    /// These statements give the object its planned definition.
-    Outdated(Vec<String>),
-    /// An object with this name exists and is to be replaced.
-    Replaceable,
+/// Returns the statements of as many of the first `objects` as a pipeline can create at once.
+fn plain_definitions(
+    objects: &[&SchemaObject],
+    existing: &[SchemaObject],
+    work: &DdlRequest,
+    is_retry: bool,
+) -> Vec<Vec<String>> {
+    let objects = objects.iter().take(OBJECTS_MAX);
+    objects
+        .map_while(|object| {
+            object_statements(object, existing, work, is_retry)
+                .ok()
+                .flatten()
+        })
+        .collect()
 }
 
-fn object_state(
+/// Returns the statements that give the target a planned object, or `None` if [`replace_routine`]
+/// must do that.
+fn object_statements(
     object: &SchemaObject,
     existing: &[SchemaObject],
     work: &DdlRequest,
     is_retry: bool,
-) -> Result<TargetObjectState> {
+) -> Result<Option<Vec<String>>> {
     let recreate = work.spec.target_mode == TargetMode::Recreate;
     // A sequence value always exists and is always set again.
     let Some(found) = find_existing(object, existing).filter(|_| !object.is_value()) else {
@@ -169,25 +181,27 @@ fn object_state(
                 && work.spec.leaves_alone(it)
         });
         return Ok(if is_kept {
-            TargetObjectState::Done
+            Some(Vec::new())
         } else {
-            TargetObjectState::Absent
+            (!is_replacement(object)).then(|| object.statements.clone())
         });
     };
-    Ok(match Engine::Mysql.dialect().change(found, object) {
+    Ok(Some(match Engine::Mysql.dialect().change(found, object) {
         // A reload keeps the object from the initial copy, even if the source has changed it.
-        _ if work.spec.reload.is_some() || work.spec.leaves_alone(object) => {
-            TargetObjectState::Done
+        _ if work.spec.reload.is_some() || work.spec.leaves_alone(object) => Vec::new(),
+        _ if recreate => [&object.undo[..], &object.statements[..]].concat(),
+        // Only state such as a sequence value remains to be set.
+        _ if is_same_definition(found, object) => {
+            let state = object.statements.get(definition_statement_count(object)..);
+            state.unwrap_or_default().to_vec()
         }
-        _ if recreate => TargetObjectState::Replaceable,
-        _ if is_same_definition(found, object) => TargetObjectState::Defined,
         // CDC has created the sequence for a new column or table, and the source altered it later.
-        Some(statements) if object.optional => TargetObjectState::Outdated(statements),
+        Some(statements) if object.optional => statements,
         // An earlier attempt created the object, and this server formats its definition
         // differently.
-        _ if is_retry => TargetObjectState::Done,
+        _ if is_retry => Vec::new(),
         _ => return Err(object_conflicts::object_conflict_error(&[object])),
-    })
+    }))
 }
 
 async fn existing_objects(
@@ -255,7 +269,7 @@ fn find_existing<'a>(
 }
 
 /// Returns whether two definitions are equal apart from `DEFINER` and `SQL SECURITY`, which
-/// [`with_known_definer`] may rewrite.
+/// [`adapt_statement`] may rewrite.
 fn is_same_definition(a: &SchemaObject, b: &SchemaObject) -> bool {
     let bare = |object: &SchemaObject| -> Vec<String> {
         let defining = object
@@ -294,23 +308,17 @@ pub(crate) async fn restore_session_settings(session: &mut MysqlSession) -> Resu
     if !session.is_alive() {
         return Ok(());
     }
-    session.run("SET NAMES utf8mb4").await?;
-    let pinned = format!(
-        "SET SESSION character_set_results = NULL, time_zone = '+00:00', sql_mode = '{SQL_MODE}'"
-    );
-    session.run(&pinned).await?;
+    session
+        .run_all(&restore_settings_sql(), limits::STATEMENT_DEADLINE_MS)
+        .await?;
     Ok(())
 }
 
-async fn replace_object(
-    at: &mut MysqlDdlSession,
-    database: &str,
-    object: &SchemaObject,
-) -> std::result::Result<(), MysqlError> {
-    for statement in &object.undo {
-        at.run_ddl(statement).await?;
-    }
-    run_definition(at, database, &object.statements).await
+fn restore_settings_sql() -> String {
+    format!(
+        "SET NAMES utf8mb4; SET SESSION character_set_results = NULL, time_zone = '+00:00', \
+         sql_mode = '{SQL_MODE}'"
+    )
 }
 
 /// Replaces a routine without losing its grants. MariaDB keeps them in `CREATE OR REPLACE`, which
@@ -379,13 +387,12 @@ pub(super) async fn run_definition(
     statements: &[String],
 ) -> std::result::Result<(), MysqlError> {
     for statement in statements {
-        let statement =
-            database_name_rewrite::fill_placeholder(&stopped_event(statement), database);
-        let statement = with_known_definer(&mut ddl.session, &statement).await?;
+        let statement = adapt_statement(ddl, database, statement).await?;
         match (ddl.run_ddl(&statement).await, parse_definer(&statement)) {
             // Managed services do not grant the privilege to set another account as the definer.
-            (Err(failed), Some((_, clause))) if failed.number == SPECIFIC_ACCESS_DENIED => {
+            (Err(failed), Some((account, clause))) if failed.number == SPECIFIC_ACCESS_DENIED => {
                 ddl.run_ddl(&without_definer(&statement, clause)).await?;
+                ddl.definers.insert(account.to_owned(), false);
             }
             (created, _) => created?,
         }
@@ -393,16 +400,54 @@ pub(super) async fn run_definition(
     Ok(())
 }
 
-/// Returns the statement unchanged if its definer exists on the target. Otherwise removes `DEFINER`
-/// and uses `SQL SECURITY INVOKER`, because Sterna's account may have far more privileges than the
+/// Runs the statements of several objects, and returns how many of the first objects are complete.
+/// [`run_definition`] corrects or reports the next one.
+pub(super) async fn run_pipelined(
+    ddl: &mut MysqlDdlSession,
+    pipeline: &mut DdlPipeline,
+    database: &str,
+    definitions: &[Vec<String>],
+) -> Result<usize> {
+    let setup = format!("{}; USE {}", restore_settings_sql(), quote_ident(database));
+    let mut adapted = Vec::new();
+    for statements in definitions {
+        let mut definition = vec![setup.clone()];
+        for statement in statements {
+            definition.push(adapt_statement(ddl, database, statement).await?);
+        }
+        adapted.push(definition);
+    }
+    pipeline.run(ddl, &adapted).await
+}
+
+/// Adapts a statement to the target. If the target does not accept its definer, removes `DEFINER` and
+/// uses `SQL SECURITY INVOKER`, because Sterna's account may have far more privileges than the
 /// original definer.
-async fn with_known_definer(
-    session: &mut MysqlSession,
+async fn adapt_statement(
+    ddl: &mut MysqlDdlSession,
+    database: &str,
     statement: &str,
 ) -> std::result::Result<String, MysqlError> {
-    let Some((account, clause)) = parse_definer(statement) else {
-        return Ok(statement.to_owned());
+    let statement = database_name_rewrite::fill_placeholder(&stopped_event(statement), database);
+    let Some((account, clause)) = parse_definer(&statement) else {
+        return Ok(statement);
     };
+    let is_accepted = match ddl.definers.get(account).copied() {
+        Some(is_accepted) => is_accepted,
+        None => account_exists(&mut ddl.session, account).await?,
+    };
+    ddl.definers.insert(account.to_owned(), is_accepted);
+    Ok(if is_accepted {
+        statement
+    } else {
+        without_definer(&statement, clause)
+    })
+}
+
+async fn account_exists(
+    session: &mut MysqlSession,
+    account: &str,
+) -> std::result::Result<bool, MysqlError> {
     let (user, length) = parse_quoted(account.as_bytes());
     let (host, _) = parse_quoted(account[length..].trim_start_matches('@').as_bytes());
     let (user, host) = (
@@ -414,7 +459,7 @@ async fn with_known_definer(
         text_literal(&user),
         text_literal(&host)
     );
-    let is_known = match session.query_value(&sql).await {
+    Ok(match session.query_value(&sql).await {
         Ok(count) => count.as_deref() != Some("0"),
         // Without access to `mysql.user`, only the current account is known to exist.
         Err(failed) if failed.number != 0 => {
@@ -422,11 +467,6 @@ async fn with_known_definer(
             me == Some(format!("{user}@{host}"))
         }
         Err(failed) => return Err(failed),
-    };
-    Ok(if is_known {
-        statement.to_owned()
-    } else {
-        without_definer(statement, clause)
     })
 }
 

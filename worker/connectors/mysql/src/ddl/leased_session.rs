@@ -1,6 +1,8 @@
 //! Runs DDL on the target, confirming before each statement that the worker still holds the task's
 //! lease.
 
+use std::collections::BTreeMap;
+
 use common::base::limits;
 use common::schema::TableSchema;
 use connector_base::{Error, LeaseCheck};
@@ -14,6 +16,8 @@ pub struct MysqlDdlSession {
     pub lease: LeaseCheck,
     /// Whether an earlier attempt at this task may already have changed the target.
     pub is_retry: bool,
+    /// Whether the target accepts each definer that has been looked up or tried.
+    pub definers: BTreeMap<String, bool>,
 }
 
 impl MysqlDdlSession {
@@ -28,6 +32,7 @@ impl MysqlDdlSession {
             session,
             lease: current,
             is_retry: true,
+            definers: BTreeMap::new(),
         })
     }
 

@@ -6,6 +6,7 @@ pub(crate) mod dry_run;
 pub(crate) mod indexes_and_keys;
 pub(crate) mod leased_session;
 pub(crate) mod object_editor;
+mod pipeline;
 pub(crate) mod routine_grants;
 pub(crate) mod schema_tasks;
 pub(crate) mod sql_builder;

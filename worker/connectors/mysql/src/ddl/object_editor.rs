@@ -7,13 +7,15 @@ use std::collections::BTreeSet;
 
 use async_trait::async_trait;
 use common::base::error_code::ErrorClass;
+use common::base::id::JobUid;
 use common::schema::ported_object::TargetObject;
 use common::schema::{Engine, TableSchema};
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::{DdlRequest, Result};
 
-use super::create_objects::{restore_session_settings, run_definition};
+use super::create_objects::{restore_session_settings, run_definition, run_pipelined};
 use super::leased_session::MysqlDdlSession;
+use super::pipeline::{DdlPipeline, OBJECTS_MAX};
 use super::schema_tasks;
 use crate::catalog::show_create_object::show_create;
 use crate::connection::quote::{database_of, quote_ident, text_literal};
@@ -30,6 +32,9 @@ pub struct MysqlObjectEditor {
     same_engine: bool,
     /// The name of the view that briefly shows how this server prints a planned definition.
     scratch_view: String,
+    /// The job, until the editor has tried to open a pipeline for it.
+    pipelined_job: Option<JobUid>,
+    pipeline: Option<DdlPipeline>,
 }
 
 impl MysqlObjectEditor {
@@ -38,6 +43,7 @@ impl MysqlObjectEditor {
             session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
             lease: work.current.clone(),
             is_retry: false,
+            definers: Default::default(),
         };
         schema_tasks::register_session(&mut ddl, host, work).await?;
         Ok(MysqlObjectEditor {
@@ -45,6 +51,8 @@ impl MysqlObjectEditor {
             default_database: host.database.clone(),
             same_engine: work.spec.source.engine() == Some(Engine::Mysql),
             scratch_view: format!("sterna_view_{}", work.job),
+            pipelined_job: DdlPipeline::job_of(work).cloned(),
+            pipeline: None,
         })
     }
 
@@ -57,12 +65,17 @@ impl MysqlObjectEditor {
             .clone()
     }
 
-    async fn run(&mut self, object: &TargetObject, statements: &[String]) -> Result<()> {
-        let database = if self.same_engine {
+    /// Returns the database to which the names in a definition are relative.
+    fn current_database(&self, object: &TargetObject) -> String {
+        if self.same_engine {
             self.database(object)
         } else {
             self.default_database.clone()
-        };
+        }
+    }
+
+    async fn run(&mut self, object: &TargetObject, statements: &[String]) -> Result<()> {
+        let database = self.current_database(object);
         self.ddl
             .session
             .run(&format!("USE {}", quote_ident(&database)))
@@ -105,6 +118,16 @@ impl MysqlObjectEditor {
         let queries = queries.into_iter().collect::<Result<Vec<_>>>()?;
         Ok(queries[0] == queries[1])
     }
+}
+
+/// Returns whether the server rejects the definition if its object exists. A trigger keeps the text
+/// with which it was created, which may include `OR REPLACE` or `IF NOT EXISTS`.
+fn fails_if_present(object: &TargetObject) -> bool {
+    const HEAD_TOKENS: usize = 12;
+    object.statements.last().is_some_and(|create| {
+        let mut head = Engine::Mysql.syntax().tokens(create).take(HEAD_TOKENS);
+        !head.any(|token| token.is_keyword("REPLACE") || token.is_keyword("EXISTS"))
+    })
 }
 
 /// Returns the column list and query of a CREATE VIEW statement.
@@ -153,6 +176,27 @@ impl ObjectEditor for MysqlObjectEditor {
 
     async fn create(&mut self, object: &TargetObject) -> Result<()> {
         self.run(object, &object.statements).await
+    }
+
+    async fn create_leading(&mut self, objects: &[&TargetObject]) -> Result<usize> {
+        let Some(first) = objects.first() else {
+            return Ok(0);
+        };
+        if let Some(job) = self.pipelined_job.take() {
+            self.pipeline = DdlPipeline::open(&mut self.ddl, &job, objects.len()).await?;
+        }
+        let database = self.current_database(first);
+        let mut definitions = Vec::new();
+        for object in objects.iter().take(OBJECTS_MAX) {
+            if self.current_database(object) != database || !fails_if_present(object) {
+                break;
+            }
+            definitions.push(object.statements.clone());
+        }
+        match &mut self.pipeline {
+            Some(pipeline) => run_pipelined(&mut self.ddl, pipeline, &database, &definitions).await,
+            None => Ok(0),
+        }
     }
 
     async fn unlink_tables(

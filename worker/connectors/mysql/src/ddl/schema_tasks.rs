@@ -40,6 +40,7 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
         session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
         lease: work.current.clone(),
         is_retry: false,
+        definers: Default::default(),
     };
     // Schema inspection has already reported if the user cannot set this variable.
     let _ = ddl.session.run(sql_builder::EXPLICIT_DEFAULTS).await;

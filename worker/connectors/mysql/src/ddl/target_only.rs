@@ -34,6 +34,7 @@ pub async fn run_task(host: &MysqlHost, work: &DdlRequest, live: &[TablePlan]) -
         session: host.open_for_job(&work.job, SessionUse::Ddl).await?,
         lease: work.current.clone(),
         is_retry: false,
+        definers: Default::default(),
     };
     schema_tasks::register_session(&mut ddl, host, work).await?;
     for staging in &work.tables {

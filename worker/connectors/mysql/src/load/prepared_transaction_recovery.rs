@@ -54,7 +54,7 @@ impl From<MysqlError> for recovery::StatementError {
 }
 
 /// Returns the quoted name of the job's advisory lock. It uses 39 of the 64 allowed characters.
-fn job_lock_name(job: &JobUid) -> String {
+pub(crate) fn job_lock_name(job: &JobUid) -> String {
     format!("'sterna-{job}'")
 }
 

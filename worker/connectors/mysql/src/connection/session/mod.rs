@@ -657,7 +657,7 @@ impl MysqlSession {
 
     /// Runs statements together, and continues after each that the server rejects. Returns the
     /// first row or the error of each statement. Fails only on connection errors.
-    async fn run_each(
+    pub(crate) async fn run_each(
         &mut self,
         statements: &[String],
     ) -> Result<Vec<Result<TextRow, MysqlError>>, MysqlError> {
