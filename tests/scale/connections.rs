@@ -287,3 +287,73 @@ async fn refused_connections_are_back_pressure() {
     assert_completes_without_failed_attempts(&cluster).await;
     assert_eq!(server.count("copy.t").await, ROWS);
 }
+
+/// Submits a CDC job for each of `count` new databases, alternating between two addresses of the
+/// server. The first worker starts afterwards, so that all jobs compete at once.
+async fn submit_cdc_jobs(server: &PgServer, count: usize, role_options: &str) -> Cluster {
+    let mut cluster = Cluster::start(1, 0).await;
+    let role = format!("CREATE ROLE app LOGIN REPLICATION {role_options}");
+    server.sql("postgres", &role);
+    for n in 0..count {
+        let (name, host) = (format!("d{n}"), ["127.0.0.1", "localhost"][n % 2]);
+        server.sql("postgres", &format!("CREATE DATABASE {name} OWNER app"));
+        server.sql(&name, "SET ROLE app; CREATE TABLE t (id int PRIMARY KEY)");
+        let source = format!("postgres://app@{host}:{}/{name}", server.port);
+        let target = format!("sqlite:{}", cluster.dir.file(&format!("{name}.db")));
+        let applied = cluster.apply(&name, &source, &target, "[follow]\nmode = \"live\"");
+        applied.await.expect_ok();
+    }
+    cluster.slots = 12;
+    cluster.start_worker("first", &[]);
+    cluster
+}
+
+/// Waits until at least two jobs replicate and all others are queued for `resource`. Returns the
+/// names of both kinds.
+async fn wait_for_queue(cluster: &Cluster, resource: &str) -> [Vec<String>; 2] {
+    until("running and queued jobs", short_wait(), || async {
+        let list = cluster.json(&["jobs"]).await;
+        let mut names = [Vec::new(), Vec::new()];
+        for job in list["jobs"].as_array()? {
+            let is_queued = job["queued"]["resource"] == resource;
+            let name = job["name"]
+                .as_str()
+                .filter(|_| is_queued || job["phase"] == "Following")?;
+            names[usize::from(is_queued)].push(name.to_owned());
+        }
+        (names[0].len() >= 2).then_some(names)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_jobs_leave_connections_for_the_application() {
+    for (setting, role_options) in [
+        ("max_connections=25", ""),
+        ("max_connections=100", "CONNECTION LIMIT 22"),
+    ] {
+        let server = PgServer::start(&[setting]);
+        let cluster = submit_cdc_jobs(&server, 8, role_options).await;
+        let [_, queued] = wait_for_queue(&cluster, "connections").await;
+        assert!(!queued.is_empty());
+        let log = read_lossy(&server.log_path());
+        assert!(
+            !log.contains("too many") && !log.contains("slots are reserved"),
+            "{log}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cdc_job_waits_for_the_wal_sender_of_another_job() {
+    let server = PgServer::start(&["max_wal_senders=3"]);
+    let cluster = submit_cdc_jobs(&server, 3, "").await;
+    let [running, queued] = wait_for_queue(&cluster, "replication_slot").await;
+    let slots = server.sql("postgres", "SELECT count(*) FROM pg_replication_slots");
+    assert_eq!((slots.as_str(), queued.len()), ("2", 1));
+    cluster.sterna(&["complete", "-j", &running[0]]).ok().await;
+    let is_following = |status: &Value| status["phase"] == "Following";
+    cluster
+        .wait_status(&queued[0], "admission", short_wait(), is_following)
+        .await;
+}

@@ -6,6 +6,7 @@ pub mod job_records;
 pub mod lease;
 pub mod messages;
 pub mod recovery_task;
+pub mod server_capacity;
 pub mod session_extension;
 pub mod snapshot_task;
 pub mod table_sync;

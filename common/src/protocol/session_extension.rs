@@ -4,8 +4,11 @@
 //! must differ from that message's. An older process ignores the keys and sends none, which yields
 //! the default. Every message carries the complete current state.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
+use super::server_capacity::{ServerCapacity, ServerSharing};
 use crate::base::id::{JobId, JobUid};
 use crate::cdc::table_counts::TableCounts;
 use crate::spec::job::Endpoint;
@@ -18,6 +21,9 @@ pub struct ReportExtension {
     /// The bytes of change log that each job of `logs_to_measure` retains, where known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retained_logs: Vec<(JobUid, u64)>,
+    /// The last result for each endpoint that the worker is asked to measure, by URL.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub server_capacities: BTreeMap<String, ServerCapacity>,
     /// Why the worker's policy file cannot be loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy_error: Option<String>,
@@ -34,6 +40,9 @@ pub struct DirectivesExtension {
     /// The failed jobs whose retained change log the worker must measure, with their sources.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs_to_measure: Vec<(JobUid, Endpoint)>,
+    /// The endpoints whose servers several migrations use, by URL.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub shared_servers: BTreeMap<String, ServerSharing>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinators: Option<ClusterMembers>,
 }

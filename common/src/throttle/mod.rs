@@ -18,7 +18,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::leader::ClusterThrottle;
+pub(crate) use self::leader::connection_ledger::{ConnectionShortage, ScarceResource};
 pub use self::leader::rate_shares::{FULL_SHARE, RateShares, SHARE_VALIDITY_MS, ShareHolder};
+pub use self::leader::server_limits::server_address;
 pub use self::rate_and_duration_parsing::{
     MetricValue, format_bytes_rate, format_duration_ms, format_rows_rate, parse_bytes_rate,
     parse_duration_ms, parse_rows_rate,

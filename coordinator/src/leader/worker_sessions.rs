@@ -291,6 +291,7 @@ impl LeaderState {
             }
             let mut extension = DirectivesExtension::default();
             extension.logs_to_measure = common::status::logs_to_measure(state, view, worker);
+            extension.shared_servers = view.throttles.shared_servers(state);
             extension.coordinators = Some(coordinators.clone());
             let outline = DirectivesSummary {
                 units: messages::directive_summary(state, worker),

@@ -2,17 +2,20 @@
 //! asks, and recognizes work units that failed only because a server was full.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use common::base::error_code::Failure;
 use common::base::id::JobId;
-use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide};
-use connector_base::shared::connection::connection_limit;
+use common::protocol::server_capacity::ServerCapacity;
+use common::spec::job::Endpoint;
+use common::throttle::{ConnectionDirective, ConnectionReport, MonitoredSide, server_address};
 use connector_base::shared::connection::secrets::Secrets;
-use tokio::sync::{Notify, watch};
+use connector_base::shared::connection::{connection_limit, pool};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::progress_meter::lock_unpoisoned;
 use crate::connector;
@@ -21,15 +24,24 @@ use crate::connector;
 const REFUSALS_TOLERATED: Duration = Duration::from_secs(3_600);
 /// Time without a refusal after which earlier ones are forgotten.
 const REFUSALS_FORGOTTEN: Duration = Duration::from_secs(60);
-/// Connections set aside for the lock monitors of a source and a target on one server. They connect
-/// only during long statements, so a measurement often misses them.
-const LOCK_MONITOR_CONNECTIONS: i64 = 2;
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The endpoints for which the leader keeps a connection budget.
 #[derive(Default)]
 pub struct ConnectionMonitor {
     endpoints: Mutex<BTreeMap<(JobId, MonitoredSide), MonitoredEndpoint>>,
-    measured: Arc<Notify>,
+    measurements: Arc<Measurements>,
+}
+
+/// The state that the measuring tasks share.
+#[derive(Default)]
+struct Measurements {
+    /// The last result for each endpoint that the leader still asks for, by URL.
+    capacities: Mutex<BTreeMap<String, ServerCapacity>>,
+    /// One permit for each address, so that any number of jobs are measured with one connection.
+    permits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
+    has_many_endpoints: AtomicBool,
+    changed: Notify,
 }
 
 struct MonitoredEndpoint {
@@ -44,6 +56,15 @@ impl ConnectionMonitor {
     /// Starts and stops measurements to match the complete list of directives.
     pub fn update(&self, directives: Vec<ConnectionDirective>, secrets: &Secrets) {
         let mut endpoints = lock_unpoisoned(&self.endpoints);
+        lock_unpoisoned(&self.measurements.capacities).retain(|url, _| {
+            directives
+                .iter()
+                .any(|it| it.measure_interval_ms > 0 && it.endpoint.url == *url)
+        });
+        let has_many = directives.len() > MonitoredSide::ALL.len();
+        self.measurements
+            .has_many_endpoints
+            .store(has_many, Ordering::Relaxed);
         let mut previous = std::mem::take(&mut *endpoints);
         for directive in directives {
             if directive.is_scarce {
@@ -68,13 +89,11 @@ impl ConnectionMonitor {
                     });
             monitored.directive.send_replace(directive);
             if monitored.measuring.is_empty() {
-                let (report, measured) =
-                    (Arc::clone(&monitored.report), Arc::clone(&self.measured));
                 monitored.measuring.spawn(measure(
                     monitored.directive.subscribe(),
                     secrets.clone(),
-                    report,
-                    measured,
+                    Arc::clone(&monitored.report),
+                    Arc::clone(&self.measurements),
                 ));
             }
             endpoints.insert((job, side), monitored);
@@ -83,7 +102,11 @@ impl ConnectionMonitor {
 
     /// Waits until there is a new measurement to report.
     pub async fn wait_for_measurement(&self) {
-        self.measured.notified().await;
+        self.measurements.changed.notified().await;
+    }
+
+    pub fn capacities(&self) -> BTreeMap<String, ServerCapacity> {
+        lock_unpoisoned(&self.measurements.capacities).clone()
     }
 
     pub fn reports(&self) -> Vec<ConnectionReport> {
@@ -122,11 +145,41 @@ impl ConnectionMonitor {
     }
 }
 
+impl Measurements {
+    fn permit_for(&self, url: &str) -> Arc<Semaphore> {
+        let mut permits = lock_unpoisoned(&self.permits);
+        permits.retain(|_, permit| Arc::strong_count(permit) > 1);
+        let permit = permits.entry(server_address(url));
+        Arc::clone(permit.or_insert_with(|| Arc::new(Semaphore::new(1))))
+    }
+
+    async fn read_capacity(&self, endpoint: &Endpoint, secrets: &Secrets) -> ServerCapacity {
+        let permit = self.permit_for(&endpoint.url);
+        let _turn = permit.acquire().await;
+        let reading = async { connector::open(endpoint, secrets)?.server_capacity().await };
+        let mut capacity = ServerCapacity::default();
+        match timeout(MEASURE_TIMEOUT, reading).await {
+            Ok(Ok(found)) => capacity = found,
+            Ok(Err(error)) => {
+                tracing::debug!(%error, "cannot count the server's free connections");
+                capacity.is_refused = connection_limit::is_refusal(&endpoint.url, &error.failure);
+            }
+            Err(_) => tracing::debug!("counting the server's free connections timed out"),
+        }
+        // A lone job and a repeated measurement reuse the connection. A queued job would not.
+        let is_repeated = lock_unpoisoned(&self.capacities).contains_key(&endpoint.url);
+        if !is_repeated && self.has_many_endpoints.load(Ordering::Relaxed) {
+            pool::close_newest(&endpoint.url).await;
+        }
+        capacity
+    }
+}
+
 async fn measure(
     mut directives: watch::Receiver<ConnectionDirective>,
     secrets: Secrets,
     report: Arc<Mutex<ConnectionReport>>,
-    measured: Arc<Notify>,
+    measurements: Arc<Measurements>,
 ) {
     loop {
         let asked = directives.wait_for(|directive| directive.measure_interval_ms > 0);
@@ -136,22 +189,19 @@ async fn measure(
         else {
             return;
         };
-        let endpoint = &directive.endpoint;
-        let result = match connector::open(endpoint, &secrets) {
-            Ok(connector) => connector.spare_connections().await,
-            Err(error) => Err(error),
-        };
-        let result = result.map(|spare| spare.map(|spare| spare - LOCK_MONITOR_CONNECTIONS));
-        let spare = result.unwrap_or_else(|error| {
-            tracing::debug!(job = %directive.job, %error, "cannot count the server's free connections");
-            connection_limit::is_refusal(&endpoint.url, &error.failure).then_some(-1)
-        });
+        let capacity = measurements
+            .read_capacity(&directive.endpoint, &secrets)
+            .await;
+        let spare = capacity
+            .spare_connections()
+            .or(capacity.is_refused.then_some(-1));
+        lock_unpoisoned(&measurements.capacities).insert(directive.endpoint.url, capacity);
         {
             let mut report = lock_unpoisoned(&report);
             report.measurements += 1;
             report.spare = spare;
         }
-        measured.notify_one();
+        measurements.changed.notify_one();
         let measured_at = Instant::now();
         // The leader repeats its directives twice a second, and may change the interval.
         let is_due = |directive: &ConnectionDirective| {

@@ -14,7 +14,7 @@ use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::state::WorkerHello;
 use common::throttle::ThrottleReport;
 use connector_base::shared::commit_and_stop_signals::UnitStopReason;
-use connector_base::shared::connection::own_statement_counts;
+use connector_base::shared::connection::{connection_limit, own_statement_counts};
 use connector_base::shared::fault_injection;
 use connector_base::shared::lease_validity::{BootInstant, ReportHistory};
 use proto::discovery::KnownCoordinators;
@@ -262,6 +262,7 @@ impl LeaderSession {
     fn apply_extension(&mut self, extension: &DirectivesExtension) {
         let logs = &self.parts.shared.retained_logs;
         logs.set_jobs(&extension.logs_to_measure, &self.parts.shared.secrets);
+        connection_limit::set_shared_servers(&extension.shared_servers);
         self.dialer.learn(extension.coordinators.as_ref());
     }
 
@@ -381,6 +382,7 @@ impl LeaderSession {
     fn report_extension(&self) -> ReportExtension {
         let mut extension = ReportExtension::default();
         extension.retained_logs = self.parts.shared.retained_logs.sizes();
+        extension.server_capacities = self.parts.shared.connection_monitor.capacities();
         extension.table_counts = self.parts.runner.table_counts();
         extension.policy_error = self.parts.shared.policy.load_error();
         extension

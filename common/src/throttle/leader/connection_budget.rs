@@ -1,27 +1,29 @@
 //! Connection budgets: the number of a job's bulk work units that may use its source and its target.
 //!
 //! One worker counts each server's spare connections. A budget is the units that are running plus a
-//! share of those connections, so idle, monitoring and snapshot sessions and other jobs need no
-//! accounting of their own. A refused connection reveals a limit that cannot be measured, such as a
-//! proxy's, and lowers a ceiling that then rises again. A budget is never less than one unit.
+//! share of the connections that the ledger has not booked. A refused connection reveals a limit
+//! that cannot be measured, such as a proxy's, and lowers a ceiling that then rises again. A budget
+//! is never less than one unit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::connection_ledger::{BulkRoom, ConnectionLedger};
+use super::server_limits::{
+    JobSide, LimitKey, Measurement, SETTLE_MS, ServerLimits, endpoint_of, has_several_migrations,
+    is_replicating, running_bulk_units, wants_to_work,
+};
 use crate::base::id::{JobId, Millis, WorkerId};
-use crate::schema::Engine;
-use crate::spec::endpoint::Endpoint;
+use crate::protocol::server_capacity::{LimitScope, ServerCapacity, ServerSharing};
+use crate::protocol::session_extension::ReportExtension;
 use crate::state::{Job, Phase, State};
 use crate::throttle::MonitoredSide;
-use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
 use crate::throttle::worker_messages::{ConnectionDirective, ConnectionReport};
 
-/// The budget until the first measurement.
+/// The budget of a lone job until the first measurement.
 const UNMEASURED_UNITS: u32 = 4;
 /// Intervals between measurements: normally, and while the budget far exceeds the cluster's slots.
 const MEASURE_INTERVAL_MS: u64 = 1_000;
 const AMPLE_MEASURE_INTERVAL_MS: u64 = 10_000;
-/// Time without bulk work after which measuring stops and the last measurement is discarded.
-const IDLE_MS: u64 = 2_000;
 /// Time without a report after which another worker measures.
 const SILENCE_MS: u64 = 2_000;
 /// Time after a refusal during which the ceiling does not rise.
@@ -31,10 +33,12 @@ const REFUSAL_HOLD_MS: u64 = 5_000;
 #[derive(Clone, Debug, Default)]
 struct Budget {
     running: u32,
-    /// The time until which the server is measured, or `None` while the job does no bulk work.
+    /// The time until which the budget is kept current, or `None` while the job has no work.
     active_until: Option<Millis>,
-    /// The number of active budgets on the same server.
-    sharers: u32,
+    /// The worker that measures this endpoint, and the interval in milliseconds.
+    measurer: Option<(WorkerId, u64)>,
+    sharing: ServerSharing,
+    /// The connections that are free for bulk work.
     spare: Option<i64>,
     measured: Option<u32>,
     /// The time of the last refusal, and the limit that it caused.
@@ -48,8 +52,7 @@ impl Budget {
         measured.min(ceiling).max(1)
     }
 
-    fn record_measurement(&mut self, now: Millis, spare: Option<i64>) {
-        let sharers = i64::from(self.sharers.max(1));
+    fn record_measurement(&mut self, now: Millis, spare: Option<i64>, sharers: i64) {
         let units = match spare {
             // Take half at a time: running units may not have connected yet, and a worker's first
             // unit needs additional sessions.
@@ -79,12 +82,17 @@ impl Budget {
     }
 }
 
-/// The connection budgets of all planned jobs.
+/// The connection budgets of all jobs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ConnectionBudgets {
-    budgets: BTreeMap<(JobId, MonitoredSide), Budget>,
+    budgets: BTreeMap<JobSide, Budget>,
+    servers: ServerLimits,
     reports: BTreeMap<WorkerId, (Millis, Vec<ConnectionReport>)>,
-    measuring_worker: Option<WorkerId>,
+    /// The measurements that were reported since the last update.
+    unread: BTreeMap<JobSide, (WorkerId, Option<i64>)>,
+    has_several_migrations: bool,
+    /// Whether no worker has reported to this leader yet.
+    pub(super) awaits_reports: bool,
 }
 
 impl ConnectionBudgets {
@@ -105,47 +113,170 @@ impl ConnectionBudgets {
                 budget.record_refusals(now, report.refusals - refusals);
             }
             if report.measurements > measurements {
-                budget.record_measurement(now, report.spare);
+                self.unread.insert(key, (worker, report.spare));
             }
         }
     }
 
-    /// Updates the set of budgets and their running units from the replicated state.
-    pub fn update(&mut self, state: &State, now: Millis) {
+    /// Updates the budgets from the replicated state and the new measurements.
+    pub fn update(
+        &mut self,
+        state: &State,
+        now: Millis,
+        extensions: &BTreeMap<WorkerId, ReportExtension>,
+    ) {
         self.reports
             .retain(|worker, _| state.worker(*worker).is_some());
-        let responsive = self
-            .reports
-            .iter()
-            .find(|(_, (at, _))| now.since(*at) < SILENCE_MS);
-        self.measuring_worker = responsive.map(|(worker, _)| *worker);
-        let mut previous = std::mem::take(&mut self.budgets);
-        let mut by_server: BTreeMap<&str, Vec<(JobId, MonitoredSide)>> = BTreeMap::new();
-        for (id, job) in state.active_jobs().filter(|(_, job)| job.plan.is_some()) {
-            let running = job.running_bulk_units();
-            let is_active = running != [0, 0] || job.phase == Phase::Creating;
-            for (side, running) in MonitoredSide::ALL.into_iter().zip(running) {
-                let Some(server) = server_of(job, side) else {
-                    continue;
-                };
-                let mut budget = previous.remove(&(id, side)).unwrap_or_default();
-                budget.running = running;
-                if is_active {
-                    budget.active_until = Some(now.plus(IDLE_MS));
+        self.has_several_migrations = has_several_migrations(state);
+        self.servers.update(state, now);
+        self.track_jobs(state, now);
+        let mut refreshed = BTreeSet::new();
+        for (key, (worker, spare)) in std::mem::take(&mut self.unread) {
+            let Some((job, budget)) = state.job(key.0).zip(self.budgets.get_mut(&key)) else {
+                continue;
+            };
+            let url = &endpoint_of(job, key.1).url;
+            let reported = extensions
+                .get(&worker)
+                .and_then(|it| it.server_capacities.get(url));
+            // The worker drops a result for which the leader has stopped asking.
+            if reported.is_none() && budget.measurer.is_none_or(|(asked, _)| asked != worker) {
+                continue;
+            }
+            // A worker of an older version reports only the tightest limit.
+            let capacity = reported.cloned().unwrap_or_else(|| ServerCapacity {
+                spare: Vec::from_iter(spare.map(|spare| (LimitScope::Server, spare))),
+                ..ServerCapacity::default()
+            });
+            if capacity.spare.is_empty() {
+                budget.record_measurement(now, spare, 1);
+            }
+            refreshed.extend(self.servers.record(now, key, &capacity));
+        }
+        if !refreshed.is_empty() {
+            self.divide_room(state, now, &refreshed);
+        }
+    }
+
+    fn track_jobs(&mut self, state: &State, now: Millis) {
+        let (mut previous, is_shared) = (
+            std::mem::take(&mut self.budgets),
+            self.has_several_migrations,
+        );
+        let has_budget = |job: &&Job| !job.phase.is_ended() && (is_shared || job.plan.is_some());
+        for (key, used) in &self.servers.uses {
+            let Some(job) = state.job(key.0).filter(has_budget) else {
+                continue;
+            };
+            let mut budget = previous.remove(key).unwrap_or_default();
+            budget.running = used.bulk_units;
+            let runs_bulk = MonitoredSide::ALL
+                .into_iter()
+                .any(|side| running_bulk_units(job, side) > 0);
+            let competes = is_shared && (used.is_working() || wants_to_work(job));
+            if runs_bulk || competes || job.phase == Phase::Creating {
+                budget.active_until = Some(now.plus(SETTLE_MS));
+            }
+            if budget.active_until.is_none_or(|until| now >= until) {
+                (budget.active_until, budget.measured, budget.spare) = (None, None, None);
+            }
+            if is_shared {
+                budget.measured.get_or_insert(budget.running);
+            } else {
+                budget.sharing = ServerSharing::default();
+            }
+            self.budgets.insert(*key, budget);
+        }
+    }
+
+    /// Recomputes the budgets whose tightest limit has just been measured.
+    fn divide_room(&mut self, state: &State, now: Millis, refreshed: &BTreeSet<LimitKey>) {
+        let ledger = ConnectionLedger::new(state, &self.servers, true);
+        let mut by_limit: BTreeMap<&LimitKey, (BulkRoom<'_>, Vec<&mut Budget>)> = BTreeMap::new();
+        for (key, budget) in &mut self.budgets {
+            let used = self.servers.uses.get(key);
+            let used = used.filter(|used| used.measurement != Measurement::Refused);
+            if let Some(room) = used.and_then(|used| ledger.bulk_room(used))
+                && refreshed.contains(room.limit)
+            {
+                budget.sharing = room.sharing;
+                let (_, budgets) = by_limit.entry(room.limit).or_insert((room, Vec::new()));
+                budgets.push(budget);
+            }
+        }
+        for (room, mut budgets) in by_limit.into_values() {
+            divide(&mut budgets, now, room.free, room.sharers);
+        }
+    }
+
+    /// Selects the endpoints to measure, one for each limit, and a worker that may open each.
+    pub fn choose_measurers(
+        &mut self,
+        state: &State,
+        now: Millis,
+        may_run: impl Fn(WorkerId, JobId) -> bool,
+    ) {
+        let mut covered = BTreeSet::<LimitKey>::new();
+        for (key, budget) in &mut self.budgets {
+            budget.measurer = None;
+            let Some(used) = self.servers.uses.get(key) else {
+                continue;
+            };
+            let is_active = budget.active_until.is_some();
+            let is_needed = match used.measurement {
+                Measurement::Pending => is_active || self.has_several_migrations,
+                Measurement::Failed | Measurement::Refused => is_active,
+                Measurement::Measured(_) => {
+                    is_active && used.measured_limits().any(|limit| !covered.contains(limit))
                 }
-                if budget.active_until.is_some_and(|until| now < until) {
-                    by_server.entry(server).or_default().push((id, side));
+            };
+            let can_measure =
+                |worker: WorkerId, at: Millis| now.since(at) < SILENCE_MS && may_run(worker, key.0);
+            if is_needed
+                && let Some((worker, _)) = self
+                    .reports
+                    .iter()
+                    .find(|(worker, (at, _))| can_measure(**worker, *at))
+            {
+                let is_ample = !self.has_several_migrations && budget.units() / 2 > state.slots();
+                let interval_ms = if is_ample {
+                    AMPLE_MEASURE_INTERVAL_MS
                 } else {
-                    (budget.active_until, budget.measured, budget.spare) = (None, None, None);
-                }
-                self.budgets.insert((id, side), budget);
+                    MEASURE_INTERVAL_MS
+                };
+                budget.measurer = Some((*worker, interval_ms));
+                covered.extend(used.measured_limits().cloned());
             }
         }
-        for keys in by_server.values() {
-            for key in keys {
-                self.budgets.entry(*key).or_default().sharers = keys.len() as u32;
-            }
-        }
+    }
+
+    /// Returns the current bookings, against which the caller can admit further jobs.
+    pub fn ledger<'a>(&'a self, state: &'a State) -> ConnectionLedger<'a> {
+        let is_measurable = self.awaits_reports || !self.reports.is_empty();
+        ConnectionLedger::new(state, &self.servers, is_measurable)
+    }
+
+    /// Returns whether the job has work for which the latency of its source is worth a connection.
+    pub fn needs_latency_probe(&self, id: JobId, job: &Job) -> bool {
+        let source = self.servers.uses.get(&(id, MonitoredSide::Source));
+        let budget = self.budgets.get(&(id, MonitoredSide::Source));
+        let is_crowded = budget.is_some_and(|budget| budget.sharing.is_crowded);
+        source.is_none_or(|used| used.is_working()) || !(is_replicating(job) || is_crowded)
+    }
+
+    /// Returns the claims of other jobs on each endpoint that has any, by URL.
+    pub fn shared_servers(&self, state: &State) -> BTreeMap<String, ServerSharing> {
+        let shared = self
+            .budgets
+            .iter()
+            .filter(|(_, it)| it.sharing != ServerSharing::default());
+        let by_url = shared.filter_map(|((job, side), budget)| {
+            Some((
+                endpoint_of(state.job(*job)?, *side).url.clone(),
+                budget.sharing,
+            ))
+        });
+        by_url.collect()
     }
 
     /// Returns the number of bulk work units that may use the job's source and its target. Workers
@@ -169,60 +300,40 @@ impl ConnectionBudgets {
         if !self.reports.contains_key(&worker) {
             return Vec::new();
         }
-        let measures = self.measuring_worker == Some(worker);
         // Each worker should be able to open one more connection.
         let comfortable = self.reports.len() as i64 + i64::from(UNMEASURED_UNITS);
-        let directive = |(&(job, side), budget): (&(JobId, MonitoredSide), &Budget)| {
-            let measure_interval_ms = if !measures || budget.active_until.is_none() {
-                0
-            } else if budget.units() / 2 > state.slots() {
-                AMPLE_MEASURE_INTERVAL_MS
-            } else {
-                MEASURE_INTERVAL_MS
-            };
+        let directive = |(&(job, side), budget): (&JobSide, &Budget)| {
+            let measurer = budget.measurer.filter(|(measurer, _)| *measurer == worker);
+            let unused = budget
+                .spare
+                .map(|spare| spare + i64::from(budget.sharing.reserved));
             Some(ConnectionDirective {
                 job,
                 side,
                 endpoint: endpoint_of(state.job(job)?, side).clone(),
-                measure_interval_ms,
-                is_scarce: budget.spare.is_some_and(|spare| spare < comfortable),
+                measure_interval_ms: measurer.map_or(0, |(_, interval_ms)| interval_ms),
+                is_scarce: unused.is_some_and(|unused| unused < comfortable),
             })
         };
         self.budgets.iter().filter_map(directive).collect()
     }
 }
 
-fn endpoint_of(job: &Job, side: MonitoredSide) -> &Endpoint {
-    match side {
-        MonitoredSide::Source => &job.spec.source,
-        MonitoredSide::Target => &job.spec.target,
+/// Divides the free connections under one limit. While a budget that is below an equal share is
+/// used up, the larger ones shrink to that share.
+fn divide(budgets: &mut [&mut Budget], now: Millis, free: i64, sharers: i64) {
+    let running: i64 = budgets.iter().map(|it| i64::from(it.running)).sum();
+    let equal_share = u32::try_from((running + free) / sharers).unwrap_or(0);
+    for budget in budgets.iter_mut() {
+        budget.record_measurement(now, Some(free), sharers);
     }
-}
-
-/// Identifies the server on one side of a job. Returns `None` for a file or an archive.
-fn server_of(job: &Job, side: MonitoredSide) -> Option<&str> {
-    let endpoint = endpoint_of(job, side);
-    let is_server = |engine: &Engine| !engine.facts().is_file && !endpoint.is_archive();
-    endpoint.engine().filter(is_server)?;
-    let instance = job.servers.as_ref().and_then(|servers| match side {
-        MonitoredSide::Source => servers.source.as_ref(),
-        MonitoredSide::Target => servers.target.as_ref(),
-    });
-    Some(instance.map_or(endpoint.url.as_str(), |instance| &instance.runtime_id))
-}
-
-impl Job {
-    /// Returns the number of running bulk work units that use the source and the target.
-    pub(crate) fn running_bulk_units(&self) -> [u32; 2] {
-        let mut units = [self.in_flight(); 2];
-        for (_, task) in self.leased_tasks() {
-            if throttle_class(&task.kind) == ThrottleClass::AsWork {
-                let (source, target) = task.kind.connections();
-                units[0] += source.min(1);
-                units[1] += target.min(1);
-            }
+    let is_starved = |it: &Budget| {
+        it.measured <= Some(it.running) && (1..equal_share.saturating_sub(2)).contains(&it.running)
+    };
+    if budgets.iter().any(|budget| is_starved(budget)) {
+        for budget in budgets {
+            budget.measured = budget.measured.min(Some(equal_share));
         }
-        units
     }
 }
 
@@ -235,10 +346,10 @@ mod tests {
     fn usage(budgets: &mut [Budget], usable: i64) -> Vec<i64> {
         let used = |budgets: &[Budget]| budgets.iter().map(|b| i64::from(b.running)).sum::<i64>();
         let round = |second: u64| {
-            let (spare, sharers) = (usable - used(budgets), budgets.len() as u32);
+            let (spare, sharers) = (usable - used(budgets), budgets.len() as i64);
+            let now = Millis(second * 1_000);
+            divide(&mut Vec::from_iter(budgets.iter_mut()), now, spare, sharers);
             for budget in budgets.iter_mut() {
-                budget.sharers = sharers;
-                budget.record_measurement(Millis(second * 1_000), Some(spare));
                 budget.running = budget.units();
             }
             used(budgets)
@@ -255,6 +366,14 @@ mod tests {
             assert!(used[19] > usable - 6, "{used:?}");
         }
         assert_eq!(usage(&mut budgets, -5)[19], 3, "each job keeps one unit");
+    }
+
+    #[test]
+    fn later_job_gets_a_fair_share() {
+        let mut budgets = vec![Budget::default(); 2];
+        usage(&mut budgets[..1], 60);
+        usage(&mut budgets, 60);
+        assert!(budgets.iter().all(|it| it.running >= 27), "{budgets:?}");
     }
 
     #[test]

@@ -61,6 +61,10 @@ pub struct ThrottleController {
     /// Time since which the load has stayed too high although bulk work cannot be reduced further.
     overloaded_since: Option<Millis>,
     observer: Option<WorkerId>,
+    /// Whether the job has work that automatic throttling would slow down.
+    pub needs_probe: bool,
+    /// The workers whose policies allow the job.
+    pub allowed_workers: Vec<WorkerId>,
     reasons: BTreeMap<Kind, ThrottleReason>,
     decided_at: Option<Millis>,
     /// Milliseconds spent throttled during this leader's term, by reason.
@@ -93,6 +97,8 @@ impl ThrottleController {
             unit_duty: FULL_DUTY,
             overloaded_since: None,
             observer: None,
+            needs_probe: false,
+            allowed_workers: Vec::new(),
             reasons: BTreeMap::new(),
             decided_at: None,
             spent: BTreeMap::new(),
@@ -158,7 +164,7 @@ impl ThrottleController {
         let is_reporting = |worker: &WorkerId| {
             let latest = inputs.said.get(worker);
             latest.is_some_and(|(at, _)| inputs.now.since(*at) < REPORT_EXPIRY_MS)
-                && inputs.state.worker(*worker).is_some()
+                && self.allowed_workers.contains(worker)
         };
         if self.observer.as_ref().is_some_and(is_reporting) {
             return;
@@ -407,7 +413,7 @@ impl ThrottleController {
         let subjects = settings.subjects();
         // Do not probe before planning: the job's own catalog queries would outnumber those of
         // other sessions.
-        let started = job.phase >= Phase::Planning;
+        let started = job.phase >= Phase::Planning && self.needs_probe;
         let probe = settings.governor && started && !is_file_database(&job.spec.source.url);
         let idle = job.intent != Intent::Run || (!probe && subjects.is_empty());
         if self.observer != Some(worker) || idle {

@@ -5,12 +5,14 @@
 
 mod auto_throttle;
 mod connection_budget;
+pub(super) mod connection_ledger;
 mod duty_cycle;
 mod impact_detection;
 mod inputs;
 mod job_controller;
 mod load_limits;
 pub(super) mod rate_shares;
+pub(super) mod server_limits;
 
 use std::collections::BTreeMap;
 
@@ -23,6 +25,7 @@ use super::work_assignment_limits::SchedulingLimits;
 use super::worker_messages::{ThrottleDirectives, ThrottleReport};
 use crate::base::id::{JobId, Millis, WorkerId};
 use crate::cdc::table_counts::TableCounts;
+use crate::protocol::server_capacity::ServerSharing;
 use crate::protocol::session_extension::ReportExtension;
 use crate::state::{Command, EventKind, Job, State};
 
@@ -113,7 +116,11 @@ impl ClusterThrottle {
         self.table_counts.retain(|job, _| state.job(*job).is_some());
         self.extensions
             .retain(|worker, _| state.worker(*worker).is_some());
-        self.connections.update(state, now);
+        let mut connections = std::mem::take(&mut self.connections);
+        connections.awaits_reports = self.reports.is_empty();
+        connections.update(state, now, &self.extensions);
+        connections.choose_measurers(state, now, |worker, job| self.may_run(worker, job));
+        self.connections = connections;
         let unknown = self.has_unreported_shares(state, now);
         let mut groups: BTreeMap<JobId, Vec<(JobId, &Job)>> = BTreeMap::new();
         for (id, job) in state.active_jobs() {
@@ -134,10 +141,16 @@ impl ClusterThrottle {
             unknown,
         };
         for (root, group) in &groups {
+            let workers = state.workers().map(|(worker, _)| worker);
+            let allowed = Vec::from_iter(workers.filter(|worker| self.may_run(*worker, *root)));
             let control = self
                 .controllers
                 .entry(*root)
                 .or_insert_with(ThrottleController::new);
+            control.allowed_workers = allowed;
+            control.needs_probe = group
+                .iter()
+                .any(|(id, job)| self.connections.needs_latency_probe(*id, job));
             control.decide(&inputs, group);
         }
     }
@@ -175,6 +188,11 @@ impl ClusterThrottle {
             }
         }
         directives
+    }
+
+    /// Returns the claims of other jobs on the server of each endpoint, by URL.
+    pub fn shared_servers(&self, state: &State) -> BTreeMap<String, ServerSharing> {
+        self.connections.shared_servers(state)
     }
 
     /// Returns the controller that throttles a job, or `None` if the job has ended or a cutover is

@@ -28,6 +28,7 @@ use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
+use common::protocol::server_capacity::ServerCapacity;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
@@ -311,9 +312,9 @@ impl Connector for MysqlConnector {
         lock_probe::visibility_fixes(&self.host).await
     }
 
-    async fn spare_connections(&self) -> Result<Option<i64>> {
+    async fn server_capacity(&self) -> Result<ServerCapacity> {
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        capacity::spare_connections(&mut session).await
+        capacity::server_capacity(&mut session).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {

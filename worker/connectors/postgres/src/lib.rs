@@ -26,6 +26,7 @@ use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
+use common::protocol::server_capacity::ServerCapacity;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
@@ -312,9 +313,9 @@ impl Connector for Postgres {
         lock_holders::describe_blockers(&self.host, waiting).await
     }
 
-    async fn spare_connections(&self) -> Result<Option<i64>> {
+    async fn server_capacity(&self) -> Result<ServerCapacity> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
-        capacity::spare_connections(&mut session).await
+        capacity::server_capacity(&mut session).await
     }
 
     async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {

@@ -9,6 +9,7 @@ use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState}
 use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
+use common::protocol::server_capacity::ServerCapacity;
 use common::row::digest::Digest;
 use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::inventory::Item;
@@ -379,7 +380,12 @@ pub trait Connector: Send + Sync {
     /// Returns the number of further connections that this account can open without using the
     /// reserve for applications. It is negative if the reserve is in use, and `None` without a server.
     async fn spare_connections(&self) -> Result<Option<i64>> {
-        Ok(None)
+        Ok(self.server_capacity().await?.spare_connections())
+    }
+
+    /// Returns the room under each of the server's limits that apply to this endpoint.
+    async fn server_capacity(&self) -> Result<ServerCapacity> {
+        Ok(ServerCapacity::default())
     }
 
     /// Opens a dedicated session for measuring the server's load.

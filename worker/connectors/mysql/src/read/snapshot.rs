@@ -75,10 +75,10 @@ pub async fn open_snapshot(host: &MysqlHost, request: &SnapshotRequest) -> Resul
     let mut session = host.open_new(Role::Source, SessionUse::Read).await?;
     let identities = Arc::new(Box::pin(TableIdentities::read(&mut session, host)).await?);
     // Take half, because other workers are opening their sessions at the same time.
-    let spare = capacity::spare_connections(&mut session)
+    let spare = capacity::server_capacity(&mut session)
         .await?
-        .unwrap_or(i64::MAX)
-        / 2;
+        .spare_connections();
+    let spare = (spare.unwrap_or(i64::MAX) - i64::from(host.pool.reserved_connections())) / 2;
     let keeps_locks = session.info.mariadb
         && session.query_value("SELECT @@log_bin").await?.as_deref() == Some("1");
     drop(session);

@@ -6,6 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::base::error_code::{Failure, ServerError};
+use common::protocol::server_capacity::ServerSharing;
 
 use super::server_instance_pin::number_column;
 
@@ -15,6 +16,7 @@ const SCARCE_FOR: Duration = Duration::from_secs(3);
 const FORGET_AFTER: Duration = Duration::from_secs(15);
 
 static SHORTAGES: Mutex<BTreeMap<String, Shortage>> = Mutex::new(BTreeMap::new());
+static SHARED_SERVERS: Mutex<BTreeMap<String, ServerSharing>> = Mutex::new(BTreeMap::new());
 
 /// Returns the part of a connection limit that Sterna may use. A tenth, and at least five
 /// connections, are reserved for applications, but never more than a quarter.
@@ -31,6 +33,21 @@ pub fn spare_connections(limits: &[Vec<Option<String>>]) -> Option<i64> {
         (limit > 0).then(|| i64::from(usable_connections(limit)) - used as i64)
     };
     limits.iter().filter_map(spare).min()
+}
+
+/// Replaces the claims of other jobs on the server of each endpoint.
+pub fn set_shared_servers(by_url: &BTreeMap<String, ServerSharing>) {
+    let mut shared = SHARED_SERVERS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    shared.clone_from(by_url);
+}
+
+pub(super) fn sharing(url: &str) -> ServerSharing {
+    let shared = SHARED_SERVERS
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    shared.get(url).copied().unwrap_or_default()
 }
 
 struct Shortage {

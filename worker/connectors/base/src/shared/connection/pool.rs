@@ -132,11 +132,20 @@ impl ConnectionPool {
         }
         // The caller's new connection replaces the longest idle one.
         let unsuitable = idle.iter().filter(|entry| is_own(entry)).count();
-        if unsuitable > UNSUITABLE_MAX || connection_limit::is_scarce(&self.url) {
+        if unsuitable > UNSUITABLE_MAX || self.lacks_room() {
             let longest_idle = idle.iter().position(is_own)?;
             idle.remove(longest_idle);
         }
         None
+    }
+
+    fn lacks_room(&self) -> bool {
+        connection_limit::is_scarce(&self.url) || connection_limit::sharing(&self.url).is_crowded
+    }
+
+    /// Returns the number of the server's free connections that the leader has reserved.
+    pub fn reserved_connections(&self) -> u32 {
+        connection_limit::sharing(&self.url).reserved
     }
 
     /// Closes the endpoint's idle connections.
@@ -176,7 +185,7 @@ impl PoolTicket {
         if !is_own_runtime || self.opened.elapsed() >= AGE_MAX {
             return;
         }
-        let idle_timeout = if connection_limit::is_scarce(&self.pool.url) {
+        let idle_timeout = if self.pool.lacks_room() {
             SCARCE_IDLE_TIMEOUT
         } else {
             IDLE_TIMEOUT
@@ -208,6 +217,20 @@ impl RecentSetup {
     /// if the connection has just been lost.
     pub fn is_valid_for(&self, pin: Option<&InstancePin>) -> bool {
         self.0.elapsed() < SETUP_VALID_FOR && pin.is_some_and(|pin| pin.recognizes(&self.1))
+    }
+}
+
+/// Closes the connection to `url` that was last returned to the pool.
+pub async fn close_newest(url: &str) {
+    let owner = {
+        let mut idle = idle_connections();
+        let newest = idle
+            .iter()
+            .rposition(|entry| *entry.ticket.pool.url == *url);
+        newest.map(|at| idle.remove(at).owner)
+    };
+    if let Some(owner) = owner {
+        let _ = timeout(RETRY_DELAY, owner).await;
     }
 }
 

@@ -1,0 +1,387 @@
+//! Books the connections and replication slots of all jobs against the limits of their servers, and
+//! decides whether another job fits.
+//!
+//! An admitted CDC job has a reservation for its stream in either direction. Any job also needs a
+//! turn while it checks, copies or verifies. A job waits only for other jobs of this cluster or for
+//! a server that refuses it, and one job can always have a turn, so there is no deadlock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use super::server_limits::{
+    LimitKey, Measurement, ServerLimits, ServerUse, has_several_migrations, running_bulk_units,
+    runs_work, server_sides, wants_to_work,
+};
+use crate::base::id::JobId;
+use crate::cdc::FollowMode;
+use crate::protocol::server_capacity::{LimitScope, ServerSharing};
+use crate::state::{Job, Phase, State};
+use crate::throttle::MonitoredSide;
+
+/// Connections of a stream on the server whose log it reads. It needs one on the other server, but a
+/// cutover swaps the two.
+const STREAM_CONNECTIONS: i64 = 2;
+/// Connections of a working job besides its bulk work units: the latency probe, the lock monitor
+/// and a catalog session. A stream's reservation covers one of them.
+const MONITOR_CONNECTIONS: i64 = 3;
+/// Connections that the streams of a server share for a cutover. Half a connection per stream is
+/// added for catalog queries and for moves between workers.
+const CUTOVER_CONNECTIONS: i64 = 3;
+/// Connections that bulk work gives up so that a waiting job fits with one side, or with both.
+const WAITING_JOB_CONNECTIONS: [i64; 3] = [0, 8, 12];
+/// Idle connections that a job leaves in a worker's pool when it starts a task.
+const IDLE_CONNECTIONS: i64 = 3;
+/// Connections set aside for the lock monitors of a lone job. They connect only during long
+/// statements, so a measurement often misses them.
+const LOCK_MONITOR_CONNECTIONS: i64 = 2;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ScarceResource {
+    /// The server has not been measured yet.
+    Unmeasured,
+    Connections,
+    ReplicationSlots,
+}
+
+/// The reason why a job does not fit on one of its servers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ConnectionShortage {
+    pub side: MonitoredSide,
+    pub resource: ScarceResource,
+    scope: LimitScope,
+}
+
+impl ConnectionShortage {
+    fn new(side: MonitoredSide, scope: LimitScope) -> ConnectionShortage {
+        let resource = match scope {
+            LimitScope::ReplicationSlots | LimitScope::LogSenders => {
+                ScarceResource::ReplicationSlots
+            }
+            _ => ScarceResource::Connections,
+        };
+        ConnectionShortage {
+            side,
+            resource,
+            scope,
+        }
+    }
+
+    fn unmeasured(side: MonitoredSide) -> ConnectionShortage {
+        ConnectionShortage {
+            side,
+            resource: ScarceResource::Unmeasured,
+            scope: LimitScope::Server,
+        }
+    }
+
+    pub fn remedy(&self) -> String {
+        let side = self.side;
+        if self.resource == ScarceResource::Unmeasured {
+            return format!("if this lasts, check that the workers can reach the {side}");
+        }
+        let limit = match &self.scope {
+            LimitScope::Server => "max_connections".to_owned(),
+            LimitScope::Account(name) => format!("the connection limit of account {name}"),
+            LimitScope::Database(name) => format!("the connection limit of database {name}"),
+            LimitScope::ReplicationSlots | LimitScope::LogSenders => {
+                "max_replication_slots and max_wal_senders".to_owned()
+            }
+        };
+        format!("raise {limit} on the {side}, or complete or cancel another job on that server")
+    }
+}
+
+impl fmt::Display for ConnectionShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let problem = match (self.resource, self.side) {
+            (ScarceResource::Unmeasured, _) => "has not reported its free connections yet",
+            (ScarceResource::Connections, _) => "has too few free connections",
+            (_, MonitoredSide::Source) => "has no unreserved replication slot",
+            (_, MonitoredSide::Target) => "has no unreserved replication slot for failback",
+        };
+        write!(f, "the {} {problem}", self.side)
+    }
+}
+
+/// What a job needs on its servers.
+#[derive(Clone, Copy)]
+struct Claim {
+    stream: bool,
+    turn: bool,
+}
+
+/// The claims on one limit.
+#[derive(Clone, Copy, Default)]
+struct Demand {
+    /// Connections or replication slots.
+    amount: i64,
+    streams: i64,
+    /// The number of job sides that have a turn.
+    turns: i64,
+}
+
+impl Demand {
+    fn plus(self, other: Demand) -> Demand {
+        Demand {
+            amount: self.amount + other.amount,
+            streams: self.streams + other.streams,
+            turns: self.turns + other.turns,
+        }
+    }
+
+    /// Returns the connections including the reserve that the streams share.
+    fn connections(self) -> i64 {
+        match self.streams {
+            0 => self.amount,
+            streams => self.amount + CUTOVER_CONNECTIONS + streams / 2,
+        }
+    }
+}
+
+/// The bookings of one limit.
+#[derive(Default)]
+struct Bookings {
+    demand: Demand,
+    migrations: BTreeSet<JobId>,
+    /// The number of job sides that have work but no turn.
+    waiting: usize,
+    /// Whether an older CDC job waits for this limit.
+    has_queue: bool,
+}
+
+/// The room for further bulk work units under one limit.
+pub(super) struct BulkRoom<'a> {
+    pub limit: &'a LimitKey,
+    /// Negative if the limit is exceeded.
+    pub free: i64,
+    /// The number of job sides that share the room.
+    pub sharers: i64,
+    pub sharing: ServerSharing,
+}
+
+/// The bookings of all limits. It is computed from the replicated state for each decision.
+pub(crate) struct ConnectionLedger<'a> {
+    state: &'a State,
+    servers: &'a ServerLimits,
+    is_enforced: bool,
+    bookings: BTreeMap<&'a LimitKey, Bookings>,
+    turns: BTreeSet<JobId>,
+}
+
+impl<'a> ConnectionLedger<'a> {
+    pub(super) fn new(state: &'a State, servers: &'a ServerLimits, is_measurable: bool) -> Self {
+        let mut ledger = ConnectionLedger {
+            state,
+            servers,
+            is_enforced: is_measurable && has_several_migrations(state),
+            bookings: BTreeMap::new(),
+            turns: BTreeSet::new(),
+        };
+        for (id, job) in state.jobs() {
+            let uses = ledger.uses(id);
+            let turn = runs_work(job) || uses.iter().any(|(_, used)| used.is_working());
+            let stream = state.holds_reservation(id);
+            ledger.book(id, job, Claim { stream, turn });
+            for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
+                let bookings = ledger.bookings.entry(limit).or_default();
+                bookings.migrations.insert(job.parent().unwrap_or(id));
+                bookings.waiting += usize::from(!turn && wants_to_work(job));
+            }
+        }
+        ledger
+    }
+
+    /// Books the reservation and the first turn of a CDC job. If the job does not fit under a limit,
+    /// no later CDC job does.
+    pub fn reserve(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
+        self.request(
+            id,
+            Claim {
+                stream: true,
+                turn: true,
+            },
+        )
+    }
+
+    /// Books a turn, unless the job has one or needs none. A stream, its table syncs, a
+    /// cutover and a cleanup need none.
+    pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
+        let needs_turn =
+            |job: &Job| wants_to_work(job) && job.ending.is_none() && job.spec.reverse.is_none();
+        if self.turns.contains(&id) || !self.state.job(id).is_some_and(needs_turn) {
+            return Ok(());
+        }
+        self.request(
+            id,
+            Claim {
+                stream: false,
+                turn: true,
+            },
+        )
+    }
+
+    fn request(&mut self, id: JobId, claim: Claim) -> Result<(), ConnectionShortage> {
+        let Some(job) = self.state.job(id).filter(|_| self.is_enforced) else {
+            return Ok(());
+        };
+        for side in server_sides(job) {
+            self.require_measurement(id, side)?;
+        }
+        for (limit, (side, demand)) in self.demands(id, job, claim) {
+            if waits_for(job, &limit.1) && !self.fits(limit, demand) {
+                self.bookings.entry(limit).or_default().has_queue |= claim.stream;
+                return Err(ConnectionShortage::new(side, limit.1.clone()));
+            }
+        }
+        self.book(id, job, claim);
+        Ok(())
+    }
+
+    /// Fails until the side's limits are known. After a failed measurement the job proceeds, so that
+    /// its checks report the cause.
+    fn require_measurement(
+        &self,
+        id: JobId,
+        side: MonitoredSide,
+    ) -> Result<(), ConnectionShortage> {
+        let unmeasured = Err(ConnectionShortage::unmeasured(side));
+        let Some(used) = self.servers.uses.get(&(id, side)) else {
+            return unmeasured;
+        };
+        let is_expired = |limit: &LimitKey| !self.servers.capacities.contains_key(limit);
+        match used.measurement {
+            Measurement::Refused => Err(ConnectionShortage::new(side, LimitScope::Server)),
+            Measurement::Pending => unmeasured,
+            _ if used.measured_limits().any(is_expired) => unmeasured,
+            _ => Ok(()),
+        }
+    }
+
+    fn fits(&self, limit: &LimitKey, wanted: Demand) -> bool {
+        let known = self
+            .servers
+            .capacities
+            .get(limit)
+            .zip(self.bookings.get(limit));
+        let Some((capacity, bookings)) = known.filter(|_| wanted.amount > 0) else {
+            return true;
+        };
+        if wanted.streams > 0 && bookings.has_queue {
+            return false;
+        }
+        let booked = bookings.demand;
+        let needed = booked.plus(wanted);
+        // The second condition of each arm holds if the end of no other job would make room.
+        match (limit.1.is_replication(), wanted.streams) {
+            (true, 0) => needed.amount <= capacity.total || booked.amount == 0,
+            // One slot stays free for a reload, a copy, or a cutover within one server.
+            (true, _) => {
+                needed.amount.max(needed.streams + 1) <= capacity.total
+                    || booked.amount.min(capacity.total) == 0
+            }
+            (_, 0) => needed.connections() <= capacity.total || booked.turns == 0,
+            _ => needed.connections() <= capacity.total || booked.amount == 0,
+        }
+    }
+
+    fn book(&mut self, id: JobId, job: &Job, claim: Claim) {
+        for (limit, (_, demand)) in self.demands(id, job, claim) {
+            let bookings = self.bookings.entry(limit).or_default();
+            bookings.demand = bookings.demand.plus(demand);
+        }
+        self.turns.extend(claim.turn.then_some(id));
+    }
+
+    fn uses(&self, id: JobId) -> Vec<(MonitoredSide, &'a ServerUse)> {
+        let (servers, sides) = (self.servers, MonitoredSide::ALL.into_iter());
+        Vec::from_iter(sides.filter_map(|side| Some((side, servers.uses.get(&(id, side))?))))
+    }
+
+    /// Returns the demand of a claim on each limit, with the first side to which the limit applies.
+    fn demands(
+        &self,
+        id: JobId,
+        job: &Job,
+        claim: Claim,
+    ) -> BTreeMap<&'a LimitKey, (MonitoredSide, Demand)> {
+        let mut demands = BTreeMap::new();
+        for (side, used) in self.uses(id) {
+            for limit in &used.limits {
+                let (_, demand) = demands.entry(limit).or_insert((side, Demand::default()));
+                if limit.1.is_replication() {
+                    demand.amount |= i64::from(needs_slot(job, side, used, claim));
+                    demand.streams = i64::from(claim.stream && demand.amount > 0);
+                    continue;
+                }
+                if claim.stream {
+                    // If the limit applies to both sides, only one of them reads the log.
+                    demand.amount += STREAM_CONNECTIONS - demand.streams;
+                    demand.streams = 1;
+                }
+                if claim.turn {
+                    let covered = i64::from(job.spec.follow == FollowMode::Live);
+                    let units = i64::from(running_bulk_units(job, side).max(1));
+                    demand.amount += units + MONITOR_CONNECTIONS - covered;
+                    demand.turns += 1;
+                }
+            }
+        }
+        demands
+    }
+
+    /// Returns the room under the tightest measured connection limit of one side of a job.
+    pub(super) fn bulk_room(&self, used: &'a ServerUse) -> Option<BulkRoom<'a>> {
+        let room = |limit: &'a LimitKey| {
+            let (capacity, bookings) = (
+                self.servers.capacities.get(limit)?,
+                self.bookings.get(limit)?,
+            );
+            let demand = bookings.demand;
+            let mut room = BulkRoom {
+                limit,
+                free: capacity.spare - LOCK_MONITOR_CONNECTIONS,
+                sharers: demand.turns.max(1),
+                sharing: ServerSharing::default(),
+            };
+            if bookings.migrations.len() > 1 {
+                let free = capacity.total - demand.connections();
+                room.free = free - WAITING_JOB_CONNECTIONS[bookings.waiting.min(2)];
+                let sides = demand.streams + demand.turns + bookings.waiting as i64;
+                room.sharing = ServerSharing {
+                    reserved: u32::try_from(capacity.spare - room.free).unwrap_or(0),
+                    is_crowded: free < IDLE_CONNECTIONS * sides,
+                };
+            }
+            Some(room)
+        };
+        let limits = used.limits.iter();
+        let limits = limits.filter(|(_, scope)| !scope.is_replication());
+        limits
+            .filter_map(room)
+            .min_by_key(|room| room.free.div_euclid(room.sharers))
+    }
+}
+
+/// Returns whether the job must wait if it does not fit under a limit.
+fn waits_for(job: &Job, scope: &LimitScope) -> bool {
+    match scope {
+        // In automatic mode, a job without a replication slot copies from a snapshot.
+        LimitScope::ReplicationSlots | LimitScope::LogSenders => {
+            job.spec.follow != FollowMode::Auto && job.secured.is_none()
+        }
+        // A job that has a turn may be waiting for its reload.
+        _ => job.spec.reload.is_none(),
+    }
+}
+
+/// Returns whether a claim includes a replication slot on one side of the job.
+fn needs_slot(job: &Job, side: MonitoredSide, used: &ServerUse, claim: Claim) -> bool {
+    match (side, job.spec.follow) {
+        (MonitoredSide::Target, _) => claim.stream && job.spec.cutover.reverse,
+        (_, FollowMode::Live) if job.spec.reload.is_none() => claim.stream,
+        (_, FollowMode::Off) => false,
+        _ if job.secured.is_some() => used.has_slot(),
+        _ if job.spec.since().is_some() => false,
+        _ => claim.turn && job.phase <= Phase::Creating && job.spec.purpose.is_migration(),
+    }
+}
