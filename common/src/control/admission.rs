@@ -9,49 +9,69 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::cluster_observations::ClusterView;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
-use crate::state::State;
-use crate::throttle::ConnectionShortage;
+use crate::state::{Phase, State};
+use crate::throttle::{ConnectionShortage, ScarceResource};
+
+/// Time in which workers report whether their policies allow a new job.
+const POLICY_REPORT_MS: u64 = 2_000;
 
 /// The reason why a job is queued.
 #[derive(Clone, Debug)]
 pub(crate) enum Shortage {
     /// CDC jobs have reserved every slot of the workers that may run the job.
     WorkerSlot,
-    /// A server cannot provide a CDC job's reservation.
+    /// A server lacks room for a CDC job's reservation, or for any job's checks and bulk work.
     Server(ConnectionShortage),
-    /// A job without a reservation waits for other jobs to leave one of its servers.
-    Turn,
+    /// Whether the job fits depends on which workers may run it, which they have yet to report.
+    PolicyReports,
 }
 
-/// Returns the jobs that may not be given work. Paused jobs and jobs without a worker are not part
+impl Shortage {
+    /// Returns whether the job waits only for the workers' reports.
+    pub fn is_undecided(&self) -> bool {
+        match self {
+            Shortage::WorkerSlot => false,
+            Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,
+            Shortage::PolicyReports => true,
+        }
+    }
+}
+
+/// Returns the jobs that must wait. Paused jobs and jobs without a worker are not part
 /// of the queue, so that they delay no others.
 pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, Shortage> {
     let waiting = state.active_jobs().filter(|(id, job)| {
+        let is_throttled = job.phase > Phase::Creating && view.throttles.gate(state, *id).open == 0;
         job.has_assignable_work()
+            && !is_throttled
+            && !job.is_backing_off(view.now)
             && available_workers(state, view).any(|(worker, _)| view.may_run(worker, *id))
     });
     let (candidates, others): (Vec<_>, Vec<_>) =
         waiting.partition(|(_, job)| job.awaits_admission());
     let mut queue = BTreeMap::new();
-    if !candidates.is_empty() {
-        let mut connections = view.throttles.connections.ledger(state);
-        let mut slots = SlotReservations::of_admitted_jobs(state, view);
-        for (id, _) in candidates {
-            // Connections come first, so that a job waits for a slot only if a new worker helps.
-            if let Err(shortage) = connections.reserve(id) {
-                queue.insert(id, Shortage::Server(shortage));
-            } else if !slots.reserve(id) {
-                queue.insert(id, Shortage::WorkerSlot);
-            }
+    if candidates.is_empty() && others.is_empty() {
+        return queue;
+    }
+    let mut connections = view.throttles.connections.ledger(state);
+    for (id, _) in others {
+        if let Err(shortage) = connections.take_turn(id) {
+            queue.insert(id, Shortage::Server(shortage));
         }
     }
-    if !others.is_empty() {
-        let mut connections = view.throttles.connections.ledger(state);
-        for (id, _) in others {
-            if !connections.take_turn(id) {
-                queue.insert(id, Shortage::Turn);
-            }
-        }
+    let mut slots = None;
+    for (id, job) in candidates {
+        let slots = slots.get_or_insert_with(|| SlotReservations::of_admitted_jobs(state, view));
+        let is_new = view.now.since(job.submitted_at) < POLICY_REPORT_MS;
+        // Connections come first, so that a job waits for a slot only if a new worker helps.
+        let shortage = match connections.reserve(id).map_err(Shortage::Server) {
+            Err(shortage) if !shortage.is_undecided() => shortage,
+            _ if !slots.reserve(id) => Shortage::WorkerSlot,
+            Err(undecided) => undecided,
+            Ok(()) if is_new && !slots.fit_on_any_worker() => Shortage::PolicyReports,
+            Ok(()) => continue,
+        };
+        queue.insert(id, shortage);
     }
     queue
 }
@@ -79,6 +99,11 @@ impl<'a> SlotReservations<'a> {
             reservations.reserve(id);
         }
         reservations
+    }
+
+    fn fit_on_any_worker(&self) -> bool {
+        let reserved: usize = self.workers.values().map(|(_, jobs)| jobs.len()).sum();
+        self.workers.values().all(|(slots, _)| reserved <= *slots)
     }
 
     /// Matches the job to a slot, if necessary by moving other jobs. Returns whether it succeeded.

@@ -29,8 +29,10 @@ impl ClusterView {
         let observe = |(id, job)| (id, observe_job(state, self, id, job));
         self.progress = state.active_jobs().map(observe).collect();
         // Time in the queue does not count towards a stall.
-        for id in queued_jobs(state, self).keys() {
-            if let Some(progress) = self.progress.get_mut(id) {
+        for (id, shortage) in queued_jobs(state, self) {
+            if !shortage.is_undecided()
+                && let Some(progress) = self.progress.get_mut(&id)
+            {
                 progress.progressed_at = self.now;
             }
         }

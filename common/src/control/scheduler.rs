@@ -3,7 +3,7 @@
 //! than to the size of the state.
 //!
 //! Cutovers and streams never wait for a slot. Bulk work shares the free slots equally among the
-//! jobs, and is never preempted. Queued jobs get nothing.
+//! jobs, and is never preempted. A queued job may only continue to read its source's log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_set};
 
@@ -35,9 +35,12 @@ pub fn schedule(state: &State, view: &ClusterView, limits: &Limits) -> Vec<Comma
     let queued = queued_jobs(state, view);
     let mut line: BTreeMap<_, _> = state
         .active_jobs()
-        .filter(|(id, job)| job.has_assignable_work() && !queued.contains_key(id))
-        .map(|(id, job)| JobScheduler::new(state, view, id, job))
-        .filter(|job| !job.is_backing_off())
+        .filter(|(_, job)| job.has_assignable_work())
+        .filter(|(id, job)| !job.is_backing_off(view.now) || state.is_waited_for(*id))
+        .map(|(id, job)| JobScheduler {
+            is_queued: queued.contains_key(&id),
+            ..JobScheduler::new(state, view, id, job)
+        })
         .map(|job| (job.priority(), job))
         .collect();
     while commands.len() < COMMANDS_PER_ENTRY_MAX
@@ -108,6 +111,7 @@ struct JobScheduler<'a> {
     job: &'a Job,
     view: &'a ClusterView,
     urgency: Urgency,
+    is_queued: bool,
     capacity: JobCapacity,
     writers: WriterPolicy,
     /// The number of the job's units that occupy a slot, apart from its stream.
@@ -138,6 +142,7 @@ impl<'a> JobScheduler<'a> {
             job,
             view,
             urgency,
+            is_queued: false,
             capacity: JobCapacity::remaining(job, gate, connection_budget(view, id, job)),
             writers: WriterPolicy::for_job(job),
             running: job.in_flight() + tasks.count() as u32,
@@ -155,11 +160,6 @@ impl<'a> JobScheduler<'a> {
         (self.urgency, self.running, progressed_at, self.id)
     }
 
-    fn is_backing_off(&self) -> bool {
-        let outage = self.job.current_outage(self.view.now);
-        self.urgency != Urgency::Cutover && outage.is_some_and(|it| it.retry_at > self.view.now)
-    }
-
     fn may_overcommit(&self) -> bool {
         self.has_reserved_slot && self.running == 0
     }
@@ -174,7 +174,9 @@ impl<'a> JobScheduler<'a> {
             if let Some(command) = self.assign_task(slots) {
                 return Some(vec![command]);
             }
-            slots.find(self.id, self.may_overcommit())?;
+            if self.is_queued || slots.find(self.id, self.may_overcommit()).is_none() {
+                return None;
+            }
             self.partitions = Some(PartitionQueue::new(self.job, &self.capacity, limits));
         }
         self.assign_partition(slots)
@@ -187,6 +189,7 @@ impl<'a> JobScheduler<'a> {
         loop {
             let (rank, no, task) = job.next_waiting_task(self.last_task, |no, task| {
                 (has_slot || throttle_class(&task.kind) != ThrottleClass::AsWork)
+                    && (!self.is_queued || task.kind.is_background() || task.kind.is_endless())
                     && self.writers.allows(no, task)
                     && self.capacity.admits(&task.kind)
             })?;

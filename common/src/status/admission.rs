@@ -12,6 +12,9 @@ use crate::control::cluster_observations::ClusterView;
 use crate::state::State;
 use crate::throttle::ScarceResource;
 
+/// Time for which a job that only awaits measurements is not reported as queued.
+const UNDECIDED_GRACE_MS: u64 = 3_000;
+
 /// The resource for which a job is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -54,10 +57,10 @@ impl QueueStatus {
                 };
                 (resource, shortage.to_string(), shortage.remedy())
             }
-            Shortage::Turn => (
-                AwaitedResource::Connections,
-                "other jobs use the connection budget of the source or the target".to_owned(),
-                "wait for those jobs, or raise the server's connection limit".to_owned(),
+            Shortage::PolicyReports => (
+                AwaitedResource::Unknown,
+                "the workers are checking whether they may run the job".to_owned(),
+                "wait a few seconds".to_owned(),
             ),
         };
         QueueStatus {
@@ -78,8 +81,17 @@ impl fmt::Display for QueueStatus {
 
 /// Returns the status of every queued job.
 pub fn queue_statuses(state: &State, view: &ClusterView) -> BTreeMap<JobId, QueueStatus> {
-    let queue = (1..).zip(queued_jobs(state, view));
-    queue
+    let queue = queued_jobs(state, view)
+        .into_iter()
+        .filter(|(id, shortage)| {
+            let waited_ms = view
+                .progress
+                .get(id)
+                .map(|it| view.now.since(it.progressed_at));
+            !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
+        });
+    (1..)
+        .zip(queue)
         .map(|(position, (id, shortage))| (id, QueueStatus::new(position, &shortage)))
         .collect()
 }

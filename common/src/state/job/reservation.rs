@@ -3,7 +3,7 @@
 //! The assignment of a job's inspection is its admission, so a queued job has no plan, retains no
 //! log and has not changed its target.
 
-use crate::base::id::{JobId, TaskNo, WorkerId};
+use crate::base::id::{JobId, Millis, TaskNo, WorkerId};
 use crate::cdc::FollowMode;
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::TaskKind;
@@ -38,6 +38,12 @@ impl Job {
     pub(crate) fn has_assignable_work(&self) -> bool {
         (self.intent == Intent::Run || self.ending.is_some())
             && (self.has_waiting_partitions() || self.waiting_tasks().next().is_some())
+    }
+
+    /// Returns whether the job waits before it tries an unreachable database again.
+    pub(crate) fn is_backing_off(&self, now: Millis) -> bool {
+        self.current_outage(now)
+            .is_some_and(|outage| outage.retry_at > now)
     }
 
     /// Returns the job's continuous CDC task and the worker that runs it.
