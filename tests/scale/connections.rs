@@ -316,7 +316,7 @@ async fn wait_for_queue(cluster: &Cluster, resource: &str) -> [Vec<String>; 2] {
         let mut names = [Vec::new(), Vec::new()];
         for job in list["jobs"].as_array()? {
             let is_queued = job["queued"]["resource"] == resource;
-            let name = job["name"]
+            let name = job["job"]
                 .as_str()
                 .filter(|_| is_queued || job["phase"] == "Following")?;
             names[usize::from(is_queued)].push(name.to_owned());

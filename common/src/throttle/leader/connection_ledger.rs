@@ -276,8 +276,7 @@ impl<'a> ConnectionLedger<'a> {
             (true, 0) => needed.amount <= capacity.total || booked.amount == 0,
             // One slot stays free for a reload, a copy, or a cutover within one server.
             (true, _) => {
-                needed.amount.max(needed.streams + 1) <= capacity.total
-                    || booked.amount.min(capacity.total) == 0
+                needed.amount.max(needed.streams + 1) <= capacity.total || booked.amount == 0
             }
             (_, 0) => needed.connections() <= capacity.total || booked.turns == 0,
             _ => needed.connections() <= capacity.total || booked.amount == 0,

@@ -71,7 +71,8 @@ impl ServerUse {
         self.streaming_since = streams.then_some(self.streaming_since.unwrap_or(now));
         let has_slot = side == MonitoredSide::Source
             && job.secured.is_some()
-            && (job.phase <= Phase::Following || job.phase == Phase::Failed);
+            && ((job.phase <= Phase::Following && job.ending.is_none())
+                || job.phase == Phase::Failed);
         self.has_slot_since = has_slot.then_some(self.has_slot_since.unwrap_or(now));
     }
 
