@@ -259,10 +259,12 @@ async fn a_deferred_table_needs_no_replica_identity_on_another_engine() {
         .await;
     let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
     source
-        .exec(&["INSERT INTO a SELECT 0 FROM seq_1_to_5000"])
+        .exec(&["INSERT INTO a SELECT 0 FROM seq_1_to_50000"])
         .await;
-    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
-    assert!(dry_run.stdout.contains("downtime-estimate"), "{dry_run}");
+    let dry_run = fixture.run(&["cutover", "--dry-run", "-o", "json"]).await;
+    // The estimate assumes that the rows added since planning are rewritten at 5,000 per second.
+    let estimate_ms = dry_run.json()["cutover"]["estimated_stop_ms"].as_u64();
+    assert!(estimate_ms > Some(10_000), "{dry_run}");
     source.exec(&["DELETE FROM a WHERE n = 0"]).await;
     fixture.switch("cutover").await;
     target.exec(&["UPDATE a SET n = 2"]).await;

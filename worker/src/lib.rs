@@ -206,6 +206,7 @@ async fn start_with(
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
         retained_logs: runtime::retained_log_monitor::RetainedLogMonitor::default(),
+        downtimes: Default::default(),
         lock_yields: runtime::lock_yields::LockYields::default(),
         throttles: JobThrottles::default(),
         connection_monitor: ConnectionMonitor::default(),

@@ -5,6 +5,7 @@
 //! the *old side* to the *new side*.
 
 pub mod block_scope;
+pub mod downtime_estimate;
 pub mod key_generators;
 mod lag_and_timeout_decisions;
 pub mod mirrored_objects;
@@ -20,9 +21,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::lag_and_timeout_decisions::{
-    check_lag, decide_cutovers, estimate_downtime_ms, is_caught_up,
-};
+pub use self::downtime_estimate::estimate_downtime_ms;
+pub use self::lag_and_timeout_decisions::{check_lag, decide_cutovers, is_caught_up};
 use crate::base::id::{JobId, JobUid, TableNo};
 use crate::base::secret_ref::SecretRef;
 #[doc(hidden)]

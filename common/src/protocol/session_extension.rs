@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::server_capacity::{ServerCapacity, ServerSharing};
 use crate::base::id::{JobId, JobUid};
 use crate::cdc::table_counts::TableCounts;
+use crate::cutover::downtime_estimate::DowntimeMeasurement;
 use crate::spec::job::Endpoint;
 
 /// Further data that a worker sends to the leader with each report.
@@ -27,6 +28,9 @@ pub struct ReportExtension {
     /// Why the worker's policy file cannot be loaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub policy_error: Option<String>,
+    /// What the latest cutover checks have measured, by the UID of the replication job.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub downtimes: BTreeMap<String, DowntimeMeasurement>,
     /// One page of the counts of each CDC task, oldest task first. The leader keeps earlier pages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_counts: Vec<(JobId, TableCounts)>,

@@ -267,17 +267,13 @@ fn render_dry_run(status: &JobStatus, cutover: &CutoverStatus) -> String {
                 .map(|fix| format!("                {fix}")),
         );
     }
-    let is_outdated = cutover
-        .checks
-        .iter()
-        .any(|it| it.name == "downtime-estimate");
     lines.push(match cutover.estimated_stop_ms {
-        Some(_) if is_outdated => "estimated write downtime: see deferred-tables above".to_owned(),
         Some(ms) => format!(
             "estimated write downtime: {}",
             cdc_status::format_seconds(ms)
         ),
-        None => "cannot estimate the write downtime: replication is not running".to_owned(),
+        None => "cannot estimate the write downtime: the lag or the response times are unknown"
+            .to_owned(),
     });
     let command = cutover.to.switch_command();
     lines.push(if has_blockers(cutover) {

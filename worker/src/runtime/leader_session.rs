@@ -384,6 +384,7 @@ impl LeaderSession {
         extension.retained_logs = self.parts.shared.retained_logs.sizes();
         extension.server_capacities = self.parts.shared.connection_monitor.capacities();
         extension.table_counts = self.parts.runner.table_counts();
+        extension.downtimes = self.parts.shared.downtimes.by_job();
         extension.policy_error = self.parts.shared.policy.load_error();
         extension
     }

@@ -3,6 +3,7 @@
 
 pub(crate) mod connection_monitor;
 pub(crate) mod credential_sync;
+pub(crate) mod downtime_measurements;
 pub(crate) mod job_cache;
 pub(crate) mod leader_discovery;
 pub(crate) mod leader_session;

@@ -21,6 +21,7 @@ use proto::tls::ClusterTls;
 use tokio::sync::{mpsc, watch};
 
 use super::connection_monitor::ConnectionMonitor;
+use super::downtime_measurements::DowntimeMeasurements;
 use super::job_cache::JobContextCache;
 use super::loaded_job::{LoadedJob, PlanScope, TablePlans};
 use super::lock_yields::LockYields;
@@ -46,6 +47,7 @@ pub struct WorkerServices {
     pub saved_rows: SavedRowStore,
     pub snapshots: SnapshotRegistry,
     pub(crate) retained_logs: RetainedLogMonitor,
+    pub(crate) downtimes: DowntimeMeasurements,
     pub(crate) lock_yields: LockYields,
     /// The throttles of the jobs that run on this worker.
     pub throttles: JobThrottles,

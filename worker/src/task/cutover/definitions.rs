@@ -15,6 +15,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
+use super::measure_downtime;
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
@@ -27,12 +28,6 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
     checks.extend(Box::pin(missing_parents::check(ctx, step.to.end())).await?);
     checks.extend(check_created_tables(ctx, step)?);
-    // Otherwise the coordinator's check remains, which has the planned sizes.
-    if step.dry_run
-        && let Ok(current) = Box::pin(check_final_sync(ctx, step)).await
-    {
-        checks.extend(current);
-    }
     let mut omitted = Vec::new();
     let listed = if ctx.job.spec.reverse.is_some() {
         Box::pin(inventory::check_active_side(ctx))
@@ -49,6 +44,16 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
             CheckScope::Both,
             error,
         ));
+    }
+    match Box::pin(measure_downtime::run(ctx, step)).await {
+        // This replaces the coordinator's check, which has the planned sizes.
+        Ok(current) => {
+            let tables = &current.final_sync_tables() - &step.dropped;
+            checks.extend(current.check_final_sync(&ctx.job.spec, &tables));
+        }
+        Err(error) => {
+            tracing::info!(lease = %ctx.lease, %error, "cannot estimate the write downtime")
+        }
     }
     Ok(ctx
         .plan()?
@@ -135,47 +140,6 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
     }
     if !migrates_grants {
         checks.extend(migration.compare().await?);
-    }
-    Ok(checks)
-}
-
-/// States the cost of the final sync for the current sizes of its tables, and warns if they have
-/// outgrown the planned sizes, from which the coordinator estimates the total downtime.
-async fn check_final_sync(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
-    // Each takes about half a second.
-    const GROWTH_ROWS_MAX: u64 = 2_500;
-    const GROWTH_BYTES_MAX: u64 = 5_000_000;
-    let mut tables = ctx.plan()?.final_sync_tables();
-    tables.retain(|no| !step.dropped.contains(no));
-    if tables.is_empty() {
-        return Ok(Vec::new());
-    }
-    let seen = ctx.source()?.source_tables(&ctx.job.spec).await?;
-    let current = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), it)));
-    let (mut plan, mut new_rows, mut new_bytes) = (ctx.plan()?.clone(), 0, 0);
-    for no in &tables {
-        let table = &mut plan.tables[no.0 as usize].source;
-        // Planning corrects statistics that are too low.
-        if let Some(now) = current.get(&table.full_name()) {
-            new_rows += now.rows_estimate.saturating_sub(table.rows_estimate);
-            new_bytes += now.bytes_estimate.saturating_sub(table.bytes_estimate);
-            table.rows_estimate = table.rows_estimate.max(now.rows_estimate);
-            table.bytes_estimate = table.bytes_estimate.max(now.bytes_estimate);
-        }
-    }
-    let mut checks = Vec::from_iter(plan.check_final_sync(&ctx.job.spec, &tables));
-    if new_rows > GROWTH_ROWS_MAX || new_bytes > GROWTH_BYTES_MAX {
-        let found = "the tables that are synced when writes stop have grown since planning";
-        checks.push(
-            Check::warning(
-                "downtime-estimate",
-                CheckScope::Both,
-                Code::CheckFound,
-                found,
-            )
-            .means("the job's estimate of the total downtime is too low")
-            .fix("-- plan with the figures of deferred-tables"),
-        );
     }
     Ok(checks)
 }

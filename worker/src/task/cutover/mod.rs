@@ -9,6 +9,7 @@ pub mod execute_step;
 mod hook_checks;
 pub mod hooks;
 mod late_writes;
+mod measure_downtime;
 mod prechecks;
 mod probe;
 pub mod recovery;

@@ -48,6 +48,12 @@ pub trait WriteBlocker: Send + Sync {
     /// Modifies nothing. A check that cannot run is reported as failed.
     async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check>;
 
+    /// Opens a new session, as each cutover step does, and returns the duration of one round trip in
+    /// it. The default implementation describes an embedded database.
+    async fn time_round_trip(&self, work: &WriteBlockRequest) -> Result<Duration> {
+        self.fencing_token(work).await.map(|_| Duration::ZERO)
+    }
+
     /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
     /// nothing.
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {

@@ -552,6 +552,13 @@ impl WriteBlocker for Postgres {
         readiness_checks::run_cutover_checks(&self.host, work, &self.block_scope, role).await
     }
 
+    async fn time_round_trip(&self, work: &WriteBlockRequest) -> Result<Duration> {
+        let mut session = open_session(&self.host, work).await?;
+        let started = Instant::now();
+        session.scalar("SELECT ''").await?;
+        Ok(started.elapsed())
+    }
+
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
         list_write_blocks(&self.host, role).await
     }

@@ -1,0 +1,180 @@
+//! Estimates the write downtime of a cutover from what a worker has measured during its checks.
+//!
+//! The counts of sessions and round trips are those on the critical path of the steps from `Closing`
+//! to `Opening`, rounded over the engines.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::schema_changes;
+use crate::base::id::{JobId, TableNo};
+use crate::control::cluster_observations::ClusterView;
+use crate::plan::Plan;
+use crate::schema::ObjectStage;
+use crate::state::State;
+use crate::status::cdc::follow_status;
+
+/// Raft commits and the wait for the last checkpoint.
+const BASE_DOWNTIME_MS: u64 = 150;
+/// The sessions and further round trips on the old side.
+const OLD_SIDE_CALLS: (u64, u64) = (4, 10);
+/// The same on the new side.
+const NEW_SIDE_CALLS: (u64, u64) = (8, 25);
+/// The same for comparing tables, on the slower side.
+const COMPARISON_CALLS: (u64, u64) = (3, 4);
+/// The same for syncing one deferred table, on the slower side.
+const SYNC_CALLS: (u64, u64) = (1, 20);
+/// The same for creating objects on the new side.
+const OBJECT_CALLS: (u64, u64) = (2, 20);
+/// Assumed server time for an object that is committed by itself.
+const OBJECT_MS: u64 = 4;
+/// Assumed server time for an object that shares a transaction.
+const BATCHED_OBJECT_MS: u64 = 1;
+/// Assumed time to add the foreign keys of a table without validating them.
+const KEYS_PER_TABLE_MS: u64 = 2;
+/// Assumed verification throughput, in bytes per millisecond.
+const VERIFIED_BYTES_PER_MS: u64 = 40_000;
+/// Limits the size of a worker's report.
+const GROWN_TABLES_MAX: usize = 8;
+
+/// The response times of one database, as a worker sees them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ResponseTimes {
+    /// The time to open and set up a session.
+    pub session_us: u64,
+    pub round_trip_us: u64,
+}
+
+impl ResponseTimes {
+    fn duration_ms(self, (sessions, round_trips): (u64, u64)) -> u64 {
+        (sessions * self.session_us + round_trips * self.round_trip_us) / 1_000
+    }
+}
+
+/// What the checks of an attempt have measured for the job that replicates to the new side.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DowntimeMeasurement {
+    /// The number of the task that measured. The latest one counts.
+    pub task: u32,
+    pub old_side: ResponseTimes,
+    pub new_side: ResponseTimes,
+    /// The time to read the old side's sequence values.
+    pub sequences_ms: u64,
+    /// What the growth of the deferred tables since planning adds to their final sync.
+    sync_growth_ms: u64,
+    /// The tables that have grown most since planning, with their growth in bytes.
+    grown_tables: Vec<(TableNo, u64)>,
+}
+
+impl DowntimeMeasurement {
+    /// Records how the table sizes of `current` exceed those of `planned`.
+    pub fn record_growth(&mut self, planned: &Plan, current: &Plan) {
+        let synced = planned.final_sync_tables();
+        self.sync_growth_ms = current
+            .final_sync_ms(&synced)
+            .saturating_sub(planned.final_sync_ms(&synced));
+        let tables = planned.tables.iter().zip(&current.tables);
+        let growth = tables.map(|(then, now)| {
+            now.source
+                .bytes_estimate
+                .saturating_sub(then.source.bytes_estimate)
+        });
+        self.grown_tables = (0u32..).map(TableNo).zip(growth).collect();
+        self.grown_tables.retain(|(_, bytes)| *bytes > 0);
+        self.grown_tables
+            .sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+        self.grown_tables.truncate(GROWN_TABLES_MAX);
+    }
+
+    fn slower_side_ms(&self, calls: (u64, u64)) -> u64 {
+        self.old_side
+            .duration_ms(calls)
+            .max(self.new_side.duration_ms(calls))
+    }
+
+    fn comparison_ms(&self, plan: &Plan, tables: &[TableNo]) -> u64 {
+        if tables.is_empty() {
+            return 0;
+        }
+        let growth = BTreeMap::from_iter(self.grown_tables.iter().copied());
+        let size =
+            |no: &TableNo| plan.table(*no).source.bytes_estimate + growth.get(no).unwrap_or(&0);
+        self.slower_side_ms(COMPARISON_CALLS)
+            + tables.iter().map(size).sum::<u64>() / VERIFIED_BYTES_PER_MS
+    }
+
+    fn objects_ms(&self, plan: &Plan) -> u64 {
+        let objects = plan
+            .objects
+            .iter()
+            .filter(|it| it.stage == ObjectStage::AfterData && !it.is_value());
+        let each_ms = if plan.fires_triggers() {
+            BATCHED_OBJECT_MS
+        } else {
+            OBJECT_MS
+        };
+        self.new_side.duration_ms(OBJECT_CALLS)
+            + (objects.count() + plan.ported.len()) as u64 * each_ms
+    }
+}
+
+/// Estimates the write downtime of the job's next switch in milliseconds, without hooks and large
+/// objects. Returns `None` if the lag is unknown, or no running worker has made the checks.
+pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
+    let (stream, job) = state.stream_of(id)?;
+    let (options, plan) = (&state.job(id)?.spec.cutover, job.plan.as_deref()?);
+    let reports = view.report_extensions().values();
+    let measured = reports
+        .filter_map(|report| report.downtimes.get(&job.uid.0))
+        .max_by_key(|it| it.task)?;
+    // The cutover waits until the lag is within its limit.
+    let lag_ms = follow_status(stream, job, Some(view))?
+        .lag_ms?
+        .min(options.max_lag_ms);
+    let steps_ms = measured.old_side.duration_ms(OLD_SIDE_CALLS)
+        + measured.new_side.duration_ms(NEW_SIDE_CALLS);
+    let synced = job.final_sync_tables();
+    let sync_ms = plan.final_sync_ms(&synced)
+        + measured.sync_growth_ms
+        + synced.len() as u64 * measured.slower_side_ms(SYNC_CALLS);
+    let compared = job.last_proofs(options.max_proof_age_ms.is_some());
+    let mut proving_ms = measured.comparison_ms(plan, &compared);
+    if job.has_firing_triggers() {
+        proving_ms = proving_ms.max(measured.objects_ms(plan));
+    }
+    // Sequences and events are each handled on both sides.
+    let events = schema_changes::writing_objects(plan).filter(|it| it.kind == "event");
+    let handover_ms = 2 * measured.sequences_ms + events.count() as u64 * OBJECT_MS;
+    Some(
+        BASE_DOWNTIME_MS
+            + lag_ms
+            + steps_ms
+            + sync_ms
+            + proving_ms
+            + handover_ms
+            + foreign_keys_ms(plan),
+    )
+}
+
+/// Returns the time for the foreign keys that must wait until replication has stopped.
+fn foreign_keys_ms(plan: &Plan) -> u64 {
+    if !plan.fires_triggers() {
+        return 0;
+    }
+    let keyed = plan.tables_with_cutover_keys();
+    let mut total_ms = keyed.len() as u64 * KEYS_PER_TABLE_MS;
+    // The keys of a partitioned table are validated at once.
+    if keyed
+        .iter()
+        .any(|no| plan.table(*no).target.member.is_some())
+    {
+        let members = plan.tables.iter().filter(|it| it.target.member.is_some());
+        total_ms += members.map(|it| it.source.bytes_estimate).sum::<u64>() / VERIFIED_BYTES_PER_MS;
+    }
+    total_ms
+}
