@@ -30,8 +30,10 @@ use crate::commands::drill::scenario::Action;
 use crate::output::error::Result;
 use crate::output::{self, format_duration};
 
-/// The downtime limit and hook timeout. One switch must have time to recover from all its faults.
+/// The downtime limit. One switch must have time to recover from all its faults.
 const WRITE_STOP_MS_MAX: u64 = 600_000;
+/// A switch that has lost the worker of a hook ends only after this time.
+const HOOK_TIMEOUT_MS: u64 = 10_000;
 
 pub struct Migration<'a> {
     scenario: &'a LiveScenario,
@@ -69,7 +71,7 @@ impl<'a> Migration<'a> {
         for hook in [&mut options.hold, &mut options.switch, &mut options.release] {
             *hook = Some(Hook {
                 run: HookRun::Http(load.hook_url.clone()),
-                timeout_ms: WRITE_STOP_MS_MAX,
+                timeout_ms: HOOK_TIMEOUT_MS,
             });
         }
         cluster.worker_setup = setup;
