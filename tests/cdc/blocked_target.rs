@@ -104,6 +104,8 @@ async fn blocking_process_is_reported_on_sqlite() {
             "CREATE TABLE t (id INTEGER PRIMARY KEY)",
         ])
         .await;
+    // An existing target keeps its rollback journal.
+    target.exec(&["VACUUM"]).await;
     let program = std::fs::read_to_string("/proc/self/comm").expect("Linux");
     let us = format!("process {} ({})", std::process::id(), program.trim());
     let locked = |file: &str| format!("{us}, which has locked {file}");

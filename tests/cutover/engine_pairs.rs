@@ -341,3 +341,22 @@ async fn check_unrepresentable_value() {
 async fn unrepresentable_value_stops_only_reverse_replication() {
     Box::pin(check_unrepresentable_value()).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_sqlite_target_is_ready_for_cutover_and_failback() {
+    let dir = TestDir::new();
+    let source = endpoints::create_database(Engine::Sqlite, None, &dir, "source", None).await;
+    let target = endpoints::create_database(Engine::Sqlite, None, &dir, "target", None).await;
+    source
+        .exec(&[
+            "PRAGMA journal_mode = WAL",
+            "CREATE TABLE t (id integer PRIMARY KEY)",
+        ])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    target.exec(&["INSERT INTO t VALUES (7)"]).await;
+    fixture.switch("reverse").await;
+    assert_eq!(query_u64(&source, "SELECT id FROM t").await, 7);
+    fixture.complete().await;
+}

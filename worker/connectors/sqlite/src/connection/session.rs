@@ -377,6 +377,17 @@ impl SqliteSession {
         Ok(mode.is_some_and(|mode| mode.eq_ignore_ascii_case("wal")))
     }
 
+    /// Puts a database that has never been written to in WAL mode, which reverse replication needs.
+    /// Any other database keeps the mode that its owner chose.
+    pub async fn use_wal_if_new(&mut self) -> Result<()> {
+        let file = tokio::fs::metadata(&self.context.path).await;
+        if file.is_ok_and(|file| file.len() == 0) {
+            self.query_row("PRAGMA journal_mode = WAL", args([]))
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Commits the transaction, waiting for readers if they block it.
     pub async fn commit(&mut self) -> Result<()> {
         self.retry_while_busy("COMMIT", limits::STATEMENT_DEADLINE_MS)

@@ -5,6 +5,7 @@
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::fault_injection::Fault;
 use common::base::limits;
+use common::cdc::FollowMode;
 use common::engine::type_name_parser::contains_word;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
@@ -23,6 +24,12 @@ use crate::load::metadata_tables::{self, run_leased};
 
 /// Runs a DDL task in one transaction and rolls back on error.
 pub async fn run_ddl_task(session: &mut SqliteSession, work: &DdlRequest) -> Result<()> {
+    if work.kind == TaskKind::Create
+        && work.spec.follow == FollowMode::Live
+        && work.spec.cutover.reverse
+    {
+        session.use_wal_if_new().await?;
+    }
     session.begin_write(limits::BEGIN_DEADLINE_MS).await?;
     // Recheck the lease, because the lock wait may have been long. The job cannot end while this
     // session holds the lock.
