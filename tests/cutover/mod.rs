@@ -22,6 +22,7 @@ mod unchanged_definitions;
 mod unlogged_changes;
 mod write_block_modes;
 mod write_downtime;
+mod write_stop_cost;
 
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};

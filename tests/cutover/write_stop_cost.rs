@@ -1,0 +1,123 @@
+//! The round trips of the write stop with many objects, and the accuracy of its estimate.
+
+use std::time::Duration;
+
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::TestDir;
+use test_support::test_env::Database;
+use test_support::traffic::TrafficProxy;
+
+use super::engine_pairs::DatabasePair;
+use super::fixture::CutoverFixture;
+use crate::faults::fixture::server_control::query_strings;
+use crate::faults::fixture::server_pool::Engine;
+
+/// The definitions and firing order of the test's triggers.
+const TRIGGERS_QUERY: &str = "SELECT CONCAT(trigger_name, ' ', action_statement) FROM \
+    information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name LIKE 'g%' ORDER \
+    BY event_object_table, event_manipulation, action_order";
+
+async fn proxy_for(database: &Database) -> TrafficProxy {
+    TrafficProxy::start(database.port().parse().expect("a port"), None).await
+}
+
+/// Returns triggers with each kind of ending, and a view that the target rejects at first.
+fn many_objects(triggers: usize) -> Vec<String> {
+    let trigger = |no: usize| {
+        let table = ["word", "bill", "customer", "MixedCase"][no % 4];
+        let event = ["INSERT", "UPDATE", "DELETE"][no / 4 % 3];
+        let body = ["SET @n = 1", "BEGIN SET @n = 2; END", "SET @n = 3 -- why"][no / 12 % 3];
+        format!("CREATE TRIGGER g{no} AFTER {event} ON {table} FOR EACH ROW {body}")
+    };
+    let mut statements = Vec::from_iter((0..triggers).rev().map(trigger));
+    statements.push("CREATE VIEW z AS SELECT n FROM word".to_owned());
+    statements.push("CREATE VIEW a AS SELECT n FROM z".to_owned());
+    statements
+}
+
+async fn check_many_triggers(engines: [Engine; 2]) {
+    const TRIGGERS: usize = 300;
+    let dir = TestDir::new();
+    let Some(pair) = DatabasePair::new(engines, &dir).await else {
+        return;
+    };
+    pair.source.exec(&many_objects(TRIGGERS)).await;
+    let proxy = proxy_for(&pair.target).await;
+    let (closed, opened) = (FaultHold::new(), FaultHold::new());
+    let faults = [closed.at("cutover-closed"), opened.at("cutover-opened")];
+    let (env, target) = (
+        [("STERNA_FAULT", faults.join(","))],
+        proxy.url(&pair.target.url),
+    );
+    let fixture =
+        CutoverFixture::start(dir, &pair.source.url, &target, "reverse = false", &env).await;
+    fixture.run(&["cutover", "--yes"]).await.expect_ok();
+    fixture.until_step("closing").await;
+    proxy.take();
+    closed.release();
+    fixture.until_step("opening").await;
+    let traffic = proxy.take();
+    opened.release();
+    fixture.until_step("done").await;
+    assert!(traffic.round_trips < TRIGGERS as u64, "{traffic:?}");
+    let created = query_strings(&pair.target, TRIGGERS_QUERY).await;
+    assert_eq!(created.len(), TRIGGERS);
+    assert_eq!(created, query_strings(&pair.source, TRIGGERS_QUERY).await);
+    assert_eq!(
+        query_strings(&pair.target, "SELECT CONCAT(SUM(n)) FROM a").await,
+        ["3"]
+    );
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn triggers_share_round_trips_on_mariadb() {
+    Box::pin(check_many_triggers([Engine::Mariadb; 2])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn triggers_share_round_trips_from_mariadb_to_mysql9() {
+    Box::pin(check_many_triggers([Engine::Mariadb, Engine::Mysql9])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_estimate_is_within_a_factor_of_two_at_high_latency() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
+        .await
+        .expect("available");
+    pair.source.exec(&many_objects(200)).await;
+    let proxies = [proxy_for(&pair.source).await, proxy_for(&pair.target).await];
+    let (source, target) = (
+        proxies[0].url(&pair.source.url),
+        proxies[1].url(&pair.target.url),
+    );
+    let fixture = CutoverFixture::start(dir, &source, &target, "reverse = false", &[]).await;
+    // The latency must outweigh the delays of a busy machine.
+    for proxy in &proxies {
+        proxy.set_latency(Duration::from_millis(40));
+    }
+    let dry_run = fixture.run(&["cutover", "--dry-run", "-o", "json"]).await;
+    let estimate_ms = dry_run.json()["cutover"]["estimated_stop_ms"]
+        .as_u64()
+        .expect("an estimate");
+    let switched = fixture
+        .run(&["cutover", "--yes", "--wait", "-o", "json"])
+        .await;
+    switched.expect_ok();
+    let stopped_ms = switched.json()["cutover"]["stopped_ms"]
+        .as_u64()
+        .expect("a downtime");
+    assert!(
+        (estimate_ms / 2..=estimate_ms * 2).contains(&stopped_ms),
+        "estimated {estimate_ms} ms: {switched}"
+    );
+    for proxy in &proxies {
+        proxy.set_latency(Duration::ZERO);
+    }
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}
