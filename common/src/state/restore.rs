@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::job::RestoreStage;
+use super::job::{CutoverEvidence, RestoreStage};
 use super::{
     Applied, Ending, EventKind, Intent, Job, PartitionStage, Phase, Rejected, State, TaskStage,
 };
@@ -90,7 +90,7 @@ impl State {
             .filter(|ending| *ending != Ending::Failed)
             .or(job.unfinished);
         job.intent = Intent::Pause;
-        (job.observed_side, job.checked_worker) = (None, None);
+        job.cutover_evidence = CutoverEvidence::default();
         match obstacle {
             // The job has no epochs or task numbers on a target.
             Some(why) if job.plan.is_none() || job.only_reads() => {
@@ -116,7 +116,7 @@ impl State {
         job.ending = None;
         job.skip_used_numbers(records);
         if let Some(why) = conflict {
-            job.observed_side = job.side_shown_by(records);
+            job.cutover_evidence.observed_side = job.side_shown_by(records);
             return self
                 .retire_outdated_job(id, &format!("{why}; {}", describe_write_blocks(records)));
         }
@@ -153,7 +153,7 @@ impl Job {
             && self.parent().is_none()
             && !self.spec.target.is_archive();
         if can_cut_over && self.restored.is_some() {
-            self.observed_side
+            self.cutover_evidence.observed_side
         } else {
             Some(self.authority)
         }

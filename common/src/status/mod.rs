@@ -401,12 +401,8 @@ fn task_counts(job: &Job) -> TaskCounts {
 pub fn job_status(state: &State, id: JobId, job: &Job, view: Option<&ClusterView>) -> JobStatus {
     let mut tables = table_statuses(job);
     let mut busy = crate::protocol::messages::WaitTimes::default();
-    for progress in view
-        .into_iter()
-        .flat_map(|v| v.workers.values())
-        .flat_map(|w| &w.progress)
-    {
-        let (lease, progress) = progress;
+    let workers = view.into_iter().flat_map(|view| view.workers.values());
+    for (lease, progress) in workers.flat_map(|worker| &worker.progress) {
         if lease.job != id {
             continue;
         }

@@ -23,7 +23,9 @@ impl Job {
                     | CutoverOperation::Open { .. }
             );
         let may_move = task.attempts % ATTEMPTS_PER_CYCLE == ATTEMPTS_PER_CYCLE - 1;
-        self.checked_worker.filter(|_| is_bound && !may_move)
+        self.cutover_evidence
+            .checked_worker
+            .filter(|_| is_bound && !may_move)
     }
 
     /// Records the assignment of a step that succeeds only on a worker that has checked the hooks.
@@ -31,7 +33,7 @@ impl Job {
         if let TaskKind::Cutover(step) = &self.tasks[no.0 as usize].kind
             && (step.act == CutoverOperation::Look || step.needs_checked_hooks())
         {
-            self.checked_worker = Some(worker);
+            self.cutover_evidence.checked_worker = Some(worker);
         }
     }
 }

@@ -253,12 +253,8 @@ pub struct Job {
     /// Set from the restore of a cluster snapshot until the job is known to match its databases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) restored: Option<RestoreStage>,
-    /// The active side according to the databases, if a restored job is outdated and they show one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) observed_side: Option<Side>,
-    /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) checked_worker: Option<WorkerId>,
+    #[serde(default, skip_serializing_if = "CutoverEvidence::is_empty")]
+    pub(crate) cutover_evidence: CutoverEvidence,
     pub(crate) partitions: Vec<Partition>,
     pub(crate) tasks: Vec<Task>,
     #[serde(skip)]
@@ -337,6 +333,23 @@ impl JobIndex {
     }
 }
 
+/// What this cluster has observed about a job's cutover. It does not survive a restore.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CutoverEvidence {
+    /// The active side according to the databases, if a restored job is outdated and they show one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) observed_side: Option<Side>,
+    /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) checked_worker: Option<WorkerId>,
+}
+
+impl CutoverEvidence {
+    fn is_empty(&self) -> bool {
+        *self == CutoverEvidence::default()
+    }
+}
+
 /// The progress of a restored job's reconciliation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -412,8 +425,7 @@ impl Job {
             redone: 0,
             cuts: Vec::new(),
             restored: None,
-            observed_side: None,
-            checked_worker: None,
+            cutover_evidence: CutoverEvidence::default(),
             partitions: Vec::new(),
             tasks: Vec::new(),
             index: JobIndex::default(),
