@@ -66,7 +66,10 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
         // Connections come first, so that a job waits for a slot only if a new worker helps.
         let shortage = match connections.reserve(id).map_err(Shortage::Server) {
             Err(shortage) if !shortage.is_undecided() => shortage,
-            _ if !slots.reserve(id) => Shortage::WorkerSlot,
+            _ if !slots.reserve(id) => {
+                connections.return_turn(id);
+                Shortage::WorkerSlot
+            }
             Err(undecided) => undecided,
             Ok(()) if is_new && !slots.fit_on_any_worker() => Shortage::PolicyReports,
             Ok(()) => continue,

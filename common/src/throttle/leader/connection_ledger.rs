@@ -110,6 +110,13 @@ struct Claim {
     turn: bool,
 }
 
+impl Claim {
+    const TURN: Claim = Claim {
+        stream: false,
+        turn: true,
+    };
+}
+
 /// The claims on one limit.
 #[derive(Clone, Copy, Default)]
 struct Demand {
@@ -211,13 +218,20 @@ impl<'a> ConnectionLedger<'a> {
         if self.turns.contains(&id) || !self.state.job(id).is_some_and(needs_turn) {
             return Ok(());
         }
-        self.request(
-            id,
-            Claim {
-                stream: false,
-                turn: true,
-            },
-        )
+        self.request(id, Claim::TURN)
+    }
+
+    /// Takes back the turn of a CDC job that fits but waits for a worker. Its reservation stays
+    /// booked, so that later jobs do not pass it.
+    pub fn return_turn(&mut self, id: JobId) {
+        let Some(job) = self.state.job(id).filter(|_| self.turns.remove(&id)) else {
+            return;
+        };
+        for (limit, (_, turn)) in self.demands(id, job, Claim::TURN) {
+            let booked = &mut self.bookings.entry(limit).or_default().demand;
+            booked.amount -= turn.amount;
+            booked.turns -= turn.turns;
+        }
     }
 
     fn request(&mut self, id: JobId, claim: Claim) -> Result<(), ConnectionShortage> {
