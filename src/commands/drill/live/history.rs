@@ -25,8 +25,8 @@ pub struct History {
     pub commits: BTreeMap<i64, Commit>,
     /// The time at which each switch was requested, and its new side.
     pub switches: Vec<(Duration, Side)>,
-    /// The transactions that failed before their COMMIT, as on a blocked side.
-    pub rejected: u64,
+    /// The number of transactions that failed before their COMMIT, by side.
+    pub rejected: [u64; 2],
 }
 
 /// The content of one side. Every transaction changes all four tables.
@@ -152,7 +152,7 @@ mod tests {
         History {
             commits: (1..).zip(commits).collect(),
             switches: vec![(at(10), Side::Target)],
-            rejected: 0,
+            rejected: [0; 2],
         }
     }
 

@@ -123,10 +123,14 @@ impl<'a> Migration<'a> {
             } else {
                 Duration::ZERO
             };
-            if !self.check(side, due).await? && is_current {
-                let problem = format!("the {side} has only parts of some transactions");
-                self.report.problems.push(problem);
-            }
+            let problem = match self.check(side, due).await {
+                Ok(false) if is_current => {
+                    format!("the {side} has only parts of some transactions")
+                }
+                Ok(_) => continue,
+                Err(failure) => format!("the {side} could not be checked: {failure}"),
+            };
+            self.report.problems.push(problem);
         }
         let (mut report, history) = (self.report, self.load.history());
         report.name = self.scenario.name;
@@ -200,7 +204,10 @@ impl<'a> Migration<'a> {
             let what = format!("the {name} passed the step {step:?} without its fault");
             return Err(Failure::new(Code::Internal, what));
         }
-        self.wait_for_commit().await?;
+        let active = if aborts { to.other() } else { to };
+        // The rollback of the first cutover removes the target's block.
+        self.confirm_active_side(active, !aborts || to.is_source())
+            .await?;
         let now = self.load.now();
         let downtime = self.load.history().write_downtime(started, now);
         let switch = SwitchReport {
@@ -211,13 +218,30 @@ impl<'a> Migration<'a> {
             reported_downtime_ms: self.attempt().and_then(|attempt| attempt.stopped_ms),
         };
         self.report.switches.push(switch);
-        let (active, downtime) = (self.active_side(), format_duration(downtime));
+        let downtime = format_duration(downtime);
         self.log.step(&format!(
             "the {active} is active; write downtime {downtime}"
         ));
         // A later sync or switch could bring back a transaction that the application has missed.
         self.check(active, now).await?;
         self.wait_for_thaw().await
+    }
+
+    /// Waits until the writers commit on `active`, and a blocked other side has rejected a write.
+    async fn confirm_active_side(&mut self, active: Side, is_other_blocked: bool) -> Result<()> {
+        let rejected = |load: &WriteLoad| load.history().rejected[active.other() as usize];
+        let (before, deadline) = (rejected(&self.load), Instant::now() + SETTLE_DEADLINE);
+        let id = self.wait_for_commit().await?;
+        let used = self.load.history().commits[&id].side;
+        if (used, self.active_side()) != (active, active) {
+            let what = format!("the {active} should be the active side, but is not");
+            return Err(Failure::new(Code::WrongState, what));
+        }
+        while is_other_blocked && rejected(&self.load) == before {
+            self.poll("the inactive side to reject a write", deadline)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Requests a switch, as soon as the job has finished any work that rules one out.
@@ -419,7 +443,7 @@ impl<'a> Migration<'a> {
     }
 
     fn attempt(&self) -> Option<&CutoverStatus> {
-        self.status.cutover.as_ref()
+        self.status.cutover.as_deref()
     }
 
     fn is_attempt_over(&self) -> bool {

@@ -91,10 +91,15 @@ impl LiveDrill {
         dir: &Path,
         signals: &mut Signals,
     ) -> Result<DrillOutcome<LiveReport>> {
-        for name in scratch::remove_abandoned(&self.servers).await? {
-            self.log.step(&format!(
-                "dropped {name}, which an earlier drill left behind"
-            ));
+        match scratch::remove_abandoned(&self.servers).await {
+            Ok(names) if names.is_empty() => {}
+            Ok(names) => self.log.step(&format!(
+                "dropped after an earlier drill: {}",
+                names.join(", ")
+            )),
+            Err(failure) => self
+                .log
+                .step(&format!("cannot clean up after earlier drills: {failure}")),
         }
         let mut reports = Vec::new();
         for (number, scenario) in (1..).zip(scenarios) {

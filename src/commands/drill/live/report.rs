@@ -81,7 +81,7 @@ pub fn switch_name(to: Side) -> &'static str {
 impl LiveFaultReport {
     pub fn moment(&self) -> String {
         match self.step {
-            Some(step) => format!("{}, {}", self.stage, step.title()),
+            Some(step) => format!("{}, {}", self.stage, step.activity()),
             None => self.stage.to_owned(),
         }
     }
@@ -103,7 +103,7 @@ impl LiveReport {
     /// Sets the counts and the verdict. `failure` is what ended the scenario early.
     pub fn judge(&mut self, history: &History, anomalies: &Anomalies, failure: Option<Failure>) {
         self.transactions_acknowledged = history.acknowledged().count() as u64;
-        self.transactions_rejected = history.rejected;
+        self.transactions_rejected = history.rejected.iter().sum();
         for (count, ids, what) in [
             (&mut self.transactions_lost, &anomalies.lost, "lost"),
             (

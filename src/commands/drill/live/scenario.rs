@@ -84,7 +84,7 @@ pub const LIVE_SCENARIOS: &[LiveScenario] = &[
     },
     LiveScenario {
         name: "live-freeze-worker",
-        summary: "Freeze the workers that block writes, stop replication and allow writes",
+        summary: "Freeze a worker as each switch blocks writes, stops CDC and allows writes",
         faults: LiveFaults::Steps(Action::FreezeWorker, &[Closing, Sealing, Opening]),
     },
     LiveScenario {

@@ -217,7 +217,7 @@ impl Client {
         ] {
             if let Err(failure) = self.run(side, &sql).await {
                 tracing::debug!(%failure, %side, id, "a transaction of the drill was rejected");
-                self.shared.history().rejected += 1;
+                self.shared.history().rejected[side as usize] += 1;
                 return;
             }
         }
