@@ -163,16 +163,21 @@ impl<'a> WorkerSlots<'a> {
                 continue;
             };
             let load = usage.share(usage.streams);
+            let lease = Lease {
+                job: id,
+                unit: WorkUnit::Task(no),
+                epoch: task.epoch,
+            };
+            // Any other stream may be in a long transaction or ALTER, which it would have to repeat.
+            let is_committing = self.view.following.get(&lease).is_some_and(|seen| {
+                let (_, applied) = seen.rates();
+                seen.caught_up_since.is_some() || applied.transactions > 0.0
+            });
             if age_ms >= REBALANCE_AFTER_MS
+                && is_committing
                 && self.has_better_worker(state, id, load)
                 && state.cutover_owner(id).is_none()
             {
-                let lease = Lease {
-                    job: id,
-                    unit: WorkUnit::Task(no),
-                    epoch: task.epoch,
-                };
-                // A stream that lags may have to repeat a large transaction.
                 let lag_ms = self.view.lag_since(id).unwrap_or(u64::MAX);
                 best = best.max(Some((load, Reverse(lag_ms), lease)));
             }
