@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use test_support::network::fault_proxy::Proxy;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::TestDir;
 use test_support::test_env::Database;
@@ -17,8 +18,15 @@ const TRIGGERS_QUERY: &str = "SELECT CONCAT(trigger_name, ' ', action_statement)
     information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name LIKE 'g%' ORDER \
     BY event_object_table, event_manipulation, action_order";
 
-async fn proxy_for(database: &Database) -> TrafficProxy {
-    TrafficProxy::start(database.port().parse().expect("a port"), None).await
+fn port(database: &Database) -> u16 {
+    database.port().parse().expect("a port")
+}
+
+fn url_through(proxy: &Proxy, database: &Database) -> String {
+    database.url.replace(
+        &format!(":{}/", port(database)),
+        &format!(":{}/", proxy.port),
+    )
 }
 
 /// Returns triggers with each kind of ending, and a view that the target rejects at first.
@@ -42,7 +50,7 @@ async fn check_many_triggers(engines: [Engine; 2]) {
         return;
     };
     pair.source.exec(&many_objects(TRIGGERS)).await;
-    let proxy = proxy_for(&pair.target).await;
+    let proxy = TrafficProxy::start(port(&pair.target), None).await;
     let (closed, opened) = (FaultHold::new(), FaultHold::new());
     let faults = [closed.at("cutover-closed"), opened.at("cutover-opened")];
     let (env, target) = (
@@ -89,15 +97,18 @@ async fn the_estimate_is_within_a_factor_of_two_at_high_latency() {
         .await
         .expect("available");
     pair.source.exec(&many_objects(200)).await;
-    let proxies = [proxy_for(&pair.source).await, proxy_for(&pair.target).await];
+    let proxies = [
+        Proxy::to(port(&pair.source)).await,
+        Proxy::to(port(&pair.target)).await,
+    ];
     let (source, target) = (
-        proxies[0].url(&pair.source.url),
-        proxies[1].url(&pair.target.url),
+        url_through(&proxies[0], &pair.source),
+        url_through(&proxies[1], &pair.target),
     );
     let fixture = CutoverFixture::start(dir, &source, &target, "reverse = false", &[]).await;
     // The latency must outweigh the delays of a busy machine.
     for proxy in &proxies {
-        proxy.set_latency(Duration::from_millis(40));
+        proxy.delay(Duration::from_millis(20));
     }
     let dry_run = fixture.run(&["cutover", "--dry-run", "-o", "json"]).await;
     let estimate_ms = dry_run.json()["cutover"]["estimated_stop_ms"]
@@ -115,7 +126,7 @@ async fn the_estimate_is_within_a_factor_of_two_at_high_latency() {
         "estimated {estimate_ms} ms: {switched}"
     );
     for proxy in &proxies {
-        proxy.set_latency(Duration::ZERO);
+        proxy.delay(Duration::ZERO);
     }
     let dir = fixture.complete().await;
     pair.tear_down().await;

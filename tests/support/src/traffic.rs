@@ -1,9 +1,8 @@
-//! A TCP relay on loopback that counts traffic. It can also add latency, fail over to another server,
-//! or lose rows of a PostgreSQL COPY.
+//! A TCP relay on loopback that counts traffic. It can also fail over to another server, or lose
+//! rows of a PostgreSQL COPY.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader, copy};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
@@ -27,7 +26,6 @@ pub struct TrafficProxy {
     port: u16,
     first_server: u16,
     server: watch::Sender<u16>,
-    latency: watch::Sender<Duration>,
     _task: JoinSet<()>,
 }
 
@@ -39,7 +37,6 @@ impl TrafficProxy {
         let port = listener.local_addr().expect("bound").port();
         ports::set_database_server(port, ports::database_server(first_server));
         let (server, mut route) = watch::channel(first_server);
-        let (latency, delay) = watch::channel(Duration::ZERO);
         let traffic = Arc::new(Mutex::new(Traffic::default()));
         let counted = Arc::clone(&traffic);
         let mut task = JoinSet::new();
@@ -52,7 +49,7 @@ impl TrafficProxy {
                     Ok((client, _)) = listener.accept() => {
                         counted.lock().expect("not poisoned").connections += 1;
                         let port = *route.borrow();
-                        connections.spawn(forward(client, port, lost, Arc::clone(&counted), delay.clone()));
+                        connections.spawn(forward(client, port, lost, Arc::clone(&counted)));
                     }
                 }
             }
@@ -62,7 +59,6 @@ impl TrafficProxy {
             port,
             first_server,
             server,
-            latency,
             _task: task,
         }
     }
@@ -78,11 +74,6 @@ impl TrafficProxy {
     /// Returns the traffic since the previous call.
     pub fn take(&self) -> Traffic {
         std::mem::take(&mut *self.traffic.lock().expect("not poisoned"))
-    }
-
-    /// Delays each later request.
-    pub fn set_latency(&self, latency: Duration) {
-        self.latency.send_replace(latency);
     }
 
     /// Closes all connections and sends new ones to `port`.
@@ -102,13 +93,12 @@ async fn forward(
     port: u16,
     lost: Option<&str>,
     traffic: Arc<Mutex<Traffic>>,
-    latency: watch::Receiver<Duration>,
 ) -> std::io::Result<()> {
     let mut server = TcpStream::connect(("127.0.0.1", port)).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
     let Some(lost) = lost else {
-        return forward_counted(client, server, &traffic, latency).await;
+        return forward_counted(client, server, &traffic).await;
     };
     let ((mut from_client, mut to_client), (from_server, mut to_server)) =
         (client.split(), server.split());
@@ -142,29 +132,25 @@ async fn forward_counted(
     mut client: TcpStream,
     mut server: TcpStream,
     traffic: &Mutex<Traffic>,
-    latency: watch::Receiver<Duration>,
 ) -> std::io::Result<()> {
     let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
     let awaits_response = AtomicBool::new(false);
     let requests = copy_counted(from_client, to_server, |bytes| {
         awaits_response.store(true, Ordering::Relaxed);
         traffic.lock().expect("not poisoned").bytes_to_server += bytes;
-        *latency.borrow()
     });
     let responses = copy_counted(from_server, to_client, |bytes| {
         let mut traffic = traffic.lock().expect("not poisoned");
         traffic.round_trips += u64::from(awaits_response.swap(false, Ordering::Relaxed));
         traffic.bytes_to_client += bytes;
-        Duration::ZERO
     });
     tokio::try_join!(requests, responses).map(drop)
 }
 
-/// `count` returns the delay for the bytes that it has counted.
 async fn copy_counted(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
-    count: impl Fn(u64) -> Duration,
+    count: impl Fn(u64),
 ) -> std::io::Result<()> {
     let mut buffer = vec![0; 256 << 10];
     loop {
@@ -172,10 +158,7 @@ async fn copy_counted(
         if bytes == 0 {
             return to.shutdown().await;
         }
-        let delay = count(bytes as u64);
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
-        }
+        count(bytes as u64);
         to.write_all(&buffer[..bytes]).await?;
     }
 }
