@@ -30,6 +30,7 @@ use proto::v1::admin_server::AdminServer;
 use proto::v1::jobs_server::JobsServer;
 use proto::v1::operator_server::OperatorServer;
 use proto::v1::transfer_server::TransferServer;
+use proto::v1::users_server::UsersServer;
 use proto::v1::worker_server::WorkerServer;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -289,6 +290,9 @@ async fn serve_grpc(
         .add_service(limited!(JobsServer::new(jobs_service::JobsService::new(
             shared.clone()
         ))))
+        .add_service(UsersServer::new(operator_service::OperatorService::new(
+            shared.clone(),
+        )))
         .add_service(limited!(OperatorServer::new(
             operator_service::OperatorService::new(shared.clone())
         )));

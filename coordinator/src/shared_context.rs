@@ -135,8 +135,10 @@ impl CoordinatorContext {
     /// Makes this process enforce the tokens and revocations of the locally applied state.
     pub fn publish_credentials(&self) {
         if let Some(tls) = &self.tls {
-            self.consensus
-                .with_state(|state| tls.set_credentials(state.credentials()));
+            self.consensus.with_state(|state| {
+                tls.set_credentials(state.credentials());
+                tls.set_credentials_extension(state.credentials_extension());
+            });
         }
     }
 }

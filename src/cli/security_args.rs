@@ -25,10 +25,14 @@ pub enum TlsCommand {
         #[command(flatten)]
         certificate: CertificateArgs,
     },
-    /// Revoke a certificate in the whole cluster, including its open connections
+    /// Revoke a certificate or a user in the whole cluster, including open connections
     Revoke {
-        /// Path of the certificate, or its serial number in hexadecimal
-        certificate: String,
+        /// Path of the certificate, or its serial number in hexadecimal (with 0x if it is short)
+        #[arg(required_unless_present = "user")]
+        certificate: Option<String>,
+        /// Permanently revoke the token and all certificates with this name, also future ones
+        #[arg(long, value_name = "NAME", conflicts_with = "certificate")]
+        user: Option<String>,
     },
 }
 

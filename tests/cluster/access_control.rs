@@ -158,7 +158,7 @@ fn expected_access(path: &str) -> (&'static [Role], bool) {
         ("Transfer", _) if !only_reads => (&[Role::Worker], false),
         (_, "ReadDashboard") => (&Role::USERS, false),
         (_, "GetOmissions") => (&[Role::Admin, Role::Operate], false),
-        ("Operator", _) | (_, "AddPeer" | "RemovePeer" | "TransferLeader") => {
+        ("Operator" | "Users", _) | (_, "AddPeer" | "RemovePeer" | "TransferLeader") => {
             (&[Role::Admin], !only_reads)
         }
         _ if only_reads => (&Role::USERS, false),
@@ -441,6 +441,63 @@ async fn revocation_ends_open_streams() {
         (http_status(&cluster, "/metrics", &expiring).await == "401").then_some(())
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revoking_a_user_rejects_the_token_and_every_certificate() {
+    let cluster = start(1).await;
+    // The test authority names a certificate after its role.
+    let issue = |dir: &str| {
+        with_certificate(
+            &cluster
+                .authority()
+                .issue(Role::Read, &cluster.dir.file(dir), tomorrow()),
+        )
+    };
+    let token = with_token(&create_token(&cluster, "read", Role::Read, "1d").await);
+    let mut held = vec![issue("first"), issue("renewed"), token];
+    for mistake in ["ada", "--user=admin", "--user=coordinator"] {
+        let refused = cluster.sterna(&["tls", "revoke", mistake]).run().await;
+        assert_eq!(refused.code, 2, "{refused}");
+    }
+    for credentials in &held {
+        assert_eq!(http_status(&cluster, "/metrics", credentials).await, "200");
+    }
+    cluster
+        .sterna(&["tls", "revoke", "--user", "read"])
+        .ok()
+        .await;
+    held.push(issue("later"));
+    for credentials in &held {
+        assert_eq!(http_status(&cluster, "/metrics", credentials).await, "401");
+    }
+    assert_eq!(
+        cluster.json(&["token", "list"]).await["revoked_users"][0],
+        "read"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_record_of_set_has_its_settings_but_no_secret() {
+    let cluster = start(1).await;
+    let file = |name: &str| format!("sqlite:{}", cluster.dir.file(name));
+    cluster
+        .apply("shop", &file("a.db"), &file("b.db"), "")
+        .await
+        .expect_ok();
+    let set = [
+        "set",
+        "-j",
+        "shop",
+        "throttle.min_speed=37%",
+        "throttle.command=echo hunter2",
+    ];
+    cluster.sterna(&set).ok().await;
+    let record = audit_log(&cluster).await.pop().expect("a record");
+    assert_eq!(
+        record["arguments"],
+        "throttle.command, throttle.min_speed=37%"
+    );
 }
 
 /// Imitates cert-manager: an intermediate CA, RSA keys and the file names of a Kubernetes secret.

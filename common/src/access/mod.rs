@@ -156,6 +156,21 @@ impl Credentials {
     }
 }
 
+/// Additions to [`Credentials`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CredentialsExtension {
+    /// The names whose certificates are rejected, whenever they were issued.
+    pub revoked_users: BTreeSet<String>,
+}
+
+impl CredentialsExtension {
+    pub fn is_empty(&self) -> bool {
+        self.revoked_users.is_empty()
+    }
+}
+
 /// A call that changes the cluster or exports its state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditedCall {

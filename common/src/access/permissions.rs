@@ -68,6 +68,7 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Operator/ListTokens", Some(Role::Admin)),
     ("/sterna.v1.Operator/RevokeToken", Some(Role::Admin)),
     ("/sterna.v1.Operator/RevokeCertificate", Some(Role::Admin)),
+    ("/sterna.v1.Users/RevokeUser", Some(Role::Admin)),
     ("/sterna.v1.Operator/ListAuditRecords", Some(Role::Admin)),
     ("/sterna.v1.Operator/SaveSnapshot", Some(Role::Admin)),
     ("/sterna.v1.Operator/RestoreSnapshot", Some(Role::Admin)),

@@ -1,7 +1,7 @@
 //! The tokens, revoked certificates and audit log in the replicated state.
 
 use super::{Rejected, State};
-use crate::access::{AuditRecord, AuditedCall, Credentials, Token};
+use crate::access::{AuditRecord, AuditedCall, Credentials, CredentialsExtension, Token};
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::Millis;
 use crate::base::limits::AUDIT_RECORDS_MAX;
@@ -11,7 +11,20 @@ impl State {
         &self.credentials
     }
 
+    pub fn credentials_extension(&self) -> &CredentialsExtension {
+        &self.credentials_extension
+    }
+
+    pub(super) fn revoke_user(&mut self, name: String) {
+        self.credentials.tokens.remove(&name);
+        self.credentials_extension.revoked_users.insert(name);
+    }
+
     pub(super) fn create_token(&mut self, name: String, token: Token) -> Result<(), Rejected> {
+        if self.credentials_extension.revoked_users.contains(&name) {
+            let failure = Failure::new(Code::Usage, format!("the user {name:?} has been revoked"));
+            return Err(Rejected::Refused(failure.fix("choose another name")));
+        }
         let (now, tokens) = (self.now, &mut self.credentials.tokens);
         // An equal hash means that the request is a retry.
         let is_other = |known: &Token| known.hash != token.hash && now < known.expires_at;

@@ -27,6 +27,9 @@ pub enum ExtendedCommand {
         job: JobId,
         request: SyncRequest,
     },
+    RevokeUser {
+        name: String,
+    },
 }
 
 impl From<Command> for ExtendedCommand {
@@ -46,6 +49,10 @@ impl State {
             } => self.submit_job(uid, *spec, extension),
             ExtendedCommand::Resync { job, overrides } => self.request_resync_with(job, overrides),
             ExtendedCommand::SyncTables { job, request } => self.request_sync(job, request),
+            ExtendedCommand::RevokeUser { name } => {
+                self.revoke_user(name);
+                Ok(Applied::Done)
+            }
         }
     }
 

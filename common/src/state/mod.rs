@@ -46,7 +46,7 @@ pub use self::table::alterations::TableChangeCounts;
 pub use self::table::{TableState, TableStatus};
 pub use self::verify::repair_owner::RepairOwner;
 pub use self::worker_membership::Worker;
-use crate::access::{AuditRecord, Credentials};
+use crate::access::{AuditRecord, Credentials, CredentialsExtension};
 use crate::base::id::{JobId, Millis, PartitionNo, TaskNo, WorkerId};
 use crate::base::limits::EVENTS_MAX;
 #[doc(hidden)]
@@ -80,6 +80,8 @@ pub struct State {
     next_event: u64,
     #[serde(default, skip_serializing_if = "Credentials::is_empty")]
     credentials: Credentials,
+    #[serde(default, skip_serializing_if = "CredentialsExtension::is_empty")]
+    credentials_extension: CredentialsExtension,
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     audit_log: VecDeque<AuditRecord>,
 }
@@ -224,6 +226,7 @@ impl State {
             events: VecDeque::new(),
             next_event: self.next_event,
             credentials: self.credentials.clone(),
+            credentials_extension: self.credentials_extension.clone(),
             audit_log: VecDeque::new(),
         })
     }

@@ -41,6 +41,9 @@ impl State {
         self.credentials
             .revoked_serials
             .extend(saved.credentials.revoked_serials);
+        for name in saved.credentials_extension.revoked_users {
+            self.revoke_user(name);
+        }
         for record in std::mem::replace(&mut self.audit_log, saved.audit_log) {
             self.record_call(record.at, record.call);
         }

@@ -1,21 +1,28 @@
 //! Summarizes requests for the audit log. A summary is written before the request is validated, so it is truncated and
 //! omits everything that could contain a secret.
 
+use common::spec::job::{JobSpec, THROTTLE_KEY, diff_specs};
+use common::spec::job_file::diff_throttle;
+use common::state::State;
 use proto::v1;
 use serde::Deserialize;
 
+use super::request_validation::admit_spec;
+
 const TEXT_CHARS_MAX: usize = 256;
+/// The throttling settings whose values can contain a secret.
+const SECRET_SETTINGS: [&str; 3] = ["throttle.http", "throttle.command", "throttle.replicas"];
 
 pub(crate) trait AuditedRequest {
     /// Returns the job that the request names, and its other arguments.
-    fn summary(&self) -> (Option<String>, String);
+    fn summary(&self, state: &State) -> (Option<String>, String);
 }
 
 /// Implements [`AuditedRequest`] with an expression for the job and one for the arguments.
 macro_rules! summaries {
     ($( $request:ident($it:pat) => $job:expr, $arguments:expr; )*) => { $(
         impl AuditedRequest for v1::$request {
-            fn summary(&self) -> (Option<String>, String) {
+            fn summary(&self, _: &State) -> (Option<String>, String) {
                 let $it = self;
                 let job: Option<&String> = $job;
                 (job.map(|job| truncated(job)), truncated(&$arguments))
@@ -25,25 +32,25 @@ macro_rules! summaries {
 }
 
 summaries! {
-    AmendJobRequest(it) => Some(&it.job), "";
     SetIntentRequest(it) => Some(&it.job), it.intent;
     ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
     ResyncJobRequest(it) => Some(&it.job), "";
     JobRequest(it) => Some(&it.job), String::from_utf8_lossy(&it.options);
-    CutOverRequest(it) => Some(&it.job), format!("{} {}", it.action, it.to).trim_end();
+    CutOverRequest(it) => Some(&it.job), format!("{} {}{}", it.action, it.to, if it.without_reverse { " without_reverse" } else { "" }).trim_end();
     DeleteJobRequest(it) => Some(&it.job), if it.force { "force" } else { "" };
     DrainWorkerRequest(it) => None, format!("{} drain={}", it.worker, it.drain);
-    AddPeerRequest(it) => None, format!("{} {}", it.name, it.address);
+    AddPeerRequest(it) => None, format!("{} {}{}", it.name, it.address, if it.learner { " learner" } else { "" });
     PeerRequest(it) => None, it.name;
     CreateTokenRequest(it) => None, format!("{} role={}", it.name, it.role);
     RevokeTokenRequest(it) => None, it.name;
+    UserRequest(it) => None, it.name;
     RevokeCertificateRequest(it) => None, it.serial;
     ClusterSnapshot(it) => None, format!("{} bytes", it.data.len());
     Empty(_) => None, "";
 }
 
 impl AuditedRequest for v1::SubmitJobRequest {
-    fn summary(&self) -> (Option<String>, String) {
+    fn summary(&self, _: &State) -> (Option<String>, String) {
         #[derive(Deserialize)]
         struct Named {
             name: String,
@@ -51,6 +58,32 @@ impl AuditedRequest for v1::SubmitJobRequest {
         let spec = serde_json::from_slice::<Named>(&self.spec).ok();
         (spec.map(|spec| truncated(&spec.name)), truncated(&self.uid))
     }
+}
+
+impl AuditedRequest for v1::AmendJobRequest {
+    fn summary(&self, state: &State) -> (Option<String>, String) {
+        let specs = state.job_named(&self.job).zip(admit_spec(&self.spec).ok());
+        let changes = specs.map(|((_, job), spec)| describe_changes(&job.spec, &spec));
+        (
+            Some(truncated(&self.job)),
+            truncated(&changes.unwrap_or_default()),
+        )
+    }
+}
+
+/// Lists the changed options, with the new values of throttling settings.
+fn describe_changes(before: &JobSpec, after: &JobSpec) -> String {
+    let keys = diff_specs(before, after)
+        .into_iter()
+        .map(|change| change.key);
+    let mut changes = Vec::from_iter(keys.filter(|key| *key != THROTTLE_KEY).map(str::to_owned));
+    for setting in diff_throttle(&before.throttle, &after.throttle) {
+        let secret = SECRET_SETTINGS
+            .into_iter()
+            .find(|key| setting.starts_with(key));
+        changes.push(secret.map_or(setting, str::to_owned));
+    }
+    changes.join(", ")
 }
 
 /// Also replaces control characters, with which a caller could forge a line of the printed log.

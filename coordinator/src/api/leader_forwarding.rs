@@ -129,7 +129,10 @@ impl LeaderRouter {
         Here: Future<Output = Result<A, Status>>,
         There: Future<Output = Result<A, Status>>,
     {
-        let (job, arguments) = request.get_ref().summary();
+        let (job, arguments) = self
+            .shared
+            .consensus
+            .with_state(|state| request.get_ref().summary(state));
         let call = AuditedCall {
             caller: caller_of(&request),
             method: method.to_owned(),

@@ -5,10 +5,11 @@ use std::panic::catch_unwind;
 use common::access::{Role, Token, canonical_serial, check_user_name};
 use common::base::error_code::{Code, Failure};
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::state::{Command, OperatorRequest, State};
+use common::state::{Command, ExtendedCommand, OperatorRequest, State};
 use common::status::{self, API_VERSION};
 use proto::v1;
 use proto::v1::operator_client::OperatorClient;
+use proto::v1::users_client::UsersClient;
 use serde_json::json;
 use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
@@ -21,9 +22,10 @@ use crate::dashboard::queries;
 use crate::raft::snapshot_file;
 use crate::shared_context::{CoordinatorContext, internal_error};
 
+const COMMON_NAME_CHARS_MAX: usize = 64;
 const TOKEN_HASH_DIGITS: usize = 64;
 
-/// Implements `sterna.v1.Operator`.
+/// Implements `sterna.v1.Operator` and `sterna.v1.Users`.
 pub(crate) struct OperatorService {
     shared: CoordinatorContext,
     router: LeaderRouter,
@@ -73,10 +75,10 @@ impl v1::operator_server::Operator for OperatorService {
     }
 
     async fn fetch_credentials(&self, _: Request<v1::Empty>) -> Reply {
-        Ok(self
-            .shared
-            .consensus
-            .with_state(|state| json_reply(state.credentials())))
+        let json = self.shared.consensus.with_state(|state| {
+            proto::to_extended_json(state.credentials(), state.credentials_extension())
+        });
+        Ok(Response::new(v1::JsonReply { json }))
     }
 
     async fn list_audit_records(
@@ -122,6 +124,29 @@ impl v1::operator_server::Operator for OperatorService {
 
     async fn read_dashboard(&self, request: Request<v1::DashboardQuery>) -> Reply {
         routed!(self, request, answer_query, read_dashboard)
+    }
+}
+
+#[tonic::async_trait]
+impl v1::users_server::Users for OperatorService {
+    async fn revoke_user(&self, request: Request<v1::UserRequest>) -> Reply {
+        require_credentials(&request)?;
+        if caller_of(&request).name == request.get_ref().name {
+            return Err(usage(
+                "you cannot revoke your own name; use another admin's certificate",
+            ));
+        }
+        let forward = |channel: Channel, request| async move {
+            UsersClient::new(channel).revoke_user(request).await
+        };
+        self.router
+            .dispatch_audited(
+                "revoke_user",
+                request,
+                |message| self.remove_user(message),
+                forward,
+            )
+            .await
     }
 }
 
@@ -181,6 +206,35 @@ impl OperatorService {
             .await
     }
 
+    async fn remove_user(&self, request: v1::UserRequest) -> Reply {
+        let name = request.name;
+        // Another CA may issue names that `check_user_name` rejects.
+        if !(1..=COMMON_NAME_CHARS_MAX).contains(&name.chars().count())
+            || name.contains(char::is_control)
+        {
+            return Err(usage("the name must be that of a certificate or token"));
+        }
+        let mut own = self.shared.tls.iter().flat_map(|tls| tls.certificates());
+        if own.any(|(_, certificate)| certificate.name == name) {
+            return Err(usage(
+                "the leader's own certificate or CA has this name, so revoking it would stop the cluster; first \
+                 replace its files, or transfer leadership",
+            ));
+        }
+        let is_known = self.shared.consensus.with_state(|state| {
+            state.credentials().tokens.contains_key(&name)
+                || state
+                    .audit_records_after(0)
+                    .any(|record| record.call.caller.name == name)
+        });
+        let reply = json!({ "api_version": API_VERSION, "user": name, "known": is_known });
+        self.shared
+            .propose(ExtendedCommand::RevokeUser { name })
+            .await?;
+        self.shared.publish_credentials();
+        Ok(json_reply(&reply))
+    }
+
     async fn change_credentials(&self, request: OperatorRequest) -> Reply {
         self.shared.propose(Command::Operator(request)).await?;
         self.shared.publish_credentials();
@@ -189,14 +243,17 @@ impl OperatorService {
 
     async fn show_tokens(&self, _: v1::Empty) -> Reply {
         self.shared.confirm_leadership().await?;
-        let credentials = self
-            .shared
-            .consensus
-            .with_state(|state| state.credentials().clone());
+        let (credentials, extension) = self.shared.consensus.with_state(|state| {
+            (
+                state.credentials().clone(),
+                state.credentials_extension().clone(),
+            )
+        });
         let tokens = credentials.tokens.iter();
         let tokens = tokens.map(|(name, token)| json!({ "name": name, "role": token.role, "expires_at_ms": token.expires_at }));
         Ok(json_reply(&json!({
             "api_version": API_VERSION, "tokens": Vec::from_iter(tokens), "revoked_serials": credentials.revoked_serials,
+            "revoked_users": extension.revoked_users,
         })))
     }
 

@@ -36,8 +36,13 @@ pub async fn run(command: TlsCommand, global: &GlobalArgs) -> Result<u8> {
             out,
             certificate,
         } => vec![issue(dir()?, role, &name, out, &certificate)?],
-        TlsCommand::Revoke { certificate } => {
-            return revoke(&certificate, global).await.map(|()| 0);
+        TlsCommand::Revoke {
+            user: Some(name), ..
+        } => return revoke_user(&name, global).await.map(|()| 0),
+        TlsCommand::Revoke { certificate, .. } => {
+            return revoke(&certificate.unwrap_or_default(), global)
+                .await
+                .map(|()| 0);
         }
     };
     let columns = [
@@ -142,15 +147,40 @@ fn write_certificate(
     }))
 }
 
+async fn revoke_user(name: &str, global: &GlobalArgs) -> Result<()> {
+    let reply = ClusterClient::for_cluster(global)?
+        .revoke_user(name)
+        .await?;
+    if reply["known"] == false {
+        let note =
+            format!("warning: no token or audit record has the name {name}; check its spelling");
+        output::print_note(global.quiet, &note);
+    }
+    output::print_result(global, &reply, &format!("user/{name} revoked"))
+}
+
+/// Parses a serial number, but not a name that consists of hexadecimal digits, such as `ada`.
+fn parse_serial(text: &str) -> Option<String> {
+    const BARE_DIGITS_MIN: usize = 15;
+    let is_unambiguous = text.len() >= BARE_DIGITS_MIN || text.contains(':');
+    canonical_serial(text.strip_prefix("0x").or(is_unambiguous.then_some(text))?)
+}
+
 async fn revoke(certificate: &str, global: &GlobalArgs) -> Result<()> {
-    let serial = match (std::fs::read(certificate), canonical_serial(certificate)) {
+    let serial = match (std::fs::read(certificate), parse_serial(certificate)) {
         (Ok(pem), _) => {
             CertificateInfo::from_pem(&pem)
                 .map_err(|why| Failure::new(Code::Usage, format!("{certificate}: {why}")))?
                 .serial
         }
         (Err(_), Some(serial)) => serial,
-        (Err(error), None) => return Err(io_failure(Code::Usage, certificate, &error)),
+        (Err(error), None) => {
+            let what =
+                format!("{certificate} is neither a serial number nor a readable file: {error}");
+            return Err(Failure::new(Code::Usage, what)
+                .fix("to revoke a user: sterna tls revoke --user NAME")
+                .fix("write a short serial number with the prefix 0x"));
+        }
     };
     let (client, request) = (
         ClusterClient::for_cluster(global)?,
@@ -161,6 +191,10 @@ async fn revoke(certificate: &str, global: &GlobalArgs) -> Result<()> {
             stub.revoke_certificate(request.clone()).await
         })
         .await?;
+    output::print_note(
+        global.quiet,
+        "other certificates with the same name remain valid; --user NAME revokes them all",
+    );
     output::print_result(
         global,
         &decode_reply::<Value>(&reply)?,

@@ -67,8 +67,15 @@ fn render_list(list: &Value) -> String {
         let expires = output::format_timestamp(token["expires_at_ms"].as_u64().unwrap_or_default());
         vec![json_cell(token, "name"), json_cell(token, "role"), expires]
     });
-    let revoked = items("revoked_serials")
-        .filter_map(Value::as_str)
-        .map(|serial| format!("\nrevoked certificate: {serial}"));
+    let revoked = [
+        ("revoked_serials", "certificate"),
+        ("revoked_users", "user"),
+    ]
+    .into_iter()
+    .flat_map(|(key, noun)| {
+        items(key)
+            .filter_map(Value::as_str)
+            .map(move |name| format!("\nrevoked {noun}: {name}"))
+    });
     output::render_table(&["NAME", "ROLE", "EXPIRES"], rows.collect()) + &String::from_iter(revoked)
 }

@@ -22,9 +22,11 @@ pub async fn run(tls: ClusterTls, mut leader: watch::Receiver<Option<Channel>>) 
                     OperatorClient::new(channel).fetch_credentials(v1::Empty {}),
                 )
                 .await
-                && let Ok(credentials) = proto::from_json("credentials", &reply.into_inner().json)
+                && let Ok(credentials) = proto::from_json("credentials", &reply.get_ref().json)
+                && let Ok(extension) = proto::from_json("credentials", &reply.get_ref().json)
             {
                 tls.set_credentials(&credentials);
+                tls.set_credentials_extension(&extension);
             }
             if let Ok(Err(_)) = timeout(POLL_INTERVAL, leader.changed()).await {
                 return;
