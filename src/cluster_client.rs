@@ -14,13 +14,14 @@ use common::plan::objects::omission_script::OmissionScript;
 use common::protocol::table_sync::SyncRequest;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::RepairOwner;
-use common::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus};
+use common::status::{JobStatus, JobStatusExtension, JobsStatus, SpecStatus, StepProgress};
 use proto::discovery::{KnownCoordinators, members_in};
 use proto::tls::ClusterTls;
 use proto::v1::admin_client::AdminClient;
 use proto::v1::jobs_client::JobsClient;
 use proto::v1::operator_client::OperatorClient;
 use proto::v1::transfer_client::TransferClient;
+use proto::v1::users_client::UsersClient;
 use proto::{transport, v1};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
@@ -314,11 +315,38 @@ impl ClusterClient {
 
     /// Like [`ClusterClient::job_status`], with the state of each table.
     pub async fn extended_status(&self, name: &str) -> Result<(JobStatus, JobStatusExtension)> {
+        self.status_with(name).await
+    }
+
+    async fn status_with<E: DeserializeOwned>(&self, name: &str) -> Result<(JobStatus, E)> {
         let reply = self
             .try_each(&async |channel: Link| Box::pin(fetch_status(channel, name)).await)
             .await?
             .into_inner();
         Ok((decode_reply(&reply)?, decode_reply(&reply)?))
+    }
+
+    /// Like [`ClusterClient::job_status`], with the progress of index builds and verification.
+    pub async fn status_and_steps(&self, name: &str) -> Result<(JobStatus, Vec<StepProgress>)> {
+        /// Skips the state of each table, because callers poll often.
+        #[derive(serde::Deserialize)]
+        struct Steps {
+            #[serde(default)]
+            steps: Vec<StepProgress>,
+        }
+        let (status, Steps { steps }) = self.status_with(name).await?;
+        Ok((status, steps))
+    }
+
+    /// Revokes all certificates and the token of a user.
+    pub async fn revoke_user(&self, name: &str) -> Result<serde_json::Value> {
+        let request = async |channel: Link| {
+            let name = name.to_owned();
+            UsersClient::new(channel)
+                .revoke_user(v1::UserRequest { name })
+                .await
+        };
+        decode_reply(&self.try_each(&request).await?.into_inner())
     }
 
     /// Returns the job's current options.

@@ -39,6 +39,10 @@ const TICK_HISTOGRAM: (&str, &str) = (
 
 /// Name and help text of a gauge that the released [`Metric`] cannot list.
 const TABLE_STATES: (&str, &str) = ("sterna_tables", "Number of the job's tables in each state");
+const POLICY_INVALID: (&str, &str) = (
+    "sterna_policy_invalid",
+    "1 while the worker cannot load its policy file; exported by the leader only",
+);
 const QUEUE_POSITION: (&str, &str) = (
     "sterna_job_queue_position",
     "The job's position in the admission queue, or 0; exported by the leader only",
@@ -190,6 +194,7 @@ impl Collector for StateCollector {
             ((metric.as_str(), metric.help()), metric.kind(), samples)
         });
         let gauges = [
+            (POLICY_INVALID, self.policy_samples()),
             (QUEUE_POSITION, self.queue_samples()),
             (
                 TABLE_STATES,
@@ -368,6 +373,24 @@ impl StateCollector {
                 followed
                     .flat_map(|(name, follow)| job_cdc_samples(metric, &name, &follow))
                     .collect()
+            })
+        })
+    }
+
+    fn policy_samples(&self) -> Samples {
+        if !self.0.role().leading {
+            return Samples::new();
+        }
+        self.0.consensus.with_state(|state| {
+            self.0.with_view(|view| {
+                let samples = state.workers().filter_map(|(id, worker)| {
+                    let is_invalid = view.report_extensions().get(&id)?.policy_error.is_some();
+                    Some((
+                        vec![("worker", worker.hello.name.clone())],
+                        f64::from(u8::from(is_invalid)),
+                    ))
+                });
+                samples.collect()
             })
         })
     }

@@ -120,6 +120,13 @@ groups:
         annotations:
           summary: "A webhook did not accept a Sterna notification"
           description: "The leader's log names the job and the error."
+      - alert: SternaPolicyInvalid
+        expr: max by (worker) (sterna_policy_invalid) == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Worker {{ $labels.worker }} cannot load its policy"
+          description: "The worker accepts no new rule or job. sterna node list shows the error."
       - alert: SternaCertificateExpiring
         expr: >-
           min by (instance) (sterna_tls_expiry_timestamp_seconds or

@@ -260,6 +260,20 @@ tests:
             exp_annotations:
               summary: "A webhook did not accept a Sterna notification"
               description: "The leader's log names the job and the error."
+  - name: SternaPolicyInvalid
+    interval: 1m
+    input_series:
+      - series: 'sterna_policy_invalid{instance="c1",worker="w1"}'
+        values: 0+0x5 1+0x10
+    alert_rule_test:
+      - {alertname: SternaPolicyInvalid, eval_time: 5m, exp_alerts: []}
+      - alertname: SternaPolicyInvalid
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, worker: w1}
+            exp_annotations:
+              summary: "Worker w1 cannot load its policy"
+              description: "The worker accepts no new rule or job. sterna node list shows the error."
   - name: SternaCertificateExpiring
     interval: 1m
     input_series:

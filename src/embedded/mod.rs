@@ -413,11 +413,11 @@ async fn watch_job(
     let mut known_notes: Option<Vec<String>> = None;
     loop {
         let polled_at = Instant::now();
-        let mut status = client.job_status(&spec.name).await?;
+        let (mut status, steps) = client.status_and_steps(&spec.name).await?;
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.print_hazards(&mut status);
-        progress.update(&status);
+        progress.update(&status, &steps);
         let long = status.phase == Phase::Copying && started.elapsed() >= CONTROL_HINT_DELAY;
         if let Some(hint) = hint.take_if(|_| long) {
             progress.print_message(&hint);

@@ -1,9 +1,9 @@
-//! What a submitted job can make a worker do.
+//! What a submitted job can make a worker do, and which worker gets it.
 
 use serde_json::Value;
 use test_support::data::dataset::ids_sqlite;
 use test_support::oracle::row_diff;
-use test_support::processes::cluster::Cluster;
+use test_support::processes::cluster::{Cluster, http_get};
 use test_support::processes::sterna_command::short_wait;
 use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::until;
@@ -224,4 +224,166 @@ async fn hostile_queries(source: &Database) -> [(String, &'static str); 4] {
             "one SELECT",
         ),
     ]
+}
+
+/// A CDC job named `shop` between SQLite files, which the policy of worker `w1` allows.
+struct PlacedJob {
+    cluster: Cluster,
+    lab: TestEnv,
+    source: Database,
+    target: Database,
+}
+
+impl PlacedJob {
+    async fn start() -> PlacedJob {
+        let lab = TestEnv::new(&[]).await.expect("available");
+        let source = lab.database(Kind::Sqlite, "source").await;
+        let target = lab.database(Kind::Sqlite, "target").await;
+        ids_sqlite(&source.name, 1).await;
+        let mut job = PlacedJob {
+            cluster: Cluster::start(1, 0).await,
+            lab,
+            source,
+            target,
+        };
+        job.start_worker("w1", &job.rule());
+        job.submit("").await;
+        job.replicates(2).await;
+        job
+    }
+
+    async fn submit(&self, more: &str) {
+        let more = format!("[follow]\nmode = 'live'\n{more}");
+        submit(
+            &self.cluster,
+            "shop",
+            &self.source.url,
+            &self.target.url,
+            &more,
+        )
+        .await;
+        self.wait_for(|status| status["phase"] == "Following").await;
+    }
+
+    fn rule(&self) -> String {
+        format!("directory {}\n", self.lab.dir.path().display())
+    }
+
+    fn set_policy(&self, worker: &str, text: &str) -> String {
+        let (new, path) = (
+            self.cluster.dir.file("new"),
+            self.cluster.dir.file(&format!("{worker}.policy")),
+        );
+        std::fs::write(&new, text).expect("writable");
+        std::fs::rename(new, &path).expect("writable");
+        path
+    }
+
+    fn start_worker(&mut self, name: &str, policy: &str) {
+        let path = self.set_policy(name, policy);
+        self.cluster.start_worker(name, &[("STERNA_POLICY", &path)]);
+    }
+
+    async fn wait_for(&self, condition: fn(&Value) -> bool) -> Value {
+        self.cluster
+            .wait_status("shop", "the job's status", short_wait(), condition)
+            .await
+    }
+
+    async fn replicates(&self, id: u32) {
+        self.source
+            .exec(&[&format!("INSERT INTO t VALUES ({id})")])
+            .await;
+        let query = format!("SELECT count(*) = {id} FROM t");
+        until("the row to arrive", short_wait(), || async {
+            (self.target.query_bool(&query).await == Ok(true)).then_some(())
+        })
+        .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn work_follows_the_policy_and_waits_for_a_restarting_worker() {
+    let mut job = PlacedJob::start().await;
+    job.start_worker("w2", "");
+    job.cluster.wait_workers(2).await;
+    job.cluster.worker("w1").signal("TERM");
+    job.wait_for(|status| status["waits_for"].to_string().contains("worker w1"))
+        .await;
+    job.start_worker("w1", &job.rule());
+    job.replicates(3).await;
+
+    job.set_policy("w2", &job.rule());
+    let is_idle = async |name: &str, is_refusing: bool| {
+        let listed = job.cluster.json(&["node", "list"]).await;
+        let worker = listed["workers"]
+            .as_array()?
+            .iter()
+            .find(|worker| worker["name"] == name)?;
+        (worker["slots_busy"] == 0 && worker["refused_jobs"].is_object() == is_refusing)
+            .then_some(())
+    };
+    until("w2 to accept the job", short_wait(), || {
+        is_idle("w2", false)
+    })
+    .await;
+    job.set_policy("w1", "");
+    until("w1 to stop", short_wait(), || is_idle("w1", true)).await;
+    job.replicates(4).await;
+
+    job.set_policy("w2", "");
+    assert_eq!(
+        missing_lines(&job.cluster, "shop").await,
+        [job.rule().trim_end()]
+    );
+    let failure = job.cluster.status("shop").await["failure"].to_string();
+    assert!(
+        failure.contains("w1") && failure.contains("w2"),
+        "{failure}"
+    );
+    job.set_policy("w1", &job.rule());
+    job.cluster.sterna(&["resume", "-j", "shop"]).ok().await;
+    job.replicates(5).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_invalid_policy_is_reported_and_only_withdraws_access() {
+    let mut job = PlacedJob::start().await;
+    job.set_policy("w1", &(job.rule() + "directroy /srv"));
+    job.cluster
+        .worker("w1")
+        .wait_output("w1.policy:2", short_wait())
+        .await;
+    let other = format!("sqlite:{}", job.lab.dir.file("other.db"));
+    submit(&job.cluster, "new", &job.source.url, &other, "").await;
+    assert!(missing_lines(&job.cluster, "new").await.is_empty());
+    assert!(job.cluster.json(&["node", "list"]).await["workers"][0]["policy_error"].is_string());
+    let (_, metrics) = http_get(&job.cluster.coordinators[0].http, "/metrics")
+        .await
+        .expect("metrics");
+    assert!(
+        metrics.contains("sterna_policy_invalid{worker=\"w1\"} 1"),
+        "{metrics}"
+    );
+    job.replicates(3).await;
+    job.set_policy("w1", "directroy /srv");
+    assert_eq!(
+        missing_lines(&job.cluster, "shop").await,
+        [job.rule().trim_end()]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cutover_finishes_although_its_rules_are_removed() {
+    let job = PlacedJob::start().await;
+    let policy = job.set_policy("w1", &(job.rule() + "program sh *"));
+    job.submit(&format!(
+        "[cutover]\nmax_write_stop = '200s'\nhold.exec = ['sh', '-c', ': >{policy}']\nrelease.exec = ['sh', '-c', ':']"
+    )).await;
+    job.cluster
+        .sterna(&["cutover", "-j", "shop", "--yes"])
+        .ok()
+        .await;
+    assert_eq!(std::fs::read_to_string(policy).expect("readable"), "");
+    job.target.exec(&["INSERT INTO t VALUES (3)"]).await;
 }

@@ -16,6 +16,7 @@ use common::plan::split_and_loss_summary::SplitSummary;
 use common::protocol::context_extension::JobContextExtension;
 use common::protocol::lease::TxnId;
 use common::protocol::messages::{Directives, JobContext, WorkerReport};
+use common::protocol::session_extension::{DirectivesExtension, ReportExtension};
 use common::protocol::task::{TaskKind, TaskResult};
 use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
@@ -72,6 +73,8 @@ fn serialized_formats_match_golden_files() {
         .json::<ThrottleReport>("protocol/throttle_report")
         .json::<Directives>("protocol/directives")
         .json::<WorkerReport>("protocol/worker_report")
+        .json::<DirectivesExtension>("protocol/directives_extension")
+        .json::<ReportExtension>("protocol/report_extension")
         .json::<HookCall>("protocol/hook_call")
         .message_pack::<Entry>("raft/commands")
         .message_pack::<ExtendedCommand>("raft/extended_command")

@@ -273,7 +273,7 @@ codes! {
         "use a certificate or token with the required role";
     PolicyDenied = "ST8009", 4, "the worker's policy does not allow a resource that the job uses",
         "the resource was not used; committed rows remain on the target",
-        "add the reported lines to the policy file of every worker, then resume the job";
+        "add the reported lines to the policy file of a worker, then resume the job";
     ClusterTls = "ST8010", 2, "the cluster's TLS files are missing or unusable",
         "nothing was changed",
         "check --tls-dir or STERNA_TLS_DIR; `sterna tls init` creates a new directory";

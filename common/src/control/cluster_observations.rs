@@ -46,6 +46,15 @@ pub struct JobProgress {
     pub(super) finished: (Phase, u32, usize),
     /// The time at which each running work unit was first seen, and its latest report.
     pub(super) units: BTreeMap<Lease, (Millis, UnitProgress)>,
+    /// The first observation of each running step, by the step's label.
+    pub(super) steps: BTreeMap<&'static str, StepBaseline>,
+}
+
+/// The work, in rows, that a step had finished at one time.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StepBaseline {
+    pub at: Millis,
+    pub done: f64,
 }
 
 impl ClusterView {

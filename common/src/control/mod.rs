@@ -9,5 +9,6 @@ pub mod placement;
 pub mod planning;
 pub mod progress_tracker;
 pub mod scheduler;
+pub mod step_progress;
 pub mod two_phase_commit;
 mod worker_slots;

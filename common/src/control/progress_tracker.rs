@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::admission::queued_jobs;
 use super::cluster_observations::{ClusterView, JobProgress};
 use super::failure_detector::WorkerHealth;
+use super::step_progress::observe_steps;
 use crate::base::id::JobId;
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
 use crate::protocol::lease::WorkUnit;
@@ -64,6 +65,7 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
         progressed_at: unchanged.map_or(now, |before| before.progressed_at),
         finished,
         units,
+        steps: observe_steps(id, job, view),
     }
 }
 

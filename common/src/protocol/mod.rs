@@ -3,6 +3,7 @@
 
 pub mod context_extension;
 pub mod job_records;
+pub mod job_resources;
 pub mod lease;
 pub mod messages;
 pub mod recovery_task;

@@ -8,6 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::job_resources::{JobResources, Refusal};
+use super::lease::Lease;
 use super::server_capacity::{ServerCapacity, ServerSharing};
 use crate::base::id::{JobId, JobUid};
 use crate::cdc::table_counts::TableCounts;
@@ -31,6 +33,12 @@ pub struct ReportExtension {
     /// What the latest cutover checks have measured, by the UID of the replication job.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub downtimes: BTreeMap<String, DowntimeMeasurement>,
+    /// The jobs for which the worker lacks a permission or resource.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused_jobs: BTreeMap<JobId, Refusal>,
+    /// The progress of long index builds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub index_builds: Vec<(Lease, IndexProgress)>,
     /// One page of the counts of each CDC task, oldest task first. The leader keeps earlier pages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_counts: Vec<(JobId, TableCounts)>,
@@ -41,6 +49,9 @@ pub struct ReportExtension {
 #[serde(default)]
 #[non_exhaustive]
 pub struct DirectivesExtension {
+    /// What each active job needs on a worker.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub job_resources: BTreeMap<JobId, JobResources>,
     /// The failed jobs whose retained change log the worker must measure, with their sources.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs_to_measure: Vec<(JobUid, Endpoint)>,
@@ -63,4 +74,22 @@ pub struct ClusterMembers {
     /// Empty if the coordinator knows no leader, as after its removal, because its state may then be
     /// out of date.
     pub addresses: Vec<String>,
+}
+
+/// The progress of an index task, as the server reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct IndexProgress {
+    pub stage: String,
+    /// The finished work in thousandths, if the server measures it.
+    pub permille: Option<u32>,
+}
+
+impl IndexProgress {
+    pub fn new(stage: String, permille: Option<u32>) -> IndexProgress {
+        IndexProgress {
+            stage,
+            permille: permille.map(|permille| permille.min(999)),
+        }
+    }
 }

@@ -55,6 +55,9 @@ pub fn describe_blockers(id: JobId, job: &Job, view: Option<&ClusterView>) -> Op
     if job.phase.is_ended() {
         return None;
     }
+    if let Some(worker) = view.and_then(|view| view.placement_wait(id)) {
+        return Some(worker.to_owned());
+    }
     if let Some(blockers) = describe_lock_waits(id, view) {
         return Some(blockers);
     }
@@ -89,7 +92,7 @@ pub fn describe_bottleneck(
     if job.intent == Intent::Pause {
         return Some("paused".to_owned());
     }
-    let view = view?;
+    let view = view.filter(|view| view.placement_wait(id).is_none())?;
     if let Some(queued) = queue_status(state, id, view) {
         return Some(queued.to_string());
     }

@@ -51,6 +51,7 @@ use crate::base::id::{JobId, Millis, PartitionNo, TableNo, WorkerId};
 pub use crate::compat::status::*;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::failure_detector::WorkerHealth;
+pub use crate::control::step_progress::{RunningStep, StepKind, StepProgress, step_progress};
 use crate::cutover::Side;
 use crate::plan::split_and_loss_summary::{AcceptedLoss, SplitSummary, accepted_losses};
 use crate::protocol::lease::{Epoch, TxnId, WorkUnit};

@@ -43,6 +43,9 @@ fn describe_cause(
     if state.slots() == 0 {
         return Some(NO_WORKER.to_owned());
     }
+    if let Some(worker) = view.placement_wait(id) {
+        return Some(format!("waiting for {worker}"));
+    }
     let throttling = throttle::throttle_status(state, id, job, Some(view));
     let throttled = || throttle::describe_throttling(state, job, throttling.as_ref(), view.now);
     let is_held = view.throttles.gate(state, id).open == 0;

@@ -11,6 +11,7 @@ use crate::base::count_formatting::format_count;
 use crate::base::id::{JobId, TableNo};
 use crate::base::remedy::Action;
 use crate::control::cluster_observations::ClusterView;
+use crate::control::step_progress::{StepProgress, step_progress};
 use crate::schema::inventory::Inventory;
 use crate::spec::job::exact_pattern;
 use crate::state::{Job, Phase, State, TableChangeCounts};
@@ -34,6 +35,9 @@ pub struct JobStatusExtension {
     /// Whether the source is the active side again, after a failback with replication to the target.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_failed_back: bool,
+    /// The running index builds and verification.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<StepProgress>,
     /// The measured size of the change log that the job or its reverse replication retains after a
     /// failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -163,6 +167,9 @@ impl JobStatusExtension {
     /// Like [`JobStatusExtension::from_state`], with what only the leader knows.
     pub fn from_view(state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
         let mut extension = JobStatusExtension {
+            steps: state
+                .job(id)
+                .map_or_else(Vec::new, |job| step_progress(id, job, Some(view))),
             queued: queue_status(state, id, view),
             retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),

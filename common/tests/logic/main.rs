@@ -13,6 +13,7 @@ mod rng;
 mod snapshot_mode;
 mod sql_translation;
 mod stalls;
+mod step_progress;
 #[path = "../support/mod.rs"]
 mod support;
 mod table_reload;

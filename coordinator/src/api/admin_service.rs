@@ -473,8 +473,22 @@ impl AdminService {
 
     fn workers_reply(&self) -> Reply {
         let read = |state: &State| {
-            self.shared
-                .with_view(|view| status::workers_status(state, Some(view)))
+            self.shared.with_view(|view| {
+                let mut listed = serde_json::json!(status::workers_status(state, Some(view)));
+                for (at, (worker, _)) in state.workers().enumerate() {
+                    let report = view.report_extensions().get(&worker);
+                    if let Some(error) = report.and_then(|report| report.policy_error.as_deref()) {
+                        listed["workers"][at]["policy_error"] = error.into();
+                    }
+                    for (id, refusal) in report.iter().flat_map(|report| &report.refused_jobs) {
+                        if let Some(job) = state.job(*id) {
+                            listed["workers"][at]["refused_jobs"][&job.spec.name] =
+                                serde_json::json!(refusal);
+                        }
+                    }
+                }
+                listed
+            })
         };
         Ok(json_reply(&self.shared.consensus.with_state(read)))
     }

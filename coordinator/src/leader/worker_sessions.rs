@@ -12,7 +12,7 @@ use common::base::id::{Millis, WorkerId};
 use common::base::limits::Limits;
 use common::control::cluster_observations::{ClusterView, WorkerView};
 use common::control::failure_detector::{FailureDetector, WorkerHealth};
-use common::control::two_phase_commit;
+use common::control::{placement, two_phase_commit};
 use common::protocol::lease::Lease;
 use common::protocol::messages::{self, Directives, WorkerReport};
 use common::protocol::session_extension::{ClusterMembers, DirectivesExtension, ReportExtension};
@@ -191,6 +191,8 @@ impl LeaderState {
             }
         }
         self.refresh_health(state, view, now, limits);
+        view.update_placement(state);
+        view.reroute(state, &mut commands);
         view.throttles.begin(state, self.term, now);
         view.track_progress(state);
         commands
@@ -279,6 +281,7 @@ impl LeaderState {
     ) -> Vec<PendingDirectives> {
         let now = Instant::now();
         view.throttles.decide(state, self.term, time);
+        let job_resources = placement::job_resources(state);
         let mut due = Vec::new();
         for (id, session) in &mut self.sessions {
             let Some(worker) = session.worker else {
@@ -290,6 +293,7 @@ impl LeaderState {
                 continue;
             }
             let mut extension = DirectivesExtension::default();
+            extension.job_resources.clone_from(&job_resources);
             extension.logs_to_measure = common::status::logs_to_measure(state, view, worker);
             extension.shared_servers = view.throttles.shared_servers(state);
             extension.coordinators = Some(coordinators.clone());

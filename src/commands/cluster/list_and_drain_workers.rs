@@ -57,5 +57,20 @@ async fn print_workers(client: &ClusterClient, global: &GlobalArgs) -> Result<u8
         ("VERSION", "version"),
     ];
     output::print_line(&render_json_table(&workers, &columns))?;
+    for worker in &workers {
+        let name = output::json_cell(worker, "name");
+        if let Some(error) = worker["policy_error"].as_str() {
+            output::print_line(&format!("error: {name} cannot load its policy: {error}"))?;
+        }
+        for (job, refusal) in worker["refused_jobs"].as_object().into_iter().flatten() {
+            let reason = refusal["reason"]
+                .as_str()
+                .unwrap_or_default()
+                .replace('\n', " ");
+            output::print_line(&format!(
+                "note: {name} lacks a resource of job {job}: {reason}"
+            ))?;
+        }
+    }
     Ok(0)
 }

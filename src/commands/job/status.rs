@@ -53,6 +53,12 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         Some(verify) => lines.extend(verify_report::status_lines(verify)),
         None => lines.extend(copy_progress_lines(status)),
     }
+    lines.extend(
+        states
+            .steps
+            .iter()
+            .flat_map(output::progress::steps::status_lines),
+    );
     lines.extend(cdc_status::status_lines(status));
     lines.extend(
         status

@@ -150,7 +150,7 @@ pub(super) async fn wait_for_end(
         match client.job_status(name).await {
             Ok(status) => {
                 delay = poll_interval(&status, POLL_INTERVAL);
-                progress.update(&status);
+                progress.update(&status, &[]);
                 if status.phase.is_ended() {
                     return Ok(status);
                 }

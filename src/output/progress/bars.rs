@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use common::state::Phase;
-use common::status::{JobStatus, TableStatus};
+use common::status::{JobStatus, StepProgress, TableStatus};
 use indicatif::{MultiProgress, ProgressBar, ProgressStyle};
 
 use crate::cli::GlobalArgs;
@@ -60,7 +60,13 @@ impl ProgressBars {
     }
 
     /// Updates the bars from `status`. `at` is the time since progress reporting started.
-    pub fn update(&mut self, at: Duration, status: &JobStatus, meter: &RateMeter) {
+    pub fn update(
+        &mut self,
+        at: Duration,
+        status: &JobStatus,
+        steps: &[StepProgress],
+        meter: &RateMeter,
+    ) {
         for table in &status.tables {
             self.update_table(at, table, status.phase);
         }
@@ -78,7 +84,13 @@ impl ProgressBars {
         if compared.is_some() || !follows {
             parts.extend(super::bottleneck_field(status));
         }
-        if status.phase > Phase::Copying && !follows && compared.is_none() {
+        let step = super::current_step(status, steps);
+        if let Some(step) = step {
+            if !follows {
+                parts = Vec::from_iter(super::bottleneck_field(status));
+            }
+            parts.insert(0, super::steps::summary(step));
+        } else if status.phase > Phase::Copying && !follows && compared.is_none() {
             let (done, total) = (status.tasks.done, status.tasks.total);
             parts.push(format!("step {done} of {total}"));
         }
@@ -90,6 +102,8 @@ impl ProgressBars {
         });
         self.total.set_position(if status.tables.is_empty() {
             0
+        } else if let Some(step) = step {
+            u64::from(step.permille.unwrap_or(0) / 10)
         } else {
             crate::output::verify_report::percent_compared(status)
                 .unwrap_or_else(|| share.percent())

@@ -2,6 +2,7 @@
 //! supplies each [`JobStatus`].
 
 mod bars;
+pub mod steps;
 
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write as _};
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use common::state::Phase;
 use common::status::progress::{RateMeter, format_eta, is_copied, mean_row_bytes, total_progress};
-use common::status::{FollowStage, JobStatus};
+use common::status::{FollowStage, JobStatus, StepProgress};
 use common::throttle::Kind;
 use tokio::time::Instant;
 use worker::preflight::hazard_notes::is_hazard;
@@ -74,7 +75,9 @@ impl ProgressDisplay {
     }
 
     /// Updates the display from the job's current status. Lines are printed only when one is due.
-    pub fn update(&mut self, status: &JobStatus) {
+    pub fn update(&mut self, status: &JobStatus, steps: &[StepProgress]) {
+        // A verification job reports its rows and ETA by itself.
+        let steps = if status.verify.is_some() { &[] } else { steps };
         let now = Instant::now();
         let copied = status.rows_copied + status.rows_in_flight;
         let copied = (status.phase == Phase::Copying).then_some(copied);
@@ -94,7 +97,7 @@ impl ProgressDisplay {
         let interval = match &mut self.format {
             ProgressFormat::None => return,
             ProgressFormat::Bars(bars) => {
-                return bars.update(now - self.started, status, &self.meter);
+                return bars.update(now - self.started, status, steps, &self.meter);
             }
             ProgressFormat::Plain => PLAIN_INTERVAL,
             ProgressFormat::Json => JSON_INTERVAL,
@@ -103,9 +106,9 @@ impl ProgressDisplay {
             return;
         }
         let line = match self.format {
-            ProgressFormat::Json => json_line(status, &self.meter).to_string(),
+            ProgressFormat::Json => json_line(status, steps, &self.meter).to_string(),
             _ => output::printable(
-                &(plain_line(status, &self.meter) + &blocker_suffix(status, " · ")),
+                &(plain_line(status, steps, &self.meter) + &blocker_suffix(status, " · ")),
             ),
         };
         let is_new = self.printed_at.is_none_or(|at| now - at >= REPEAT_INTERVAL);
@@ -158,8 +161,9 @@ impl ProgressDisplay {
 }
 
 /// Formats a text progress line: phase, percentage, rows, rate, ETA, tables and bottleneck.
-fn plain_line(status: &JobStatus, meter: &RateMeter) -> String {
+fn plain_line(status: &JobStatus, steps: &[StepProgress], meter: &RateMeter) -> String {
     let mut parts = vec![status.phase.to_string()];
+    parts.extend(current_step(status, steps).map(steps::summary));
     let applied = cdc_status::progress_fields(status);
     if !applied.is_empty() {
         parts.extend(applied);
@@ -186,6 +190,13 @@ fn plain_line(status: &JobStatus, meter: &RateMeter) -> String {
     }
     parts.extend(bottleneck_field(status));
     parts.join(" · ")
+}
+
+/// Returns the step for which the job waits, once all rows are copied.
+fn current_step<'a>(status: &JobStatus, steps: &'a [StepProgress]) -> Option<&'a StepProgress> {
+    steps
+        .first()
+        .filter(|_| status.phase != Phase::Copying || total_progress(status).finished)
 }
 
 /// Describes what blocks the job, prefixed with the separator `before`. Empty if nothing does.
@@ -289,7 +300,7 @@ fn bottleneck_field(status: &JobStatus) -> Option<String> {
     Some(format!("limited by: {reason}"))
 }
 
-fn json_line(status: &JobStatus, meter: &RateMeter) -> serde_json::Value {
+fn json_line(status: &JobStatus, steps: &[StepProgress], meter: &RateMeter) -> serde_json::Value {
     let share = total_progress(status);
     let percent = verify_report::percent_compared(status).unwrap_or_else(|| share.percent());
     let eta = estimate_remaining(status, meter, share.remaining()).filter(|_| !share.finished);
@@ -306,6 +317,7 @@ fn json_line(status: &JobStatus, meter: &RateMeter) -> serde_json::Value {
         "rows_per_second": meter.rate(),
         "eta_seconds": eta,
         "partitions": status.partitions,
+        "steps": steps,
         "follow": status.follow,
         "rows_compared": verify_report::rows_compared(status),
         "verify": status.verify.as_ref().map(|verify| verify_report::total_counts(verify)),

@@ -1,23 +1,25 @@
 //! The worker's policy: which secrets, databases, files, buckets, HTTP addresses and programs jobs may use on this host.
 //!
 //! Each resource is checked when it is used, so an unlisted resource never blocks work that does not need it. The file
-//! is read for every check.
+//! is read for every check, and regularly for the jobs that are running.
 
+mod job_checks;
 mod rule;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Mutex;
+use std::time::{Duration, Instant};
 
 use common::base::error_code::{Code, Failure};
-use common::cutover::{HookKind, HookRun};
+use common::cutover::HookRun;
+use common::protocol::job_resources::JobResources;
 use common::spec::job::{Endpoint, JobSpec, SecretRef};
-use common::spec::transform_rules::Mask;
-use common::throttle::Replica;
 use connector_base::{Error, Result};
 use tokio::process::Command;
 
+use self::job_checks::JobChecks;
 use self::rule::{Destination, Rule};
 use crate::connector;
 use crate::runtime::progress_meter::lock_unpoisoned;
@@ -32,6 +34,9 @@ const PASSWORD_VARIABLES: [&str; 6] = [
     "MYSQL_PWD",
 ];
 
+/// Time for which a cutover that blocks writes may use removed rules to finish or roll back.
+const CUTOVER_GRACE: Duration = Duration::from_secs(3_600);
+
 /// The rules that some work needs, or the reason why they cannot be determined.
 type Needs = std::result::Result<Vec<Rule>, String>;
 
@@ -40,8 +45,34 @@ pub struct PolicyFile {
     path: PathBuf,
     /// If false, unlisted resources are only logged.
     is_enforced: bool,
-    /// The last valid content.
-    rules: Mutex<Vec<Rule>>,
+    /// Held while the file is read, so that older content never replaces newer.
+    reading: Mutex<()>,
+    loaded: Mutex<LoadedRules>,
+}
+
+#[derive(Default)]
+struct LoadedRules {
+    /// The valid lines of the last readable content.
+    current: Vec<Rule>,
+    /// The last content without errors.
+    last_valid: Vec<Rule>,
+    error: Option<String>,
+    /// The rules that running cutovers need, with the time at which the file last allowed each.
+    retained: Vec<(Rule, Instant)>,
+}
+
+impl LoadedRules {
+    /// A file with errors withdraws rules, but adds none.
+    fn lists(&self, needed: &Rule) -> bool {
+        [&self.current, &self.last_valid]
+            .iter()
+            .all(|rules| rules.iter().any(|rule| rule.allows(needed)))
+    }
+
+    fn retained_since(&self, needed: &Rule) -> Option<Instant> {
+        let (_, at) = self.retained.iter().find(|(rule, _)| rule == needed)?;
+        (at.elapsed() < CUTOVER_GRACE).then_some(*at)
+    }
 }
 
 impl PolicyFile {
@@ -49,34 +80,72 @@ impl PolicyFile {
         let file = PolicyFile {
             path,
             is_enforced,
-            rules: Mutex::default(),
+            reading: Mutex::default(),
+            loaded: Mutex::default(),
         };
-        file.reload().map_err(|why| {
+        file.read().map_err(|why| {
             Failure::new(Code::Usage, why)
                 .fix("docs/operations/security.md describes the policy file")
         })?;
         Ok(file)
     }
 
-    fn reload(&self) -> std::result::Result<(), String> {
+    /// Updates the rules, and returns the file's first error.
+    fn read(&self) -> std::result::Result<(), String> {
         let path = self.path.display();
-        let text = match std::fs::read_to_string(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
-            text => text.map_err(|error| format!("cannot read {path}: {error}"))?,
+        let bytes = match std::fs::read(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            bytes => bytes.map_err(|error| format!("cannot read {path}: {error}"))?,
         };
-        let mut rules = Vec::new();
+        let text = String::from_utf8_lossy(&bytes);
+        let (mut rules, mut result) = (Vec::new(), Ok(()));
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {
-            rules.extend(Rule::parse(line).map_err(|why| format!("{path}:{number}: {why}"))?);
+            match Rule::parse(line) {
+                Ok(rule) => rules.extend(rule),
+                Err(why) => result = result.and(Err(format!("{path}:{number}: {why}"))),
+            }
         }
-        *lock_unpoisoned(&self.rules) = rules;
-        Ok(())
+        let mut loaded = lock_unpoisoned(&self.loaded);
+        if result.is_ok() {
+            loaded.last_valid.clone_from(&rules);
+        }
+        loaded.current = rules;
+        result
     }
 
-    /// Explains what the file lacks for `needs`, if anything.
-    fn refusal(&self, needs: Needs) -> Option<String> {
-        let reloaded = self.reload();
-        let rules = lock_unpoisoned(&self.rules);
-        let is_missing = |needed: &&Rule| !rules.iter().any(|rule| rule.allows(needed));
+    fn reload(&self) {
+        let _turn = lock_unpoisoned(&self.reading);
+        let error = self.read().err();
+        let mut loaded = lock_unpoisoned(&self.loaded);
+        match &error {
+            _ if error == loaded.error => {}
+            Some(why) => tracing::error!(
+                "cannot load the policy, so this worker accepts no new rule or job: {why}"
+            ),
+            None => tracing::info!("the policy is valid again"),
+        }
+        loaded.error = error;
+    }
+
+    /// Keeps allowing those of `needs` that are allowed, even if the file drops them.
+    fn retain_for_cutovers(&self, needs: Vec<Rule>) {
+        let mut loaded = lock_unpoisoned(&self.loaded);
+        let retained = Vec::from_iter(needs.into_iter().filter_map(|rule| {
+            let at = loaded
+                .lists(&rule)
+                .then(Instant::now)
+                .or(loaded.retained_since(&rule))?;
+            Some((rule, at))
+        }));
+        loaded.retained = retained;
+    }
+
+    /// Explains what the file, as last read, lacks for `needs`, if anything.
+    fn refusal(&self, needs: Needs, is_new_job: bool) -> Option<String> {
+        let loaded = lock_unpoisoned(&self.loaded);
+        let is_missing = |needed: &&Rule| {
+            !loaded.lists(needed) && (is_new_job || loaded.retained_since(needed).is_none())
+        };
         let lines: BTreeSet<String> = match needs {
             Ok(needs) => needs
                 .iter()
@@ -85,16 +154,18 @@ impl PolicyFile {
                 .collect(),
             Err(why) => return Some(why),
         };
-        let problem = reloaded
-            .err()
+        if lines.is_empty() {
+            return loaded.error.clone().filter(|_| is_new_job);
+        }
+        let problem = loaded
+            .error
+            .as_ref()
             .map_or(String::new(), |why| format!("{why}; correct that, and "));
-        (!lines.is_empty()).then(|| {
-            format!(
-                "{problem}add to {}:{}",
-                self.path.display(),
-                String::from_iter(lines)
-            )
-        })
+        Some(format!(
+            "{problem}add to {}:{}",
+            self.path.display(),
+            String::from_iter(lines)
+        ))
     }
 }
 
@@ -105,6 +176,7 @@ pub(crate) struct WorkerPolicy {
     /// The environment variables that jobs have named as secrets.
     secret_variables: Mutex<BTreeSet<String>>,
     logged_refusals: Mutex<BTreeSet<String>>,
+    job_checks: JobChecks,
 }
 
 impl WorkerPolicy {
@@ -114,6 +186,7 @@ impl WorkerPolicy {
             allows_commands,
             secret_variables: Mutex::default(),
             logged_refusals: Mutex::default(),
+            job_checks: JobChecks::default(),
         };
         if allows_commands && policy.is_enforced() {
             tracing::warn!(
@@ -132,8 +205,22 @@ impl WorkerPolicy {
         self.allows_commands || self.is_enforced()
     }
 
+    /// Returns why the policy file could not be loaded when it was last read.
+    pub fn load_error(&self) -> Option<String> {
+        lock_unpoisoned(&self.file.as_ref()?.loaded).error.clone()
+    }
+
     fn check(&self, needs: impl FnOnce() -> Needs) -> Result<()> {
-        let Some(refusal) = self.file.as_ref().and_then(|file| file.refusal(needs())) else {
+        self.enforce(|file| file.refusal(needs(), false))
+    }
+
+    fn enforce(&self, refusal: impl FnOnce(&PolicyFile) -> Option<String>) -> Result<()> {
+        let Some(refusal) = self
+            .file
+            .as_ref()
+            .inspect(|file| file.reload())
+            .and_then(refusal)
+        else {
             return Ok(());
         };
         if self.is_enforced() {
@@ -169,18 +256,8 @@ impl WorkerPolicy {
 
     /// Checks a new job's resources together, so that one error lists all missing lines.
     pub fn check_job(&self, spec: &JobSpec) -> Result<()> {
-        self.check(|| {
-            let mut needs = Vec::from_iter(
-                salts(spec).filter_map(|salt| Rule::for_secret(salt, Destination::Masks)),
-            );
-            for endpoint in endpoints(spec) {
-                needs.extend(Rule::for_endpoint(endpoint)?);
-            }
-            for action in actions(spec) {
-                needs.push(rule_for_action(&action)?);
-            }
-            Ok(needs)
-        })
+        let job = JobResources::from_spec(spec);
+        self.enforce(|file| file.refusal(all_needs(&job), job.is_new))
     }
 
     /// Records the job's secret variables, which programs must not inherit.
@@ -191,9 +268,9 @@ impl WorkerPolicy {
             .iter()
             .filter_map(|probe| probe.password.clone());
         let mut variables = lock_unpoisoned(&self.secret_variables);
-        for secret in endpoints(spec)
-            .flat_map(connector::secrets_of)
-            .chain(salts(spec).cloned())
+        let job = JobResources::from_spec(spec);
+        for secret in data_secrets(&job)
+            .chain(job.replicas.iter().flat_map(connector::secrets_of))
             .chain(probe)
         {
             if let SecretRef::Env(name) = secret {
@@ -207,9 +284,12 @@ impl WorkerPolicy {
         let mut names = lock_unpoisoned(&self.secret_variables).clone();
         names.extend(PASSWORD_VARIABLES.map(str::to_owned));
         if let Some(file) = &self.file {
+            let loaded = lock_unpoisoned(&file.loaded);
             names.extend(
-                lock_unpoisoned(&file.rules)
+                loaded
+                    .current
                     .iter()
+                    .chain(&loaded.last_valid)
                     .filter_map(Rule::secret_variable)
                     .cloned(),
             );
@@ -222,11 +302,6 @@ impl WorkerPolicy {
     }
 }
 
-/// Returns the program that runs a job's `throttle.command`.
-pub(crate) fn shell_command(command: &str) -> Vec<String> {
-    ["sh", "-c", command].map(str::to_owned).to_vec()
-}
-
 fn rule_for_action(action: &HookRun) -> std::result::Result<Rule, String> {
     match action {
         HookRun::Exec(argv) => Ok(Rule::Program(argv.clone())),
@@ -234,42 +309,33 @@ fn rule_for_action(action: &HookRun) -> std::result::Result<Rule, String> {
     }
 }
 
-fn endpoints(spec: &JobSpec) -> impl Iterator<Item = &Endpoint> {
-    let replicas = spec
-        .throttle
-        .replicas
-        .iter()
-        .filter_map(|replica| match replica {
-            Replica::At(endpoint) => Some(endpoint),
-            Replica::Listed { .. } => None,
-        });
-    [&spec.source, &spec.target].into_iter().chain(replicas)
-}
-
-fn salts(spec: &JobSpec) -> impl Iterator<Item = &SecretRef> {
-    let columns = spec.rules.iter().flat_map(|rule| &rule.columns);
-    columns.filter_map(|column| match &column.mask {
-        Some(Mask::Hash { salt }) => Some(salt),
-        _ => None,
-    })
-}
-
-fn actions(spec: &JobSpec) -> impl Iterator<Item = HookRun> {
-    let kinds = [
-        HookKind::Hold,
-        HookKind::Close,
-        HookKind::Switch,
-        HookKind::Release,
-    ];
-    let hooks = kinds
+/// Returns the secrets that reading and writing a job's rows needs.
+fn data_secrets(job: &JobResources) -> impl Iterator<Item = SecretRef> {
+    [&job.source, &job.target]
         .into_iter()
-        .filter_map(|kind| Some(spec.cutover.hook(kind)?.run.clone()));
-    let command = spec
-        .throttle
-        .command
-        .iter()
-        .map(|command| HookRun::Exec(shell_command(command)));
-    hooks
-        .chain(command)
-        .chain(spec.throttle.http.clone().map(HookRun::Http))
+        .flat_map(connector::secrets_of)
+        .chain(job.salts.iter().cloned())
+}
+
+/// Returns the rules that reading and writing a job's rows needs.
+fn data_needs(job: &JobResources) -> Needs {
+    let mut needs = Rule::for_endpoint(&job.source)?;
+    needs.extend(Rule::for_endpoint(&job.target)?);
+    needs.extend(
+        job.salts
+            .iter()
+            .filter_map(|salt| Rule::for_secret(salt, Destination::Masks)),
+    );
+    Ok(needs)
+}
+
+fn all_needs(job: &JobResources) -> Needs {
+    let mut needs = data_needs(job)?;
+    for replica in &job.replicas {
+        needs.extend(Rule::for_endpoint(replica)?);
+    }
+    for action in &job.actions {
+        needs.push(rule_for_action(action)?);
+    }
+    Ok(needs)
 }

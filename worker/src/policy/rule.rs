@@ -56,11 +56,28 @@ fn resolve_path(path: &Path) -> Result<PathBuf, String> {
     }
 }
 
+fn database_file(url: &str) -> Option<&Path> {
+    let (_, path) = url.split_once(':')?;
+    (!is_archive(url) && Engine::of_url(url)?.facts().is_file)
+        .then(|| Path::new(path.strip_prefix("//").unwrap_or(path)))
+}
+
+/// Returns the database file or archive directory that an endpoint names on this host.
+pub fn local_path(url: &str) -> Option<PathBuf> {
+    match database_file(url) {
+        Some(file) => std::path::absolute(file).ok(),
+        None => Url::parse(url)
+            .ok()
+            .filter(|url| url.scheme() == "file")?
+            .to_file_path()
+            .ok(),
+    }
+}
+
 impl Destination {
     fn of_endpoint(text: &str) -> Result<Destination, String> {
-        if !is_archive(text) && Engine::of_url(text).is_some_and(|engine| engine.facts().is_file) {
-            let path = text.split_once(':').map_or(text, |(_, path)| path);
-            let mut file = resolve_path(Path::new(path.strip_prefix("//").unwrap_or(path)))?;
+        if let Some(path) = database_file(text) {
+            let mut file = resolve_path(path)?;
             // The database's journal files are created beside it.
             file.pop();
             return Ok(Destination::Directory(file));

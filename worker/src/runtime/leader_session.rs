@@ -260,6 +260,7 @@ impl LeaderSession {
     }
 
     fn apply_extension(&mut self, extension: &DirectivesExtension) {
+        self.parts.runner.enforce_policy(&extension.job_resources);
         let logs = &self.parts.shared.retained_logs;
         logs.set_jobs(&extension.logs_to_measure, &self.parts.shared.secrets);
         connection_limit::set_shared_servers(&extension.shared_servers);
@@ -386,6 +387,8 @@ impl LeaderSession {
         extension.table_counts = self.parts.runner.table_counts();
         extension.downtimes = self.parts.shared.downtimes.by_job();
         extension.policy_error = self.parts.shared.policy.load_error();
+        extension.refused_jobs = self.parts.shared.policy.refused_jobs();
+        extension.index_builds = self.parts.runner.index_builds();
         extension
     }
 

@@ -1,10 +1,12 @@
 //! Monitors a work unit for long database waits and queries the server for the blocking sessions,
-//! so that the job's status names them before a timeout occurs.
+//! so that the job's status names them before a timeout occurs. Also polls the progress of long
+//! index builds.
 
 use std::convert::Infallible;
 use std::time::Duration;
 
 use common::protocol::task::TaskKind;
+use common::schema::TableSchema;
 use connector_base::WaitCondition;
 use connector_base::shared::connection::connection_limit::is_scarce;
 use tokio::sync::Mutex;
@@ -78,4 +80,40 @@ pub async fn monitor_blockers(ctx: &TaskContext, task: Option<&TaskKind>) -> Inf
             .set_blocker(found.map(|it| format!("{it}, on {server}")));
         sleep(pause).await;
     }
+}
+
+/// Reports the progress of a long index build until the future is dropped.
+pub async fn monitor_index_build(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
+    sleep(LONG_WAIT).await;
+    let Some(table) = task.and_then(|task| indexed_table(ctx, task)) else {
+        return std::future::pending().await;
+    };
+    loop {
+        if !is_scarce(&ctx.job.spec.target.url)
+            && let Ok(target) = ctx.target()
+        {
+            let query = async {
+                let _turn = QUERYING.lock().await;
+                target.index_progress(&table).await
+            };
+            if let Ok(Ok(Some(progress))) = timeout(QUERY_INTERVAL, query).await {
+                ctx.meter.set_index_progress(progress);
+            }
+        }
+        sleep(LONG_WAIT).await;
+    }
+}
+
+/// Returns the target table of an index task, with only the secondary indexes that the task builds.
+fn indexed_table(ctx: &TaskContext, task: &TaskKind) -> Option<TableSchema> {
+    let mut table = ctx.table(task.table()?).ok()?.target;
+    match task {
+        TaskKind::Key { .. } => table.indexes.clear(),
+        TaskKind::EarlyIndexes { indexes, .. } => {
+            table.indexes.retain(|index| indexes.contains(&index.name))
+        }
+        TaskKind::Index { .. } => {}
+        _ => return None,
+    }
+    Some(table)
 }

@@ -11,6 +11,7 @@ use common::cdc::FollowProgress;
 use common::cdc::table_counts::TableCounts;
 use common::protocol::lease::Lease;
 use common::protocol::messages::{UnitProgress, WaitTimes};
+use common::protocol::session_extension::IndexProgress;
 use connector_base::shared::clock::now_ms;
 
 use super::replication_lag::LagTracker;
@@ -58,6 +59,7 @@ pub struct ProgressMeter {
     /// The committed counts of a CDC task, and the last table that was reported.
     table_counts: Mutex<Option<(TableCounts, u32)>>,
     blocker: Mutex<Option<String>>,
+    index: Mutex<Option<IndexProgress>>,
 }
 
 /// A guard that measures a wait until it is dropped.
@@ -128,6 +130,14 @@ impl ProgressMeter {
     /// Sets or clears the description of the sessions that block this work unit.
     pub fn set_blocker(&self, blocker: Option<String>) {
         *lock_unpoisoned(&self.blocker) = blocker;
+    }
+
+    pub fn set_index_progress(&self, progress: IndexProgress) {
+        *lock_unpoisoned(&self.index) = Some(progress);
+    }
+
+    pub fn index_progress(&self) -> Option<IndexProgress> {
+        lock_unpoisoned(&self.index).clone()
     }
 
     fn start_wait(&self, wait: WaitOn) -> WaitGuard<'_> {

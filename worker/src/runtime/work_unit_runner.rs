@@ -13,10 +13,12 @@ use std::time::Duration;
 use common::base::id::{JobId, JobUid};
 use common::base::limits;
 use common::cdc::table_counts::TableCounts;
+use common::protocol::job_resources::JobResources;
 use common::protocol::lease::{Epoch, Lease, WorkUnit as UnitNo};
 use common::protocol::messages::{
     Ack, Directive, UnitProgress, WorkOrder, WorkUnitOutcome, reconcile,
 };
+use common::protocol::session_extension::IndexProgress;
 use connector_base::shared::commit_and_stop_signals::{UnitSignal, UnitStopReason, wait_for_stop};
 use futures::future::BoxFuture;
 use tokio::runtime::{Builder, Runtime};
@@ -227,6 +229,23 @@ impl UnitRunner {
         self.shared.snapshots.keep_only(&[]);
     }
 
+    /// Checks the cluster's jobs against the policy, and stops the work that has lost a rule.
+    pub fn enforce_policy(&mut self, jobs: &BTreeMap<JobId, JobResources>) {
+        // The workers in a coordinator's process are all alike and have no policy.
+        if self.shared.contexts.local_plans.get().is_some() {
+            return;
+        }
+        let denied = self.shared.policy.track_jobs(jobs);
+        for (lease, unit) in &mut self.units {
+            // An earlier stop reason decides whether a prepared transaction may be rolled back.
+            let is_stopping = unit.signal.borrow().stop.is_some();
+            if unit.running && !is_stopping && denied.contains(&lease.job) {
+                tracing::warn!(%lease, "stopping a work unit that the policy does not allow");
+                signal_stop(unit, UnitStopReason::Shutdown);
+            }
+        }
+    }
+
     /// Stops accepting work. Work units assigned from now on are released immediately.
     pub fn close(&mut self) {
         self.closed = true;
@@ -325,6 +344,13 @@ impl UnitRunner {
             Some((lease.job, unit.meter.table_counts(limit)?))
         });
         pages.collect()
+    }
+
+    pub fn index_builds(&self) -> Vec<(Lease, IndexProgress)> {
+        let units = self.units.iter();
+        units
+            .filter_map(|(lease, unit)| Some((*lease, unit.meter.index_progress()?)))
+            .collect()
     }
 
     /// Returns the unique id of each job that has a work unit on this worker.

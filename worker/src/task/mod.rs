@@ -85,6 +85,9 @@ pub fn run(input: UnitInput) -> BoxFuture<'static, UnitExit> {
             UnitExit::Report(WorkUnitOutcome::Failed { failure, .. }) => Some(failure),
             _ => None,
         };
+        if failure.is_some() {
+            shared.policy.recheck_jobs().await;
+        }
         if !(shared.connection_monitor.is_back_pressure(lease.job, failure) && may_wait) {
             return exit;
         }
@@ -151,6 +154,7 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
                 retry_with_new_settings(&ctx, task.as_ref(), ended).await
             }
             never = lock_wait_monitor::monitor_blockers(&ctx, task.as_ref()) => match never {},
+            never = lock_wait_monitor::monitor_index_build(&ctx, task.as_ref()) => match never {},
         }
     }
     .boxed()

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::base::id::{Millis, WorkerId};
+use crate::protocol::session_extension::ReportExtension;
 use crate::state::State;
 use crate::throttle::worker_messages::ThrottleReport;
 
@@ -21,6 +22,7 @@ pub struct ThrottleInputs<'a> {
     pub term: u64,
     pub state: &'a State,
     pub said: &'a LatestReports,
+    pub extensions: &'a BTreeMap<WorkerId, ReportExtension>,
     pub statements: &'a StatementRates,
     /// True for the first decision of this leader's term.
     pub is_first: bool,
@@ -86,6 +88,7 @@ mod tests {
                 term: 1,
                 state: &state,
                 said: reports,
+                extensions: &std::collections::BTreeMap::new(),
                 statements: &statements,
                 is_first: true,
                 unknown: false,

@@ -129,7 +129,7 @@ impl ThrottleController {
         if self.plan_stats.is_none() {
             self.plan_stats = PlanStats::from_job(job);
         }
-        self.choose_observer(inputs, job);
+        self.choose_observer(inputs, *id, job);
         self.record_measurements(inputs, *id);
         let pressure = self.readings.press(now, settings);
         if !settings.has_gradual_limits() {
@@ -159,16 +159,14 @@ impl ThrottleController {
     }
 
     /// Selects the one worker that monitors the load for the job. Keeps the current worker as long
-    /// as it reports; otherwise prefers one that works on the job.
-    fn choose_observer(&mut self, inputs: &ThrottleInputs<'_>, job: &Job) {
+    /// as it reports and no other has more of the job's resources; otherwise prefers one that works
+    /// on the job.
+    fn choose_observer(&mut self, inputs: &ThrottleInputs<'_>, id: JobId, job: &Job) {
         let is_reporting = |worker: &WorkerId| {
             let latest = inputs.said.get(worker);
             latest.is_some_and(|(at, _)| inputs.now.since(*at) < REPORT_EXPIRY_MS)
                 && self.allowed_workers.contains(worker)
         };
-        if self.observer.as_ref().is_some_and(is_reporting) {
-            return;
-        }
         let live = || {
             inputs
                 .state
@@ -176,8 +174,25 @@ impl ThrottleController {
                 .map(|(worker, _)| worker)
                 .filter(is_reporting)
         };
-        let works = |worker: &WorkerId| has_throttled_unit(job, *worker);
-        let next = live().find(works).or_else(|| live().next());
+        let obstacle = |worker: WorkerId| {
+            Some(
+                inputs
+                    .extensions
+                    .get(&worker)?
+                    .refused_jobs
+                    .get(&id)?
+                    .obstacle,
+            )
+        };
+        let least = live().map(obstacle).min().flatten();
+        if self
+            .observer
+            .is_some_and(|worker| is_reporting(&worker) && obstacle(worker) == least)
+        {
+            return;
+        }
+        let next =
+            live().min_by_key(|worker| (obstacle(*worker), !has_throttled_unit(job, *worker)));
         if next != self.observer {
             self.observer = next;
             self.auto_throttle.reset_baseline();

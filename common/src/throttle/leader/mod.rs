@@ -14,7 +14,7 @@ mod load_limits;
 pub(super) mod rate_shares;
 pub(super) mod server_limits;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::connection_budget::ConnectionBudgets;
 use self::inputs::{LatestReports, StatementRates, ThrottleInputs};
@@ -55,6 +55,10 @@ pub struct ClusterThrottle {
     pub(crate) connections: ConnectionBudgets,
     /// The extension of each worker's latest throttle report.
     pub(crate) extensions: BTreeMap<WorkerId, ReportExtension>,
+    /// The workers that must not get work of a job, as `control::placement` has decided.
+    pub(crate) excluded: BTreeSet<(JobId, WorkerId)>,
+    /// What each job is waiting for if all available workers are excluded.
+    pub(crate) placement_waits: BTreeMap<JobId, String>,
     /// The last counts that the extensions had for each job.
     pub(crate) table_counts: BTreeMap<JobId, TableCounts>,
 }
@@ -69,6 +73,10 @@ fn limiting_job(state: &State, id: JobId, job: &Job) -> JobId {
 }
 
 impl ClusterThrottle {
+    pub(crate) fn may_run(&self, worker: WorkerId, job: JobId) -> bool {
+        !self.excluded.contains(&(job, worker))
+    }
+
     /// Records a worker's throttle report and updates its statement rates.
     pub fn hear(&mut self, now: Millis, worker: WorkerId, report: ThrottleReport) {
         let known = self.samples.get(&worker);
@@ -136,6 +144,7 @@ impl ClusterThrottle {
             term,
             state,
             said: &self.reports,
+            extensions: &self.extensions,
             statements: &self.statement_rates,
             is_first,
             unknown,

@@ -29,6 +29,7 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::server_capacity::ServerCapacity;
+use common::protocol::session_extension::IndexProgress;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::batch::RowBatch;
 use common::row::digest::Digest;
@@ -302,6 +303,10 @@ impl Connector for MysqlConnector {
             AccountScope::Source
         };
         roles_and_grants::read_rules(&mut session, &self.host, scope).await
+    }
+
+    async fn index_progress(&self, table: &TableSchema) -> Result<Option<IndexProgress>> {
+        connection::index_progress::read(&self.host, table).await
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {

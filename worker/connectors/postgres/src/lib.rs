@@ -27,6 +27,7 @@ use common::plan::{Plan, TablePlan};
 use common::protocol::job_records::JobRecords;
 use common::protocol::lease::TxnId;
 use common::protocol::server_capacity::ServerCapacity;
+use common::protocol::session_extension::IndexProgress;
 use common::protocol::snapshot_task::OutdatedPartitions;
 use common::row::digest::Digest;
 use common::schema::access_control::AccessRule;
@@ -307,6 +308,12 @@ impl Connector for Postgres {
         objects: &[SchemaObject],
     ) -> Result<Vec<(String, String)>> {
         preflight::schema_objects::irrevocable_privileges(&self.host, objects).await
+    }
+
+    async fn index_progress(&self, table: &TableSchema) -> Result<Option<IndexProgress>> {
+        let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
+        let name = sql_builder::qualified_table_name(table, &self.host.schema);
+        connection::index_progress::read(&mut session, table, &name).await
     }
 
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {

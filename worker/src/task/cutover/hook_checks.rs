@@ -148,7 +148,7 @@ fn inspect_program(argv: &[String]) -> io::Result<bool> {
         .any(|line| line.split_whitespace().eq(["#", OPT_IN_MARKER])))
 }
 
-fn find_executable(program: &str) -> io::Result<PathBuf> {
+pub(crate) fn find_executable(program: &str) -> io::Result<PathBuf> {
     let candidates = if program.contains('/') {
         vec![PathBuf::from(program)]
     } else {

@@ -6,7 +6,7 @@ mod definitions;
 pub(super) mod drain_changes;
 pub(super) mod endpoint;
 pub mod execute_step;
-mod hook_checks;
+pub(crate) mod hook_checks;
 pub mod hooks;
 mod late_writes;
 mod measure_downtime;

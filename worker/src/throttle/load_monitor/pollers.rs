@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use common::base::error_code::ErrorClass;
 use common::cutover::HookRun;
+use common::protocol::job_resources::shell_command;
 use common::schema::TableRef;
 use common::spec::job::Endpoint;
 use common::throttle::{
@@ -21,7 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::LatestMeasurements;
 use crate::connector;
-use crate::policy::{WorkerPolicy, shell_command};
+use crate::policy::WorkerPolicy;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_TIMEOUT: Duration = Duration::from_secs(3);

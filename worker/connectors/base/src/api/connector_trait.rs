@@ -10,6 +10,7 @@ use common::plan::Plan;
 use common::plan::page_ranges::HeapLayout;
 use common::plan::preflight_result::Check;
 use common::protocol::server_capacity::ServerCapacity;
+use common::protocol::session_extension::IndexProgress;
 use common::row::digest::Digest;
 use common::schema::access_control::{AccessRule, rules_for_job};
 use common::schema::inventory::Item;
@@ -359,6 +360,12 @@ pub trait Connector: Send + Sync {
     /// there are none or they cannot be identified.
     async fn waits_for(&self, waiting: WaitCondition) -> Result<Option<String>> {
         let _ = waiting;
+        Ok(None)
+    }
+
+    /// Returns the progress of this account's build of the indexes of `table` or, if it has none, of
+    /// its primary key. Returns `None` if the server does not report it.
+    async fn index_progress(&self, _table: &TableSchema) -> Result<Option<IndexProgress>> {
         Ok(None)
     }
 

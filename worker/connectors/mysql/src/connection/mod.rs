@@ -6,6 +6,7 @@ pub(crate) mod bulk_read_client;
 pub(crate) mod capacity;
 pub(crate) mod galera;
 mod handshake;
+pub(crate) mod index_progress;
 pub(crate) mod load_probe;
 pub(crate) mod lock_holders;
 pub(crate) mod lock_probe;

@@ -90,7 +90,9 @@ async fn take_any(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<Sn
 pub async fn import(ctx: &TaskContext, options: &OpenSnapshotRequest) -> Result<TaskResult> {
     // The session to which this worker has yielded may rely on the end of that snapshot, as CREATE
     // INDEX CONCURRENTLY does.
-    if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job) {
+    if ctx.shared.lock_yields.take_snapshot_yield(ctx.lease.job)
+        || ctx.shared.policy.lacks_data(ctx.lease.job)
+    {
         return Ok(TaskResult::Snapshot(SnapshotResult::NotImported));
     }
     let mut exports = Vec::from_iter(options.exports.iter().cloned().map(Some));
