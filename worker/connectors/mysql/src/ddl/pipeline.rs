@@ -16,7 +16,7 @@ use connector_base::{DdlRequest, Result, Role};
 
 use super::leased_session::MysqlDdlSession;
 use crate::connection::bulk_read_client::TextProtocolClient;
-use crate::connection::session::{SessionUse, session_setup_sql};
+use crate::connection::session::{MysqlHost, MysqlServerInfo, SessionUse, session_setup_sql};
 use crate::load::prepared_transaction_recovery::job_lock_name;
 
 /// Maximum number of objects per round trip. Their responses must fit into the socket buffers.
@@ -65,9 +65,19 @@ impl DdlPipeline {
             return Ok(None);
         }
         let (host, info) = (ddl.session.host().clone(), ddl.session.info.clone());
-        let Some(mut client) = TextProtocolClient::connect(&host, Role::Target).await else {
-            return Ok(None);
-        };
+        let pipeline = DdlPipeline::connect(&host, &info, job).await;
+        if pipeline.is_none() {
+            tracing::warn!(server = %host.name, count, "cannot open a pipelined connection; creating objects one at a time");
+        }
+        Ok(pipeline)
+    }
+
+    async fn connect(
+        host: &MysqlHost,
+        info: &MysqlServerInfo,
+        job: &JobUid,
+    ) -> Option<DdlPipeline> {
+        let mut client = TextProtocolClient::connect(host, Role::Target).await?;
         let setup = session_setup_sql(
             info.mariadb,
             &info.version,
@@ -83,7 +93,7 @@ impl DdlPipeline {
         let requests = [setup.join("; "), assertion("FALSE"), chained("DO 0")];
         let outcomes = client.run_pipelined(&requests, SETUP_DEADLINE_MS).await;
         let works = matches!(outcomes.as_deref(), Ok([None, Some(_), Some(_)]));
-        Ok(works.then_some(DdlPipeline(Some(client))))
+        works.then_some(DdlPipeline(Some(client)))
     }
 
     /// Runs the statements of each definition, up to the first one that the server rejects. Returns
