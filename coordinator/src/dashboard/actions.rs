@@ -74,6 +74,8 @@ pub enum JobAction {
         confirm: String,
     },
     Complete {
+        /// The side that the user expects to remain active.
+        active: Option<Side>,
         #[serde(default)]
         confirm: String,
     },
@@ -140,7 +142,7 @@ impl JobAction {
             | JobAction::Sync { confirm, .. }
             | JobAction::Reload { confirm, .. }
             | JobAction::Resync { confirm }
-            | JobAction::Complete { confirm }
+            | JobAction::Complete { confirm, .. }
                 if confirm.trim() != CONFIRMATION =>
             {
                 let failure = Failure::new(Code::Usage, "the operation was not confirmed");
@@ -181,7 +183,10 @@ impl Dashboard {
                 let limits = rate_limits(rows, bytes).collect();
                 return self.set_rate_limits(caller, job, limits).await;
             }
-            JobAction::Complete { .. } => return set_intent("complete").await,
+            JobAction::Complete { active, .. } => {
+                self.check_completion(caller, job, *active).await?;
+                return set_intent("complete").await;
+            }
             JobAction::Verify {} => return Box::pin(self.verify(caller, job)).await,
             JobAction::Sync { table, .. } => return self.sync_table(caller, job, table).await,
             JobAction::Reload { table, .. } => {
@@ -222,6 +227,24 @@ impl Dashboard {
             },
         );
         decode(self.admin.get_spec(request).await)
+    }
+
+    /// Refuses a request from an outdated page. Repeating a completion would force it.
+    async fn check_completion(
+        &self,
+        caller: &Caller,
+        job: &str,
+        active: Option<Side>,
+    ) -> Result<(), Status> {
+        let job: Box<JobSummary> = self.read(caller, Query::Job(job.to_owned())).await?;
+        let what = if job.status.follow.iter().any(|it| it.completing) {
+            "the job's completion was already requested"
+        } else if active.is_some() && active != job.status.authority {
+            "the active side has changed"
+        } else {
+            return Ok(());
+        };
+        Err(refusal(Failure::new(Code::WrongState, what)))
     }
 
     /// Submits the job that `sterna verify -j` would, unless it is running.

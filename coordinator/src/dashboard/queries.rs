@@ -11,6 +11,7 @@ use common::cutover::check_lag;
 use common::plan::preflight_result::Check;
 use common::protocol::lease::WorkUnit;
 use common::protocol::table_sync::SyncOutcome;
+use common::spec::job::JobPurpose;
 use common::state::{Event, EventKind, Intent, Job, Phase, State};
 use common::status::completion::{describe_cleanup, describe_dropped_tables};
 use common::status::progress::{mean_row_bytes, total_progress};
@@ -24,7 +25,7 @@ use tonic::Status;
 use super::paging::{PageFilter, page_rows};
 use super::partition_map::{PartitionMap, partition_map};
 use super::plan::{column_page, inventory_page};
-use super::table_list::{failed_comparison, is_replicating, table_page};
+use super::table_list::{is_replicating, known_differences, table_page};
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 /// The job list has every active or failed job and this many of the newest ended ones.
@@ -66,7 +67,10 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
                 Query::Tables(name, filter) => {
                     let status = status(name)?;
                     let states = JobStatusExtension::from_view(state, status.id, view);
-                    proto::to_json(&table_page(state, &status, &states, filter))
+                    let mut page = table_page(state, &status, &states, filter);
+                    page.context.is_unreported = replication(state, view, status.id)
+                        .is_some_and(|it| it.lag_bytes.is_none());
+                    proto::to_json(&page)
                 }
                 Query::Columns(name, filter) => {
                     proto::to_json(&column_page(retained(name)?, filter))
@@ -167,7 +171,7 @@ pub struct JobSummary {
     pub lag_check: Option<Check>,
     /// Set for `verify` and `repair` jobs.
     pub rows_differing: Option<u64>,
-    /// The newest completed `verify` or `repair` of the same databases, if it left differences.
+    /// The newest completed `verify` or `repair` whose differences no later one has ruled out.
     pub differences_found_by: Option<String>,
     /// For reverse replication and table reloads, the name of the job that started this one.
     pub parent: Option<String>,
@@ -195,13 +199,21 @@ pub struct Verification {
     pub ended_at_ms: Option<Millis>,
     pub exit_code: u8,
     pub has_differences: bool,
+    /// Whether it selects only some tables, columns or ranges.
+    pub is_partial: bool,
 }
 
 fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> {
     let later = state.jobs().filter(|(id, _)| *id > parent.id);
     let own = later.filter(|(_, job)| last_number(&parent.job, &[job.spec.name.as_str()]) > 0);
     let (_, job) = own.max_by_key(|(id, _)| *id)?;
+    let (_, stream) = state
+        .stream_of(parent.id)
+        .or(state.job_named(&parent.job))?;
+    let is_sampled = matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.sample_permille.is_some() || !it.columns.is_empty());
+    let tables = |job: &Job| job.totals.len().saturating_sub(job.apart.aside.len());
     Some(Verification {
+        is_partial: is_sampled || job.verdicts.len() < tables(stream),
         job: job.spec.name.clone(),
         phase: job.phase,
         ended_at_ms: job.ended_at,
@@ -211,14 +223,6 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
 }
 
 impl JobSummary {
-    /// Returns whether a cutover or failback is running.
-    pub fn is_switching(&self) -> bool {
-        self.status
-            .cutover
-            .iter()
-            .any(|it| !it.step.is_over() && !it.dry_run)
-    }
-
     /// Returns the index builds or the verification on which the job's phase waits.
     pub fn current_step(&self) -> Option<&StepProgress> {
         let kind = match self.status.phase {
@@ -290,7 +294,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     });
     JobSummary {
         omissions,
-        differences_found_by: failed_comparison(state, &status).map(|job| job.spec.name.clone()),
+        differences_found_by: known_differences(state, &status).map(|(job, _)| job),
         is_replicating: is_replicating(state, &status),
         completion_effect,
         verification: last_verification(state, &status),

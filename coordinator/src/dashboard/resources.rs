@@ -12,6 +12,7 @@ use super::assessment::{Assessment, Health};
 use super::history::Forecast;
 use super::paging::matches_search;
 use super::queries::{JobSummary, PolicyErrors};
+use super::table_list::is_switching;
 
 #[derive(Serialize)]
 pub struct JobsResource {
@@ -58,7 +59,8 @@ impl JobsResource {
         });
         jobs.sort_by_key(|job| {
             // Applications may be unable to write during a stalled cutover.
-            let is_outage = job.assessment.health == Health::Stalled && job.summary.is_switching();
+            let is_outage =
+                job.assessment.health == Health::Stalled && is_switching(&job.summary.status);
             (!is_outage, job.assessment.health)
         });
         match filter.sort {
@@ -68,7 +70,12 @@ impl JobsResource {
             JobOrder::Progress => jobs.sort_by_key(|job| job.summary.percent()),
             JobOrder::Eta => jobs.sort_by_key(|job| Reverse(job.forecast.eta_ms)),
             JobOrder::Lag => jobs.sort_by_key(|job| {
-                Reverse(job.summary.replication.as_ref().and_then(|it| it.lag_ms))
+                Reverse(
+                    job.summary
+                        .replication
+                        .as_ref()
+                        .map(|it| (it.lag_ms.is_none(), it.lag_ms)),
+                )
             }),
         }
         if filter.reverse {

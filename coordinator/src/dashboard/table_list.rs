@@ -29,10 +29,13 @@ pub struct TableContext {
     pub has_changes: bool,
     /// Whether the job or its reverse replication is paused, failed or cancelled.
     pub is_stopped: bool,
+    /// Whether the job should be applying changes, but no worker reports that it does.
+    pub is_unreported: bool,
     /// Whether tables can be synced and reloaded.
     pub can_rewrite: bool,
     pub unattributed_changes: Option<u64>,
     /// On the first page, the tables that were created after planning and are not in the plan.
+    /// At most `limit` of them are listed; the search finds the others.
     pub new_tables: BTreeMap<String, TableStateStatus>,
 }
 
@@ -85,9 +88,12 @@ fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyPr
     (state, percent)
 }
 
-/// Returns the newest completed `verify` or `repair` in the direction in which the job replicates,
-/// if it left differences.
-pub fn failed_comparison<'a>(state: &'a State, status: &JobStatus) -> Option<&'a Job> {
+/// Returns the newest `verify` or `repair` job whose differences no later one has ruled out, and the
+/// differing rows of each table. Only the direction in which the job replicates counts.
+pub fn known_differences(
+    state: &State,
+    status: &JobStatus,
+) -> Option<(String, BTreeMap<String, u64>)> {
     let can_switch = matches!(status.phase, Phase::Following | Phase::CutOver);
     let (_, job) = state.stream_of(status.id).filter(|_| can_switch)?;
     let is_comparison = |other: &&Job| {
@@ -97,10 +103,20 @@ pub fn failed_comparison<'a>(state: &'a State, status: &JobStatus) -> Option<&'a
             && other.spec.source.url == job.spec.source.url
             && other.spec.target.url == job.spec.target.url
     };
-    let newest = { state.jobs().map(|(_, other)| other) }
-        .filter(is_comparison)
-        .last()?;
-    status::has_differences(newest).then_some(newest)
+    let all = Vec::from_iter(state.jobs().map(|(_, other)| other).filter(is_comparison));
+    let oldest = all.iter().position(|it| status::has_differences(it))?;
+    let (mut found_by, mut tables) = (None::<&String>, BTreeMap::<String, u64>::new());
+    for (age, comparison) in all[oldest..].iter().rev().enumerate() {
+        let mut own = differences_by_table(comparison);
+        own.retain(|name, _| !tables.contains_key(name));
+        if !status::has_differences(comparison) {
+            own.values_mut().for_each(|rows| *rows = 0);
+        } else if age == 0 || own.values().any(|rows| *rows > 0) {
+            found_by.get_or_insert(&comparison.spec.name);
+        }
+        tables.append(&mut own);
+    }
+    Some((found_by?.clone(), tables))
 }
 
 /// Returns whether the job replicates to a database, or has failed while doing so.
@@ -115,6 +131,14 @@ pub fn is_replicating(state: &State, status: &JobStatus) -> bool {
     })
 }
 
+/// Returns whether a cutover or failback is running.
+pub fn is_switching(status: &JobStatus) -> bool {
+    status
+        .cutover
+        .iter()
+        .any(|it| !it.step.is_over() && !it.dry_run)
+}
+
 fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension) -> TableContext {
     let stream = state.stream_of(status.id);
     let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
@@ -124,7 +148,10 @@ fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension)
         has_changes: is_replicating || states.table_states.values().any(|it| it.changes.is_some()),
         is_stopped: status.phase != Phase::Completed
             && stream.is_none_or(|(_, job)| job.phase.is_ended() || job.intent != Intent::Run),
-        can_rewrite: is_replicating && state.job(status.id).is_some_and(is_own),
+        is_unreported: false,
+        can_rewrite: is_replicating
+            && !is_switching(status)
+            && state.job(status.id).is_some_and(is_own),
         unattributed_changes: states.unattributed_changes,
         new_tables: BTreeMap::new(),
     }
@@ -145,8 +172,13 @@ pub fn table_page(
     filter: &PageFilter,
 ) -> TablePage {
     let mut context = table_context(state, status, states);
-    let comparison = failed_comparison(state, status).or(state.job(status.id));
-    let differences = comparison.map(differences_by_table).unwrap_or_default();
+    let differences = match known_differences(state, status) {
+        Some((_, tables)) => tables,
+        None => state
+            .job(status.id)
+            .map(differences_by_table)
+            .unwrap_or_default(),
+    };
     let is_shown = |it: &&TableStateStatus| {
         context.has_changes
             || it.has_failed

@@ -78,6 +78,11 @@ async fn a_job_is_verified_synced_and_completed_and_keeps_its_counts() {
     cluster.sterna(&["node", "drain", "w1"]).ok().await;
     target.script("update item set n = 9 where id = 2;").await;
     assert_eq!(verify(&http).await["exit_code"], 10);
+    cluster
+        .sterna(&["verify", "-j", "shop", "-t", "*idle"])
+        .ok()
+        .await;
+    assert_eq!(http.get(JOB).await["verification"]["is_partial"], true);
     let worst = http.get(TABLES).await["tables"][0].clone();
     assert_eq!(worst["rows_differing"], 1, "{worst}");
     confirm(
@@ -106,7 +111,7 @@ async fn a_job_is_verified_synced_and_completed_and_keeps_its_counts() {
         .await
         .stdout;
     assert!(
-        audit.contains("sync_tables") && audit.contains("shop-verify-2"),
+        audit.contains("sync_tables") && audit.contains("shop-verify-3"),
         "{audit}"
     );
 }

@@ -20,6 +20,7 @@ use crate::dashboard::actions::JobAction;
 use crate::dashboard::assessment::{Commands, can_resume};
 use crate::dashboard::queries::JobSummary;
 use crate::dashboard::resources::JobResource;
+use crate::dashboard::table_list::is_switching;
 
 pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
     let status = &job.summary.status;
@@ -131,7 +132,7 @@ pub fn verify_button(job: &JobSummary, commands: Commands) -> Option<ActionButto
     let status = &job.status;
     let is_ready = match status.phase {
         Phase::Completed => job.rows_differing.is_none() && status.authority != Some(Side::Target),
-        _ => job.is_replicating && status.intent == Intent::Run && !job.is_switching(),
+        _ => job.is_replicating && status.intent == Intent::Run && !is_switching(&job.status),
     };
     let effect = "A new job reads and compares all rows of both sides. It changes nothing.";
     is_ready.then(|| ActionButton::for_job(&JobAction::Verify {}, "Verify", effect, commands))
@@ -143,13 +144,13 @@ fn resync_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
     };
     let effect = "Replication restarts from a new position. In every table, the rows that differ \
         are rewritten on the inactive side, and rows that the active side lacks are deleted.";
-    (job.is_replicating && !job.is_switching())
+    (job.is_replicating && !is_switching(&job.status))
         .then(|| ActionButton::for_job(&action, "Sync all tables", effect, commands))
 }
 
 pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
     let status = &job.status;
-    if status.follow.as_ref()?.completing || job.is_switching() {
+    if status.follow.as_ref()?.completing || is_switching(&job.status) {
         return None;
     }
     let outcome = match status.phase {
@@ -165,6 +166,7 @@ pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionBut
         job.completion_effect.as_deref().unwrap_or_default()
     );
     let action = JobAction::Complete {
+        active: status.authority,
         confirm: String::new(),
     };
     Some(ActionButton::for_job(
@@ -181,6 +183,7 @@ pub fn verification_tile(job: &JobSummary) -> Markup {
     };
     let result = match verification.phase {
         Phase::Completed if verification.has_differences => "differences",
+        Phase::Completed if verification.is_partial => "partial",
         Phase::Completed if verification.exit_code == 0 => "equal",
         Phase::Completed => "inconclusive",
         Phase::Failed => "failed",

@@ -37,6 +37,7 @@ pub fn render_tables(page: &TablePage, viewer: Viewer) -> Markup {
         } @else if page.paging.total == 0 {
             p.muted { "No tables are known." }
         }
+        @if context.new_tables.len() == page.paging.limit { p.muted { "Search to find further new tables." } }
         (pager(page.paging, "table"))
         @if context.has_changes {
             p.muted.small {
@@ -55,6 +56,7 @@ fn replication_state(table: &TableStateStatus, context: &TableContext) -> Markup
         label @ ("stale" | "suspended" | "new" | "unverified") => (Tone::Warn, label),
         label @ ("dropped" | "excluded" | "deferred") => (Tone::Idle, label),
         _ if context.is_stopped => (Tone::Idle, "stopped"),
+        "streaming" if context.is_unreported => (Tone::Idle, "unknown"),
         label if table.in_sync => (Tone::Good, label),
         label => (Tone::Busy, label),
     };
