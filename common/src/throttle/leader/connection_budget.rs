@@ -163,7 +163,7 @@ impl ConnectionBudgets {
             std::mem::take(&mut self.budgets),
             self.has_several_migrations,
         );
-        let has_budget = |job: &&Job| !job.phase.is_ended() && (is_shared || job.plan.is_some());
+        let has_budget = |job: &&Job| is_shared || (!job.phase.is_ended() && job.plan.is_some());
         for (key, used) in &self.servers.uses {
             let Some(job) = state.job(key.0).filter(has_budget) else {
                 continue;
@@ -191,7 +191,8 @@ impl ConnectionBudgets {
 
     /// Recomputes the budgets whose tightest limit has just been measured.
     fn divide_room(&mut self, state: &State, now: Millis, refreshed: &BTreeSet<LimitKey>) {
-        let ledger = ConnectionLedger::new(state, &self.servers, true);
+        let mut ledger = ConnectionLedger::new(state, &self.servers, true);
+        ledger.count_waiting_jobs();
         let mut by_limit: BTreeMap<&LimitKey, (BulkRoom<'_>, Vec<&mut Budget>)> = BTreeMap::new();
         for (key, budget) in &mut self.budgets {
             let used = self.servers.uses.get(key);

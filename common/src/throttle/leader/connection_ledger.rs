@@ -111,6 +111,10 @@ struct Claim {
 }
 
 impl Claim {
+    const ADMISSION: Claim = Claim {
+        stream: true,
+        turn: true,
+    };
     const TURN: Claim = Claim {
         stream: false,
         turn: true,
@@ -154,6 +158,8 @@ struct Bookings {
     waiting: usize,
     /// Whether an older CDC job waits for this limit.
     has_queue: bool,
+    /// The migration whose cutover uses the shared reserve.
+    cutover: Option<JobId>,
 }
 
 /// The room for further bulk work units under one limit.
@@ -192,33 +198,66 @@ impl<'a> ConnectionLedger<'a> {
             for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
                 let bookings = ledger.bookings.entry(limit).or_default();
                 bookings.migrations.insert(job.parent().unwrap_or(id));
-                bookings.waiting += usize::from(!turn && wants_to_work(job));
             }
         }
         ledger
     }
 
+    /// Counts the jobs that could start if bulk work made room for them.
+    pub(super) fn count_waiting_jobs(&mut self) {
+        let state = self.state;
+        let has_worker_slot = state.admitted_jobs().count() < state.slots() as usize;
+        for (id, job) in state.active_jobs().filter(|(_, job)| wants_to_work(job)) {
+            let demands = self.demands(id, job, Claim::ADMISSION);
+            let has_slots = has_worker_slot
+                && demands
+                    .iter()
+                    .all(|(limit, (_, it))| !limit.1.is_replication() || self.fits(limit, *it));
+            if !self.turns.contains(&id) && (has_slots || !job.awaits_admission()) {
+                for (limit, (_, demand)) in demands {
+                    self.bookings.entry(limit).or_default().waiting += demand.turns as usize;
+                }
+            }
+        }
+    }
+
     /// Books the reservation and the first turn of a CDC job. If the job does not fit under a limit,
     /// no later CDC job does.
     pub fn reserve(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
-        self.request(
-            id,
-            Claim {
-                stream: true,
-                turn: true,
-            },
-        )
+        self.request(id, Claim::ADMISSION)
     }
 
-    /// Books a turn, unless the job has one or needs none. A stream, its table syncs, a
-    /// cutover and a cleanup need none.
+    /// Books a turn, unless the job has one or needs none. A stream, its table syncs and a cleanup
+    /// need none.
     pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
-        let needs_turn =
-            |job: &Job| wants_to_work(job) && job.ending.is_none() && job.spec.reverse.is_none();
-        if self.turns.contains(&id) || !self.state.job(id).is_some_and(needs_turn) {
-            return Ok(());
+        let state = self.state;
+        match state
+            .job(id)
+            .filter(|job| job.ending.is_none() && job.spec.reverse.is_none())
+        {
+            _ if self.turns.contains(&id) || state.is_waited_for(id) => Ok(()),
+            Some(job) if state.cutover_owner(id).is_some() => self.begin_cutover(id, job),
+            Some(job) if wants_to_work(job) => self.request(id, Claim::TURN),
+            _ => Ok(()),
         }
-        self.request(id, Claim::TURN)
+    }
+
+    /// Books the turn of a cutover's checks. One cutover per server uses the shared reserve, and
+    /// further ones need free connections.
+    fn begin_cutover(&mut self, id: JobId, job: &Job) -> Result<(), ConnectionShortage> {
+        for (limit, (side, demand)) in self.demands(id, job, Claim::TURN) {
+            let first = self.bookings.get(limit).and_then(|it| it.cutover);
+            let is_unmeasured =
+                limit.1 == LimitScope::Server && !self.servers.capacities.contains_key(limit);
+            if self.is_enforced
+                && first.is_some_and(|first| first != id)
+                && (is_unmeasured || !self.fits(limit, demand))
+            {
+                return Err(ConnectionShortage::new(side, limit.1.clone()));
+            }
+        }
+        self.book(id, job, Claim::TURN);
+        Ok(())
     }
 
     /// Takes back the turn of a CDC job that fits but waits for a worker. Its reservation stays
@@ -246,6 +285,14 @@ impl<'a> ConnectionLedger<'a> {
                 self.bookings.entry(limit).or_default().has_queue |= claim.stream;
                 return Err(ConnectionShortage::new(side, limit.1.clone()));
             }
+        }
+        // An older or admitted job may turn out to use the same limits.
+        let precedes = |other: JobId| other < id || self.state.holds_reservation(other);
+        let mut uses = self.servers.uses.iter();
+        if let Some(side) = server_sides(job).next().filter(|_| claim.stream)
+            && uses.any(|((other, _), used)| used.is_being_measured() && precedes(*other))
+        {
+            return Err(ConnectionShortage::unmeasured(side));
         }
         self.book(id, job, claim);
         Ok(())
@@ -287,13 +334,13 @@ impl<'a> ConnectionLedger<'a> {
         let needed = booked.plus(wanted);
         // The second condition of each arm holds if the end of no other job would make room.
         match (limit.1.is_replication(), wanted.streams) {
-            (true, 0) => needed.amount <= capacity.total || booked.amount == 0,
+            (true, 0) => needed.amount <= capacity.total || booked.amount == booked.streams.min(1),
             // One slot stays free for a reload, a copy, or a cutover within one server.
             (true, _) => {
                 needed.amount.max(needed.streams + 1) <= capacity.total || booked.amount == 0
             }
-            (_, 0) => needed.connections() <= capacity.total || booked.turns == 0,
-            _ => needed.connections() <= capacity.total || booked.amount == 0,
+            (_, 0) => needed.connections() <= capacity.confirmed || booked.turns == 0,
+            _ => needed.connections() <= capacity.confirmed || booked.amount == 0,
         }
     }
 
@@ -301,6 +348,9 @@ impl<'a> ConnectionLedger<'a> {
         for (limit, (_, demand)) in self.demands(id, job, claim) {
             let bookings = self.bookings.entry(limit).or_default();
             bookings.demand = bookings.demand.plus(demand);
+            if claim.turn {
+                bookings.cutover = bookings.cutover.or(self.state.cutover_owner(id));
+            }
         }
         self.turns.extend(claim.turn.then_some(id));
     }

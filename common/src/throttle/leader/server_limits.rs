@@ -42,6 +42,8 @@ pub struct ServerUse {
     pub limits: Vec<LimitKey>,
     /// The last time at which the job ran anything but its stream, unless that is long ago.
     worked_at: Option<Millis>,
+    /// The time at which this leader first saw the endpoint, unless that is long ago.
+    added_at: Option<Millis>,
     streaming_since: Option<Millis>,
     has_slot_since: Option<Millis>,
     pub bulk_units: u32,
@@ -50,6 +52,11 @@ pub struct ServerUse {
 impl ServerUse {
     pub fn is_working(&self) -> bool {
         self.worked_at.is_some()
+    }
+
+    /// Returns whether the first measurement is expected at any moment.
+    pub fn is_being_measured(&self) -> bool {
+        self.measurement == Measurement::Pending && self.added_at.is_some()
     }
 
     pub fn has_slot(&self) -> bool {
@@ -64,6 +71,7 @@ impl ServerUse {
     }
 
     fn observe(&mut self, job: &Job, side: MonitoredSide, now: Millis) {
+        self.added_at.take_if(|at| now.since(*at) >= SETTLE_MS);
         let recent = self.worked_at.filter(|at| now.since(*at) < SETTLE_MS);
         self.worked_at = runs_work(job).then_some(now).or(recent);
         self.bulk_units = running_bulk_units(job, side);
@@ -109,6 +117,8 @@ impl ServerUse {
 pub struct Capacity {
     /// The part of the limit that the cluster's jobs can share.
     pub total: i64,
+    /// The smaller of the last two totals, because new work units may not have connected yet.
+    pub confirmed: i64,
     pub spare: i64,
     measured_at: Millis,
 }
@@ -132,6 +142,7 @@ impl ServerLimits {
                 let mut used = known.unwrap_or_default();
                 if used.limits.is_empty() {
                     used.url.clone_from(url);
+                    used.added_at = Some(now);
                     used.assign_limits(&self.server_ids);
                 }
                 used.observe(job, side, now);
@@ -172,8 +183,11 @@ impl ServerLimits {
         for (scope, spare) in &found.spare {
             let limit = (server.clone(), scope.clone());
             let uses = self.uses.values().filter(|it| it.limits.contains(&limit));
+            let total = spare + uses.map(|it| it.held(scope, now)).sum::<i64>();
+            let previous = self.capacities.get(&limit);
             let capacity = Capacity {
-                total: spare + uses.map(|it| it.held(scope, now)).sum::<i64>(),
+                total,
+                confirmed: previous.map_or(total, |previous| previous.total.min(total)),
                 spare: *spare,
                 measured_at: now,
             };
