@@ -109,7 +109,10 @@ impl ClusterClient {
         }
         let mut client = ClusterClient::with_credentials(&global.cluster(), tls, token)?;
         client.quiet = global.quiet;
-        if let Some(dir) = state_dir::coordinators_dir() {
+        // The default address leads to different clusters over time, for example through tunnels.
+        if global.specified_cluster().is_some()
+            && let Some(dir) = state_dir::coordinators_dir()
+        {
             client.known.remember_in(&dir);
         }
         Ok(client)
@@ -249,12 +252,12 @@ impl ClusterClient {
         loop {
             let mut last =
                 Failure::new(Code::NoCoordinator, "no coordinator address was specified");
-            let (mut tried, mut outdated) = (Vec::new(), None);
+            let (mut tried, mut outdated, mut is_rejected) = (Vec::new(), None, false);
             while let Some(address) = self.next_address(&tried) {
                 tried.push(address.clone());
                 let is_learned = !self.known.configured().contains(&address);
                 // The configured address may lead to another cluster than the remembered one.
-                if is_learned && last.code == Code::NotAuthenticated {
+                if is_learned && is_rejected {
                     continue;
                 }
                 let Ok(link) = self.link(&address) else {
@@ -263,7 +266,7 @@ impl ClusterClient {
                 let status = match timeout(self.request_deadline, Box::pin(request(link))).await {
                     // Even a removed coordinator lists peers and follows events.
                     Ok(Ok(response)) if self.learn_from(response.metadata()) => {
-                        outdated = outdated.or(Some(Box::new(response)));
+                        outdated = outdated.or(Some(Box::new(Ok(response))));
                         continue;
                     }
                     Ok(Ok(response)) => {
@@ -273,15 +276,22 @@ impl ClusterClient {
                     Ok(Err(status)) => status,
                     Err(_) => Status::deadline_exceeded("the request timed out"),
                 };
-                self.learn_from(status.metadata());
+                let is_outdated = self.learn_from(status.metadata());
                 match classify_status(&address, &status) {
+                    RequestError::Permanent(failure) if is_outdated => {
+                        outdated = outdated.or(Some(Box::new(Err(failure))));
+                    }
+                    // The request may have taken effect the first time.
+                    RequestError::Permanent(_) if matches!(outdated.as_deref(), Some(Ok(_))) => {
+                        break;
+                    }
                     RequestError::Permanent(failure) => {
                         self.prefer(&address, is_learned);
                         return Err(failure);
                     }
-                    // A learned address may have been given to anything else.
+                    // A connection failure names a configured address.
                     RequestError::Retryable(failure)
-                        if is_learned && failure.code != Code::NoLeader => {}
+                        if is_learned && failure.code == Code::NoCoordinator => {}
                     // The response of a live coordinator is more informative than a connection failure.
                     RequestError::Retryable(failure)
                         if last.code == Code::NoCoordinator || failure.code == Code::NoLeader =>
@@ -290,9 +300,10 @@ impl ClusterClient {
                     }
                     RequestError::Retryable(_) => {}
                 }
+                is_rejected |= !is_learned && last.code == Code::NotAuthenticated;
             }
             if let Some(response) = outdated {
-                return Ok(*response);
+                return *response;
             }
             let wait_max = match last.code {
                 Code::NoLeader => NO_LEADER_DEADLINE,

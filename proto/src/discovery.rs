@@ -65,6 +65,11 @@ impl KnownCoordinators {
         }
     }
 
+    /// Returns whether this process has reached its cluster.
+    pub fn is_confirmed(&self) -> bool {
+        lock(&self.0).is_confirmed
+    }
+
     pub fn configured(&self) -> Vec<String> {
         lock(&self.0).configured.clone()
     }

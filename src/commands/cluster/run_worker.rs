@@ -45,7 +45,8 @@ pub async fn run(args: WorkerArgs, global: &GlobalArgs, mut signals: Signals) ->
     let worker = { worker::start_secured(config, security).await }
         .map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
     worker.save_rows_in(state_dir::saved_rows_dir());
-    if let Some(dir) = state_dir::coordinators_dir() {
+    let has_addresses = !args.join.is_empty() || global.specified_cluster().is_some();
+    if has_addresses && let Some(dir) = state_dir::coordinators_dir() {
         worker.remember_coordinators_in(&dir);
     }
     let worker = Arc::new(worker);

@@ -23,6 +23,9 @@ const BACKOFF_FIRST_MS: u64 = 25;
 /// Number of leader hints followed without backoff. The limit prevents a busy loop between two
 /// coordinators that point to each other.
 const IMMEDIATE_HINTS_MAX: u32 = 3;
+/// Number of failed rounds, about three seconds, before a new worker tries remembered addresses. A
+/// new cluster may still be starting at the configured ones.
+const ROUNDS_BEFORE_REMEMBERED: u32 = 10;
 
 /// An open gRPC stream to the leader.
 pub struct LeaderConnection {
@@ -38,8 +41,6 @@ pub struct Dialer {
     known: KnownCoordinators,
     /// Leaders that were hinted at since the members were last learned.
     hinted: Vec<String>,
-    /// Whether the configured addresses, which select the cluster, have been tried on their own.
-    has_dialed: bool,
     current_hint: Option<String>,
     avoided: Option<String>,
     failures: u32,
@@ -58,7 +59,6 @@ impl Dialer {
         Dialer {
             known,
             hinted: Vec::new(),
-            has_dialed: false,
             current_hint: None,
             avoided: None,
             failures: 0,
@@ -124,8 +124,16 @@ impl Dialer {
 
     fn all_candidates(&mut self) -> Vec<String> {
         let mut all = self.known.configured();
-        if std::mem::replace(&mut self.has_dialed, true) {
-            all.extend(self.known.learned());
+        let (learned, is_confirmed) = (self.known.learned(), self.known.is_confirmed());
+        if !is_confirmed && self.failures == ROUNDS_BEFORE_REMEMBERED && !learned.is_empty() {
+            tracing::warn!(
+                ?learned,
+                "the configured coordinators are unavailable; also trying \
+                 those of the cluster that was last reached there"
+            );
+        }
+        if is_confirmed || self.failures >= ROUNDS_BEFORE_REMEMBERED {
+            all.extend(learned);
         }
         all.extend_from_slice(&self.hinted);
         all.sort_unstable();
