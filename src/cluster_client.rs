@@ -305,12 +305,7 @@ impl ClusterClient {
             if let Some(response) = outdated {
                 return *response;
             }
-            let wait_max = match last.code {
-                Code::NoLeader => NO_LEADER_DEADLINE,
-                Code::NotAuthenticated => REJECTED_DEADLINE,
-                _ => UNREACHABLE_DEADLINE,
-            };
-            if started.elapsed() >= wait_max {
+            if started.elapsed() >= retry_deadline(last.code) {
                 return Err(last);
             }
             sleep(RETRY_DELAY).await;
@@ -556,6 +551,15 @@ impl ClusterClient {
             .try_each(&async |channel: Link| admin_stub(channel).events(request.clone()).await)
             .await?;
         Ok(response.into_inner())
+    }
+}
+
+/// Returns the time for which a request that fails with `code` is retried.
+fn retry_deadline(code: Code) -> Duration {
+    match code {
+        Code::NoLeader => NO_LEADER_DEADLINE,
+        Code::NotAuthenticated => REJECTED_DEADLINE,
+        _ => UNREACHABLE_DEADLINE,
     }
 }
 
