@@ -47,6 +47,20 @@ fn require_credentials<Q>(request: &Request<Q>) -> Result<(), Status> {
         .ok_or_else(|| proto::failure_to_status(Grpc::Unauthenticated, &failure))
 }
 
+/// Refuses a snapshot whose revocations would lock one of `names` out of the new cluster.
+fn check_not_revoked(saved: &State, names: &[String]) -> Result<(), Failure> {
+    let revoked = &saved.credentials_extension().revoked_users;
+    names
+        .iter()
+        .find(|name| revoked.contains(*name))
+        .map_or(Ok(()), |name| {
+            let what =
+                format!("the snapshot revokes the name {name}, which you or a coordinator use");
+            Err(Failure::new(Code::Usage, what)
+                .fix("use a certificate and coordinator with another name"))
+        })
+}
+
 fn usage(what: impl Into<String>) -> Status {
     invalid_request(Code::Usage, what.into())
 }
@@ -115,7 +129,14 @@ impl v1::operator_server::Operator for OperatorService {
     }
 
     async fn restore_snapshot(&self, request: Request<v1::ClusterSnapshot>) -> Reply {
-        routed!(audited self, request, import_state, restore_snapshot)
+        let caller = caller_of(&request).name;
+        let local = |message| self.import_state(message, caller.clone());
+        let forward = |channel, request| async move {
+            leader_client(channel).restore_snapshot(request).await
+        };
+        self.router
+            .dispatch_audited("restore_snapshot", request, local, forward)
+            .await
     }
 
     async fn delete_job(&self, request: Request<v1::DeleteJobRequest>) -> Reply {
@@ -206,6 +227,15 @@ impl OperatorService {
             .await
     }
 
+    /// Returns the names of the Raft members and of this coordinator's certificates.
+    async fn coordinator_names(&self) -> Vec<String> {
+        let peers = Box::pin(self.shared.consensus.peers()).await;
+        let own = self.shared.tls.iter().flat_map(|tls| tls.certificates());
+        own.map(|(_, certificate)| certificate.name)
+            .chain(peers.into_iter().map(|peer| peer.name))
+            .collect()
+    }
+
     async fn remove_user(&self, request: v1::UserRequest) -> Reply {
         let name = request.name;
         // Another CA may issue names that `check_user_name` rejects.
@@ -214,11 +244,10 @@ impl OperatorService {
         {
             return Err(usage("the name must be that of a certificate or token"));
         }
-        let mut own = self.shared.tls.iter().flat_map(|tls| tls.certificates());
-        if own.any(|(_, certificate)| certificate.name == name) {
+        if self.coordinator_names().await.contains(&name) {
             return Err(usage(
-                "the leader's own certificate or CA has this name, so revoking it would stop the cluster; first \
-                 replace its files, or transfer leadership",
+                "a coordinator or the leader's certificate has this name, so revoking it could stop the cluster; \
+                 first remove that coordinator, or replace its certificate",
             ));
         }
         let is_known = self.shared.consensus.with_state(|state| {
@@ -265,12 +294,17 @@ impl OperatorService {
         Ok(Response::new(v1::ClusterSnapshot { data }))
     }
 
-    async fn import_state(&self, request: v1::ClusterSnapshot) -> Reply {
+    async fn import_state(&self, request: v1::ClusterSnapshot, caller: String) -> Reply {
+        let mut in_use = self.coordinator_names().await;
+        in_use.push(caller);
+        in_use.retain(|_| self.shared.tls.is_some());
         // Every coordinator must be able to apply the entry, now and at each start.
         let trial = tokio::task::spawn_blocking(move || {
             let restore = || {
-                snapshot_file::decode(&request.data)
-                    .map(|saved| State::default().restore(saved, proto::tls::now()))
+                snapshot_file::decode(&request.data).and_then(|saved| {
+                    check_not_revoked(&saved, &in_use)?;
+                    Ok(State::default().restore(saved, proto::tls::now()))
+                })
             };
             match catch_unwind(restore) {
                 Ok(Ok(_)) => Ok(request.data),

@@ -11,6 +11,7 @@ use common::protocol::job_resources::{JobResources, Obstacle, Refusal};
 use common::spec::job::SecretRef;
 use rustix::fs::{Access, access};
 use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::time::timeout;
 
 use super::rule::local_path;
 use super::{WorkerPolicy, all_needs, data_needs, data_secrets};
@@ -18,6 +19,7 @@ use crate::runtime::progress_meter::lock_unpoisoned;
 use crate::task::cutover::hook_checks::find_executable;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The latest check of each active job.
 #[derive(Default)]
@@ -53,8 +55,8 @@ impl WorkerPolicy {
     /// Checks the jobs at once, so that the report of a failure includes the obstacle behind it.
     pub async fn recheck_jobs(self: &Arc<Self>) {
         let policy = Arc::clone(self);
-        // After a panic, the previous results remain.
-        let _ = spawn_blocking(move || policy.check_jobs()).await;
+        // After a panic or timeout, the previous results remain.
+        let _ = timeout(RECHECK_TIMEOUT, spawn_blocking(move || policy.check_jobs())).await;
     }
 
     pub fn refused_jobs(&self) -> BTreeMap<JobId, Refusal> {

@@ -37,6 +37,9 @@ const PASSWORD_VARIABLES: [&str; 6] = [
 /// Time for which a cutover that blocks writes may use removed rules to finish or roll back.
 const CUTOVER_GRACE: Duration = Duration::from_secs(3_600);
 
+/// Time for which an editor may leave the file empty or missing while it saves.
+const SAVE_DELAY: Duration = Duration::from_millis(200);
+
 /// The rules that some work needs, or the reason why they cannot be determined.
 type Needs = std::result::Result<Vec<Rule>, String>;
 
@@ -93,10 +96,15 @@ impl PolicyFile {
     /// Updates the rules, and returns the file's first error.
     fn read(&self) -> std::result::Result<(), String> {
         let path = self.path.display();
-        let bytes = match std::fs::read(&self.path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-            bytes => bytes.map_err(|error| format!("cannot read {path}: {error}"))?,
+        let read = || match std::fs::read(&self.path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            bytes => bytes.map_err(|error| format!("cannot read {path}: {error}")),
         };
+        let mut bytes = read()?;
+        if bytes.is_empty() && !lock_unpoisoned(&self.loaded).current.is_empty() {
+            std::thread::sleep(SAVE_DELAY);
+            bytes = read()?;
+        }
         let text = String::from_utf8_lossy(&bytes);
         let (mut rules, mut result) = (Vec::new(), Ok(()));
         for (number, line) in (1..).zip(text.trim_start_matches('\u{feff}').lines()) {

@@ -129,7 +129,8 @@ async fn poll_server(
         for subject in &subjects {
             let result = measure(async {
                 let mut open = match probe.take() {
-                    Some(open) => open,
+                    // The policy may have dropped the server since.
+                    Some(open) => server.secrets.admit(&server.endpoint).map(|()| open)?,
                     None => server.open_probe().await?,
                 };
                 let level = match subject {
