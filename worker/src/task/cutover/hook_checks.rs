@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use common::base::error_code::ErrorClass;
 use common::base::id::JobUid;
-use common::cutover::{CutoverOptions, CutoverTask, Hook, HookCall, HookKind, HookRun, Side};
+use common::cutover::{CutoverTask, Hook, HookCall, HookKind, HookRun, Side};
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::state::cutover_refusal;
 use connector_base::shared::preflight::check_result_builders::with_fixes;
@@ -35,18 +35,21 @@ const HEADER_BYTES: u64 = 4_096;
 const LAUNCHERS: [&str; 3] = ["env", "sh", "bash"];
 const PASSED_ATTEMPTS_MAX: usize = 256;
 
-/// A job, the number of its attempt, and its options, which can change during the attempt.
-type Attempt = (JobUid, u32, CutoverOptions);
+/// A job, the number of its attempt, and its hooks, which can change during the attempt.
+type Attempt = (JobUid, u32, [Option<Hook>; 4]);
 
 /// The latest attempts whose hooks have passed in this process.
 static PASSED: Mutex<VecDeque<Attempt>> = Mutex::new(VecDeque::new());
 
 fn attempt(ctx: &TaskContext, step: &CutoverTask) -> Attempt {
-    (
-        ctx.job.uid.clone(),
-        step.round,
-        ctx.job.spec.cutover.clone(),
-    )
+    let kinds = [
+        HookKind::Hold,
+        HookKind::Close,
+        HookKind::Switch,
+        HookKind::Release,
+    ];
+    let hooks = kinds.map(|kind| ctx.job.spec.cutover.hook(kind).cloned());
+    (ctx.job.uid.clone(), step.round, hooks)
 }
 
 fn has_failed(checks: &[Check]) -> bool {
@@ -130,22 +133,34 @@ async fn check_hook(ctx: &TaskContext, hook: &Hook, call: &HookCall) -> Result<&
 
 /// Fails if the program cannot be started. Returns whether it accepts the check call.
 fn inspect_program(argv: &[String]) -> io::Result<bool> {
-    let program = find_executable(argv.first().map_or("", String::as_str))?;
     // The program's output goes to such a file.
     tempfile::tempfile()?;
-    let mut header = read_header(&program);
-    let shebang = header.strip_prefix("#!").map(str::trim_start);
-    if let Some(interpreter) = shebang.and_then(|it| it.split([' ', '\t', '\n']).next()) {
-        find_executable(interpreter)?;
-    }
-    if LAUNCHERS.iter().any(|name| program.ends_with(name))
-        && let Some(script) = argv.iter().skip(1).find(|word| !word.contains('='))
+    let header = read_header(&find_started_file(argv.iter().map(String::as_str))?);
+    if let Some(line) = header
+        .strip_prefix("#!")
+        .and_then(|it| it.split('\n').next())
     {
-        header = read_header(&find_executable(script).unwrap_or_else(|_| script.into()));
+        find_started_file(line.split([' ', '\t']).filter(|word| !word.is_empty()))?;
     }
     Ok(header
         .lines()
         .any(|line| line.split_whitespace().eq(["#", OPT_IN_MARKER])))
+}
+
+/// Returns the program of a command line, or the file that it starts if it is a launcher.
+fn find_started_file<'a>(mut words: impl Iterator<Item = &'a str>) -> io::Result<PathBuf> {
+    let program = find_executable(words.next().unwrap_or_default())?;
+    let is_launcher = LAUNCHERS.iter().any(|name| program.ends_with(name));
+    // An option or another search path changes the meaning of the later words.
+    let is_special = |word: &str| word.starts_with(['-', '+']) || word.starts_with("PATH=");
+    let operand = words.find(|word| is_special(word) || !word.contains('='));
+    match operand.filter(|word| is_launcher && !is_special(word)) {
+        None => Ok(program),
+        Some(script) if !program.ends_with("env") && Path::new(script).is_file() => {
+            Ok(script.into())
+        }
+        Some(script) => find_executable(script),
+    }
 }
 
 pub(crate) fn find_executable(program: &str) -> io::Result<PathBuf> {
@@ -226,5 +241,6 @@ mod tests {
         assert_eq!(inspect(&["sh", "-c", shipped]), Some(false));
         assert_eq!(inspect(&["true", shipped]), Some(false));
         assert_eq!(inspect(&["/nonexistent"]), None);
+        assert_eq!(inspect(&["sh", "/nonexistent"]), None);
     }
 }
