@@ -30,9 +30,10 @@ async fn check_blocker_reported(engine: Engine) {
     for statement in ["BEGIN", lock.as_str()] {
         holder.run(statement).await.expect("the lock is granted");
     }
+    let database = fixture.target.name.clone();
     let named = |status: &Value| {
         let blocker = status["waits_for"].as_str().unwrap_or_default();
-        blocker.contains("session ") && blocker.contains(&fixture.target.name)
+        blocker.contains("session ") && blocker.contains(&database)
     };
     let is_reported = |status: &Value| named(status) && lag_exceeds(status, 3_000);
     let status = fixture
