@@ -124,7 +124,7 @@ impl DowntimeMeasurement {
 }
 
 /// Estimates the write downtime of the job's next switch in milliseconds, without hooks and large
-/// objects. Returns `None` if the lag is unknown, or no running worker has made the checks.
+/// objects. Returns `None` if the lag is unknown, or no worker reports a recent measurement.
 pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
     let (stream, job) = state.stream_of(id)?;
     let (options, plan) = (&state.job(id)?.spec.cutover, job.plan.as_deref()?);
