@@ -78,6 +78,8 @@ pub enum Setup {
     Conversions,
     /// The target has a tied sequence and a materialized view.
     OwnObjects,
+    /// The stream, reloads, verification and reverse replication compete for one worker slot.
+    OneSlot,
 
     // The source's schema.
     KeylessTable,

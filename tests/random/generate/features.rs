@@ -61,6 +61,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::LargeObjects, 25, "from-postgres same-engine !stock-source !standby-source !row-filter !rename-rule !mask-rule"),
     (Setup::Conversions, 70, "from-mariadb to-postgres !restore !backup !random-tables"),
     (Setup::OwnObjects, 60, "to-postgres !same-engine truncate|append"),
+    (Setup::OneSlot, 15, "follow|apply"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

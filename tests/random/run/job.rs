@@ -120,6 +120,7 @@ impl<'a> Job<'a> {
                 "--verify=none",
             ),
             (story.has(Setup::SmallPartitions), "--partition-size=16KiB"),
+            (story.has(Setup::OneSlot), "--slots=1"),
             (story.has(Setup::CastRule), "--cast=smallint*=bigint"),
             (story.has(Setup::ExcludedParent), "--exclude=dba_region"),
         ];
