@@ -163,7 +163,7 @@ pub async fn run_job(
             shared_tables,
         } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
-            states,
+            states: *states,
             is_stale,
             omission_file,
             shared_tables,
@@ -189,7 +189,7 @@ enum WatchOutcome {
     Stopped(StopSignal, Option<String>),
     Done {
         status: Box<JobStatus>,
-        states: JobStatusExtension,
+        states: Box<JobStatusExtension>,
         is_stale: bool,
         omission_file: Option<PathBuf>,
         shared_tables: Vec<String>,
@@ -271,6 +271,7 @@ async fn start_and_watch(
             let omission_file = write_omissions(&client, options, dir, &status).await;
             let shared_tables = client.shared_tables(&status).await?;
             let (_, states) = Box::pin(client.extended_status(&spec.name)).await?;
+            let states = Box::new(states);
             return Ok(WatchOutcome::Done { status, states, is_stale, omission_file, shared_tables });
         }
         stop = signals.wait_for_stop() => stop,
