@@ -80,6 +80,8 @@ pub enum Setup {
     OwnObjects,
     /// The stream, reloads, verification and reverse replication compete for one worker slot.
     OneSlot,
+    /// A `switch` hook that accepts the check call.
+    CheckedHook,
 
     // The source's schema.
     KeylessTable,

@@ -62,6 +62,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::Conversions, 70, "from-mariadb to-postgres !restore !backup !random-tables"),
     (Setup::OwnObjects, 60, "to-postgres !same-engine truncate|append"),
     (Setup::OneSlot, 15, "follow|apply"),
+    (Setup::CheckedHook, 40, "cutover"),
 ];
 
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.

@@ -371,10 +371,10 @@ impl Run<'_> {
         self.catch_up().await?;
         self.sites.site(side).discard_replica().await;
         self.application.suspend().await.is_switching = true;
-        let verb = if side == Side::Target {
-            "cutover"
+        let (verb, name) = if side == Side::Target {
+            ("cutover", "target")
         } else {
-            "reverse"
+            ("reverse", "source")
         };
         while !self.insist(&[verb, "--wait"]).await? {
             self.wait_for_replication().await?;
@@ -388,6 +388,7 @@ impl Run<'_> {
         ] {
             self.check_deferred_table(setup, sql).await?;
         }
+        self.job.check_hook_calls(name)?;
         self.active = side;
         self.has_ddl_after_switch = false;
         let mut writer = self.application.suspend().await;

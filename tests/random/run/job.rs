@@ -18,6 +18,8 @@ use crate::story::{Mode, Setup, Story};
 pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of remedies that may be needed before the job is in sync again.
 const REMEDIES_MAX: usize = 8;
+/// Records each call in the file `hook.calls`.
+const HOOK: &str = "# sterna-check\necho $STERNA_HOOK $STERNA_AUTHORITY >>hook.calls\n";
 
 /// The source and the target, for remedies that are SQL statements.
 pub type Databases<'a> = [&'a Database; 2];
@@ -127,13 +129,17 @@ impl<'a> Job<'a> {
         let drawn = options.into_iter().filter(|option| option.0);
         self.options = drawn.map(|option| option.1.to_owned()).collect();
         let keys = behavior::job_keys(story);
-        if !story.has_rules() && keys.is_empty() {
+        if !story.has_rules() && keys.is_empty() && !story.has(Setup::CheckedHook) {
             return self;
         }
         let [source, target] = &self.endpoints;
         let mut file = format!(
             "name = 'shop'\n{keys}[source]\nurl = '{source}'\n[target]\nurl = '{target}'\n"
         );
+        if story.has(Setup::CheckedHook) {
+            std::fs::write(self.dir.join("hook"), HOOK).expect("writable");
+            file.push_str("[cutover]\nswitch.exec = ['sh', 'hook']\n");
+        }
         if story.has_rules() {
             file.push_str("[[table]]\nname = 'orders'\n");
         }
@@ -157,6 +163,17 @@ impl<'a> Job<'a> {
         std::fs::write(self.dir.join("job.toml"), file).expect("writable");
         self.endpoints = ["-f", "job.toml"].map(String::from);
         self
+    }
+
+    /// Requires that the hook, if there is one, was last checked and then called for `side`.
+    pub fn check_hook_calls(&self, side: &str) -> Checked {
+        let calls = std::fs::read_to_string(self.dir.join("hook.calls")).unwrap_or_default();
+        if self.story.has(Setup::CheckedHook)
+            && !calls.ends_with(&format!("check {side}\nswitch {side}\n"))
+        {
+            return Oracle::Application.reject("traffic not switched", calls);
+        }
+        Ok(())
     }
 
     /// Builds a command that keeps its state in the run's directory.
