@@ -381,7 +381,7 @@ async fn a_cutover_finishes_although_its_rules_are_removed() {
         "[cutover]\nmax_write_stop = '200s'\nhold.exec = ['sh', '-c', ': >{policy}']\nrelease.exec = ['sh', '-c', ':']"
     )).await;
     job.cluster
-        .sterna(&["cutover", "-j", "shop", "--yes"])
+        .sterna(&["cutover", "-j", "shop", "--yes", "--wait"])
         .ok()
         .await;
     assert_eq!(std::fs::read_to_string(policy).expect("readable"), "");
