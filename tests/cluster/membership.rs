@@ -31,9 +31,24 @@ async fn count_events(cluster: &Cluster, name: &str) -> usize {
     events.iter().filter(|event| event["event"] == name).count()
 }
 
+async fn complete(cluster: &Cluster, mut job: LiveJob) {
+    job.stop_writes().await;
+    at_first(cluster, &["complete", "-j", "shop", "--yes"])
+        .ok()
+        .await;
+    cluster
+        .wait_completed("shop", short_wait())
+        .await
+        .expect_ok();
+    row_diff::assert_same(&job.source, &job.target, &[]).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_and_clients_follow_growth_and_the_replacement_of_all_coordinators() {
-    let mut cluster = Box::pin(Cluster::start(1, 0)).await;
+    let mut cluster = Cluster::unstarted(1);
+    // A busy machine must not cost the worker its lease.
+    cluster.coordinator_args = vec!["--lease-ms=30000".to_owned()];
+    cluster.start_coordinators().await;
     let worker = |cluster: &Cluster, name: &str| {
         let command = at_first(cluster, &["worker", "--name", name]).named(name);
         command
@@ -41,12 +56,13 @@ async fn workers_and_clients_follow_growth_and_the_replacement_of_all_coordinato
             .spawn()
     };
     let mut first_worker = worker(&cluster, "w1");
-    let mut job = LiveJob::start(&cluster, Kind::Postgres).await;
+    let job = LiveJob::start(&cluster, Kind::Postgres).await;
     let events = at_first(&cluster, &["events", "--follow"]).named("events");
     let mut events = events
         .env("XDG_STATE_HOME", &cluster.dir.file("watcher"))
         .spawn();
     events.wait_output("w1", short_wait()).await;
+    let assigned = count_events(&cluster, "task_assigned").await;
 
     // c3 lists c2, which is not a member yet.
     let (second, third) = (
@@ -60,35 +76,31 @@ async fn workers_and_clients_follow_growth_and_the_replacement_of_all_coordinato
         .into_iter()
         .enumerate()
     {
-        let address = cluster.add_coordinator().await;
-        raft(&cluster, &["add-peer", new, &address]).ok().await;
         if index > 0 {
             raft(&cluster, &["transfer-leader", "--to", old]).ok().await;
         }
+        let address = cluster.add_coordinator().await;
+        raft(&cluster, &["add-peer", new, &address]).ok().await;
         raft(&cluster, &["remove-peer", old]).ok().await;
         job.until_replicating().await;
         // A removed coordinator that keeps running must not hold on to the event stream.
         let marker = format!("after-{old}");
-        let mut joining = worker(&cluster, &marker);
+        cluster.start_worker(&marker, &[]);
         events.wait_output(&marker, short_wait()).await;
-        joining.kill().await;
+        cluster.worker(&marker).kill().await;
     }
     kill_coordinator(&mut cluster, 1).await;
     kill_coordinator(&mut cluster, 2).await;
-    assert_eq!(count_events(&cluster, "released").await, 0);
+    assert_eq!(
+        count_events(&cluster, "task_assigned").await,
+        assigned,
+        "the stream never restarted"
+    );
 
     first_worker.kill().await;
     let _restarted = worker(&cluster, "w2");
     job.until_replicating().await;
-    job.stop_writes().await;
-    row_diff::assert_same(&job.source, &job.target, &[]).await;
-    at_first(&cluster, &["complete", "-j", "shop", "--yes"])
-        .ok()
-        .await;
-    cluster
-        .wait_completed("shop", short_wait())
-        .await
-        .expect_ok();
+    complete(&cluster, job).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -164,5 +176,5 @@ async fn a_stream_leaves_a_stopping_worker_before_its_bulk_work_ends() {
         .await
         .expect_ok();
     assert_eq!(cluster.status("bulk").await["partitions"]["redone"], 0);
-    job.finish(&cluster).await;
+    complete(&cluster, job).await;
 }

@@ -201,6 +201,7 @@ impl Consensus {
             _ => {}
         }
         self.check_candidate(&peer).await?;
+        self.inner.network.record_contact(id);
         let is_new = membership.get_node(&id).is_none();
         if is_new {
             self.change_membership(ChangeMembers::AddNodes([(id, peer.clone())].into()))
@@ -275,7 +276,10 @@ impl Consensus {
         }
         self.check_quorum_without(name).await?;
         if id == self.inner.network.id() {
-            self.transfer_leader(None).await?;
+            let transferred = self.transfer_leader(None).await;
+            // Any successor will do, even if the chosen one lost the election.
+            self.require_leader()?;
+            transferred?;
             return Err(ProposeError::NotLeader(self.role().borrow().leader.clone()));
         }
         self.change_membership(ChangeMembers::RemoveVoters([id].into()))
