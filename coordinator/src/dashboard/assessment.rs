@@ -236,6 +236,10 @@ fn delayed(job: &JobSummary, has_eta: bool) -> Option<Assessment> {
             "The job retries by itself. Check that both databases are running and reachable.";
         return warning(format!("Replication has a problem: {problem}"), next);
     }
+    if replication.stage == FollowStage::Following && replication.lag_bytes.is_none() {
+        let summary = "No worker reports the replication, so its state is unknown.";
+        return warning(summary, "If this continues, check the workers.");
+    }
     let lag = { replication.lag_ms }.filter(|ms| *ms > LAG_WARNING_MS && !has_eta)?;
     let summary = format!(
         "Replication is {} behind and not gaining.",
@@ -317,9 +321,7 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
         (_, Some((FollowStage::Replaying, _))) => {
             "Changes made during the copy are being replayed."
         }
-        (Phase::Following, _) if replication.is_none_or(|it| it.lag_bytes.is_none()) => {
-            "The state of replication is unknown until a worker reports it."
-        }
+        (Phase::Following, Some((FollowStage::Standing, _))) => "No changes are being applied.",
         (Phase::Following, _) => "Replication is catching up with the source.",
         (Phase::Checking, _) => "Both databases are being checked.",
         (Phase::Planning, _) => "The migration is being planned.",

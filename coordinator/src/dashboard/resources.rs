@@ -61,7 +61,11 @@ impl JobsResource {
             // Applications may be unable to write during a stalled cutover.
             let is_outage =
                 job.assessment.health == Health::Stalled && is_switching(&job.summary.status);
-            (!is_outage, job.assessment.health)
+            let is_over = matches!(
+                job.summary.status.phase,
+                Phase::Completed | Phase::Cancelled
+            );
+            (!is_outage, is_over, job.assessment.health)
         });
         match filter.sort {
             JobOrder::Health => {}

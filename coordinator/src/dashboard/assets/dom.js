@@ -73,6 +73,6 @@ function updateAttributes(current, model) {
     if (name !== "open" && !model.hasAttribute(name)) current.removeAttribute(name);
   }
   for (const { name, value } of model.attributes) {
-    if (current.getAttribute(name) !== value) current.setAttribute(name, value);
+    if (name !== "open" && current.getAttribute(name) !== value) current.setAttribute(name, value);
   }
 }

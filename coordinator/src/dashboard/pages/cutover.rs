@@ -197,23 +197,32 @@ fn check_item(check: &Check) -> Markup {
 
 fn steps(status: &JobStatus, attempt: &CutoverStatus) -> Markup {
     let wait = status.cutover_wait().filter(|_| !attempt.step.is_over());
-    let longest = attempt.took.iter().map(|step| step.ms).max().unwrap_or(0);
+    let running_ms = (!attempt.step.is_over()).then(|| status.now_ms.since(attempt.step_since_ms));
+    let longest = attempt
+        .took
+        .iter()
+        .map(|step| step.ms)
+        .chain(running_ms)
+        .max()
+        .unwrap_or(0);
+    let activity = match attempt.by_hand {
+        Some(_) => "waiting for the manual step",
+        None => attempt.step.activity(),
+    };
     let row = |step: CutoverStep, label: &str, ms: u64, is_running: bool| {
         let blocks_writes = (CutoverStep::Holding..=CutoverStep::Releasing).contains(&step);
         html! {
             tr {
                 th scope="row" { @if is_running { (badge(Tone::Busy, "running")) " " } (label) }
-                td.number { (ms) " ms" }
-                td.bar { progress max=(longest.max(ms) + 1) value=(ms) aria-label="Relative time" {} }
+                td.number { @if ms < 10_000 { (ms) " ms" } @else { (format_seconds(ms)) } }
+                td.bar { progress max=(longest + 1) value=(ms) aria-label="Relative time" {} }
                 td { @if blocks_writes { (badge(Tone::Warn, "blocked")) } }
             }
         }
     };
     let rows = html! {
         @for (took, (label, ms)) in attempt.took.iter().zip(attempt.finished_steps()) { (row(took.step, &label, ms, false)) }
-        @if !attempt.step.is_over() {
-            (row(attempt.step, attempt.step.activity(), status.now_ms.since(attempt.step_since_ms), true))
-        }
+        @if let Some(ms) = running_ms { (row(attempt.step, activity, ms, true)) }
     };
     html! {
         section.card {
