@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// that point waits, and keeps appending its process id to the file.
 pub const HOLD_DIR_VARIABLE: &str = "STERNA_HOLD_DIR";
 
-/// Returns the name of the point before each of the leader's proposals during a cutover step.
+/// Returns the name of the point before the leader's proposals and directives during a cutover step.
 pub fn step_point(step: &impl fmt::Debug) -> String {
     format!("leader-in-{step:?}").to_lowercase()
 }

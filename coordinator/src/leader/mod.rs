@@ -208,11 +208,7 @@ impl LeaderLoop {
         if commands.is_empty() {
             return TickOutcome::Idle;
         }
-        let step = self
-            .shared
-            .consensus
-            .with_state(fault_injection::drill_step);
-        fault_injection::wait_for_drill(step).await;
+        self.wait_for_drill().await;
         let is_switch = |command: &Command| matches!(command, Command::SwitchAuthority { .. });
         let switches = commands.iter().any(is_switch);
         if fault_injection::inject(Fault::LeaderBeforePropose).await
@@ -311,7 +307,14 @@ impl LeaderLoop {
         answer.unwrap_or(Err(ProposeError::NotLeader(None)))
     }
 
+    async fn wait_for_drill(&self) {
+        let consensus = &self.shared.consensus;
+        fault_injection::wait_for_drill(consensus.with_state(fault_injection::drill_step)).await;
+    }
+
     async fn send_directives(&self, leader: &mut LeaderState) {
+        // The entry that starts a cutover step may also assign its tasks.
+        self.wait_for_drill().await;
         let limits = &self.shared.limits;
         let consensus = &self.shared.consensus;
         let now = self.shared.clock.now();

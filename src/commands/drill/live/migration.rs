@@ -1,7 +1,7 @@
 //! Takes one job through CDC, a cutover, reverse replication and a failback, with a scenario's faults.
 //!
-//! The leader waits before its first proposal in a step. The drill then either injects the fault, or
-//! sets the hold for the step's worker and lets the leader continue. No step can thus be missed.
+//! The leader waits before it proposes or sends anything in a step. The drill then either injects
+//! the fault, or sets the hold for the step's worker and lets the leader continue.
 
 use std::time::Duration;
 
