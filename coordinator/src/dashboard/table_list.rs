@@ -27,6 +27,8 @@ pub struct TableContext {
     pub job: String,
     /// Whether the initial copy is done and the job has applied changes since.
     pub has_changes: bool,
+    /// Whether the job is past its copy and index builds, and has not begun its final verification.
+    pub is_live: bool,
     /// Whether the job or its reverse replication is paused, failed or cancelled.
     pub is_stopped: bool,
     /// Whether the job should be applying changes, but no worker reports that it does.
@@ -143,9 +145,12 @@ fn table_context(state: &State, status: &JobStatus, states: &JobStatusExtension)
     let stream = state.stream_of(status.id);
     let is_own = |job: &Job| job.spec.reload.is_none() && job.spec.reverse.is_none();
     let is_replicating = is_replicating(state, status);
+    let is_copied = status.partitions.committed == status.partitions.total;
+    let is_counted = states.table_states.values().any(|it| it.changes.is_some());
     TableContext {
+        is_live: is_replicating || matches!(status.phase, Phase::Following | Phase::CutOver),
         job: status.job.clone(),
-        has_changes: is_replicating || states.table_states.values().any(|it| it.changes.is_some()),
+        has_changes: is_replicating || (is_copied && is_counted),
         is_stopped: status.phase != Phase::Completed
             && stream.is_none_or(|(_, job)| job.phase.is_ended() || job.intent != Intent::Run),
         is_unreported: false,
@@ -182,7 +187,7 @@ pub fn table_page(
     let is_shown = |it: &&TableStateStatus| {
         context.has_changes
             || it.has_failed
-            || matches!(status.phase, Phase::Following | Phase::CutOver)
+            || context.is_live
             || matches!(
                 it.state.as_str(),
                 "stale" | "syncing" | "suspended" | "reloading"

@@ -115,6 +115,7 @@ async function watchTheCopy() {
   await see(".legend li", "holds");
   await page.locator("#throughput canvas").waitFor();
   await see("th.name", settings.markupName);
+  await see("thead th", "Progress");
   await audit("job");
   await replaceText("searchbox", "Search", "CUSTOM");
   await page.waitForFunction(() => document.querySelectorAll("th.name").length === 1);

@@ -153,18 +153,15 @@ pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionBut
     if status.follow.as_ref()?.completing || is_switching(&job.status) {
         return None;
     }
-    let outcome = match status.phase {
-        Phase::Following => {
-            "The job applies the changes logged so far and ends without a cutover. \
-            Later writes to the source are not replicated."
-        }
-        Phase::CutOver => "The job ends:",
+    let removed = job.completion_effect.as_deref().unwrap_or_default();
+    let effect = match status.phase {
+        Phase::Following => format!(
+            "The job applies the changes logged so far and ends without a cutover. Later writes \
+             to the source are not replicated.\n{removed}"
+        ),
+        Phase::CutOver => format!("The job ends:\n{removed}").replace('\n', "\n• "),
         _ => return None,
     };
-    let effect = format!(
-        "{outcome}\n{}",
-        job.completion_effect.as_deref().unwrap_or_default()
-    );
     let action = JobAction::Complete {
         active: status.authority,
         confirm: String::new(),

@@ -120,9 +120,7 @@ fn table_row(row: &TableRow, context: &TableContext, viewer: Viewer) -> Markup {
             (badge(Tone::Bad, "differs")) " "
             span.muted.small { (plural(row.rows_differing, "row")) " when last verified" }
         },
-        Some(it) if row.state != CopyProgress::Verified || context.can_rewrite => {
-            replication_state(it, context)
-        }
+        Some(it) if context.is_live => replication_state(it, context),
         _ => badge(tone, &word(row.state)),
     };
     let table = &row.table;
