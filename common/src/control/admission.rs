@@ -10,7 +10,7 @@ use super::cluster_observations::ClusterView;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
 use crate::state::{Phase, State};
-use crate::throttle::{ConnectionShortage, ScarceResource};
+use crate::throttle::leader::connection_ledger::{ConnectionShortage, ScarceResource};
 
 /// Time in which workers report whether their policies allow a new job.
 const POLICY_REPORT_MS: u64 = 2_000;

@@ -10,7 +10,7 @@ use crate::base::id::JobId;
 use crate::control::admission::{Shortage, queued_jobs};
 use crate::control::cluster_observations::ClusterView;
 use crate::state::State;
-use crate::throttle::ScarceResource;
+use crate::throttle::leader::connection_ledger::ScarceResource;
 
 /// Time for which a job that only awaits measurements is not reported as queued.
 const UNDECIDED_GRACE_MS: u64 = 3_000;

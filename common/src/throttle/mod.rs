@@ -3,7 +3,7 @@
 //! This module defines the user's settings. One worker per job measures the load, the leader
 //! computes limits for the whole job, and every worker receives its share of them.
 
-mod leader;
+pub(crate) mod leader;
 mod rate_and_duration_parsing;
 mod reasons;
 mod scheduled_limit_forecast;
@@ -18,7 +18,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 pub use self::leader::ClusterThrottle;
-pub(crate) use self::leader::connection_ledger::{ConnectionShortage, ScarceResource};
 pub use self::leader::rate_shares::{FULL_SHARE, RateShares, SHARE_VALIDITY_MS, ShareHolder};
 pub use self::leader::server_limits::server_address;
 pub use self::rate_and_duration_parsing::{

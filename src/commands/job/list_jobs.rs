@@ -24,7 +24,9 @@ pub async fn run(client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
     let rows = jobs.iter().map(|job| {
         vec![
             json_cell(job, "job"),
-            queue_status(job).map_or(json_cell(job, "phase"), |_| "Queued".to_owned()),
+            queue_status(job)
+                .filter(|_| job["phase"] == "Checking")
+                .map_or(json_cell(job, "phase"), |_| "Queued".to_owned()),
             json_cell(job, "intent"),
             format_partitions(job),
             json_cell(job, "rows_copied"),

@@ -5,7 +5,7 @@
 
 mod auto_throttle;
 mod connection_budget;
-pub(super) mod connection_ledger;
+pub(crate) mod connection_ledger;
 mod duty_cycle;
 mod impact_detection;
 mod inputs;
