@@ -25,7 +25,7 @@ use super::event_stream::{EventReader, History};
 use super::leader_forwarding::{LeaderRouter, routed};
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
 use crate::fault_injection;
-use crate::raft::Peer;
+use crate::raft::{Peer, ProposeError};
 use crate::shared_context::{
     CoordinatorContext, internal_error, no_such_job, propose_error_status,
 };
@@ -429,14 +429,14 @@ impl AdminService {
             address: request.address,
         };
         let added = self.shared.consensus.add_peer(peer, request.learner).await;
-        added.map_err(propose_error_status)?;
+        added.map_err(membership_error_status)?;
         self.show_peers(v1::Empty {}).await
     }
 
     async fn remove_member(&self, request: v1::PeerRequest) -> Reply {
         self.require_peer(&request.name).await?;
         let removed = self.shared.consensus.remove_peer(&request.name).await;
-        removed.map_err(propose_error_status)?;
+        removed.map_err(membership_error_status)?;
         self.show_peers(v1::Empty {}).await
     }
 
@@ -446,7 +446,7 @@ impl AdminService {
             self.require_peer(name).await?;
         }
         let transferred = self.shared.consensus.transfer_leader(to).await;
-        transferred.map_err(propose_error_status)?;
+        transferred.map_err(membership_error_status)?;
         self.show_peers(v1::Empty {}).await
     }
 
@@ -538,6 +538,18 @@ impl AdminService {
             request.follow,
         );
         Ok(Response::new(Box::pin(reader.into_stream())))
+    }
+}
+
+/// Replaces the default advice of a refusal, which concerns jobs.
+fn membership_error_status(error: ProposeError) -> Status {
+    match error {
+        ProposeError::Refused(what) => {
+            let failure =
+                Failure::new(Code::WrongState, what).fix("sterna operator raft list-peers");
+            proto::failure_to_status(Grpc::FailedPrecondition, &failure)
+        }
+        other => propose_error_status(other),
     }
 }
 
