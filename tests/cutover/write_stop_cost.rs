@@ -16,7 +16,7 @@ use crate::faults::fixture::server_pool::Engine;
 /// The definitions and firing order of the test's triggers.
 const TRIGGERS_QUERY: &str = "SELECT CONCAT(trigger_name, ' ', action_statement) FROM \
     information_schema.triggers WHERE trigger_schema = DATABASE() AND trigger_name LIKE 'g%' ORDER \
-    BY event_object_table, event_manipulation, action_order";
+    BY LOWER(event_object_table), CONCAT(event_manipulation), action_order";
 
 fn port(database: &Database) -> u16 {
     database.port().parse().expect("a port")
