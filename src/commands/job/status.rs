@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use common::base::count_formatting::format_seconds;
 use common::plan::split_and_loss_summary::SplitSummary;
-use common::state::{Intent, Phase};
+use common::state::{Intent, Phase, TableState};
 use common::status::{JobStatus, JobStatusExtension};
 
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
@@ -181,6 +181,19 @@ fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
     text
 }
 
+/// Returns the label that replaces `streaming` while no worker reports that it applies changes.
+fn stream_problem(status: &JobStatus) -> Option<&'static str> {
+    let reverse = status.cutover.as_ref().and_then(|it| it.reverse.as_ref());
+    let is_reported = match (status.phase, reverse) {
+        (Phase::Completed, _) => true,
+        _ if status.intent != Intent::Run => return Some("stopped"),
+        (_, Some(reverse)) if reverse.closed_since_ms.is_none() => reverse.lag_ms.is_some(),
+        (Phase::CutOver | Phase::Failed | Phase::Cancelled, _) => return Some("stopped"),
+        _ => status.follow.iter().any(|it| it.lag_bytes.is_some()),
+    };
+    (!is_reported).then_some("unknown")
+}
+
 fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     let has_changes = states.table_states.values().any(|it| it.changes.is_some());
     let rows = status.tables.iter().map(|table| {
@@ -194,7 +207,13 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
             output::format_bytes(table.bytes_copied),
             yes(table.indexed),
             yes(table.verified),
-            state.map_or("-", |it| it.label()).to_owned(),
+            match state.map_or("-", |it| it.label()) {
+                label if label == TableState::Streaming.name() => {
+                    stream_problem(status).unwrap_or(label)
+                }
+                label => label,
+            }
+            .to_owned(),
         ];
         if has_changes {
             let changes = state.and_then(|it| it.format_changes());
