@@ -3,7 +3,7 @@
 //! than to the size of the state.
 //!
 //! Cutovers and streams never wait for a slot. Bulk work shares the free slots equally among the
-//! jobs, and is never preempted. A queued job may only continue to read its source's log.
+//! jobs, and is never preempted. A queued job may only continue to read the change log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_set};
 
@@ -227,7 +227,7 @@ impl<'a> JobScheduler<'a> {
         match (kind.first_member(), self.job.replay_worker) {
             _ if kind.is_endless() => slots.find_for_stream(id),
             _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),
-            // Writes are blocked, or the source's log grows, while these tasks wait.
+            // Writes are blocked, or the change log grows, while these tasks wait.
             (TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::RetainLog(_), _) => {
                 slots.find(id, true)
             }

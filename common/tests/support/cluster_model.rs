@@ -271,7 +271,9 @@ impl ClusterModel {
             }
             TaskKind::Drain(_) => TaskResult::Followed(Box::new(self.checkpoint())),
             TaskKind::Cutover(step) => match step.act {
-                CutoverOperation::Look => TaskResult::Checked(Vec::new()),
+                CutoverOperation::Look
+                | CutoverOperation::CheckDefinitions
+                | CutoverOperation::Probe => TaskResult::Checked(Vec::new()),
                 CutoverOperation::Settle => TaskResult::Placed(self.checkpoint().position),
                 _ => TaskResult::Done,
             },
