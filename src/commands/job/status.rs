@@ -53,18 +53,11 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         Some(verify) => lines.extend(verify_report::status_lines(verify)),
         None => lines.extend(copy_progress_lines(status)),
     }
-    lines.extend(
-        states
-            .steps
-            .iter()
-            .flat_map(output::progress::steps::status_lines),
-    );
+    let steps = states.steps.iter();
+    lines.extend(steps.flat_map(output::progress::steps::status_lines));
     lines.extend(cdc_status::status_lines(status));
-    lines.extend(
-        status
-            .retained_log(states.retained_log_bytes)
-            .map(|it| format!("retained    {it}")),
-    );
+    let retained = status.retained_log(states.retained_log_bytes);
+    lines.extend(retained.map(|it| format!("retained    {it}")));
     let changes = states.table_changes;
     if !changes.is_zero() {
         lines.push(format!(

@@ -64,9 +64,9 @@ async fn verify(http: &Http) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_verified_synced_and_completed_and_keeps_its_counts() {
-    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
-    let source = lab.database(Kind::Postgres, "source").await;
-    let target = lab.database(Kind::Postgres, "target").await;
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let source = lab.database(Kind::Mariadb, "source").await;
+    let target = lab.database(Kind::Mariadb, "target").await;
     let (mut cluster, http) = start(&source, &target).await;
     let changes = "insert into item values (5, 0), (6, 0); update item set n = 1; delete from item where id = 6;";
     source.script(changes).await;
