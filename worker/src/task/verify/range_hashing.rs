@@ -391,12 +391,28 @@ impl<'a> RangeReader<'a> {
         let (source, target) = (self.ctx.source()?, self.ctx.target()?);
         let started = Instant::now();
         let checksums = tokio::try_join!(source.fold(request), target.fold(target_request));
-        if let Ok((Some(digest), _)) = &checksums {
-            let size = (digest.rows, self.estimate_bytes(digest.rows));
-            let sides = MonitoredSide::ALL;
-            self.ctx
-                .wait_for_throttle(started.elapsed(), &sides, size)
-                .await;
+        if let Ok((Some(digest), at_target)) = &checksums {
+            // The wait for a rate limit can far exceed the query, so progress is counted during it.
+            const PORTIONS: u64 = 50;
+            let (mut worked, mut left) = (started.elapsed(), digest.rows);
+            loop {
+                let rows = left.min(digest.rows.div_ceil(PORTIONS));
+                let bytes = self.estimate_bytes(rows);
+                self.ctx
+                    .wait_for_throttle(
+                        std::mem::take(&mut worked),
+                        &MonitoredSide::ALL,
+                        (rows, bytes),
+                    )
+                    .await;
+                if *at_target == Some(*digest) {
+                    self.ctx.meter.add_rows(rows, bytes);
+                }
+                left -= rows;
+                if left == 0 {
+                    break;
+                }
+            }
         }
         match checksums {
             Ok((at_source, at_target)) => Ok(at_source.filter(|digest| at_target == Some(*digest))),
