@@ -63,7 +63,7 @@ impl JobStatus {
     /// Describes what the running cutover step waits for, other than a retry or a manual step.
     pub fn cutover_wait(&self) -> Option<String> {
         let cutover = self.cutover.as_ref().filter(|it| !it.step.is_over())?;
-        if cutover.by_hand.is_some() {
+        if cutover.by_hand.is_some() || cutover.tried_again.is_some() {
             return None;
         }
         if self.waits_for.is_some() {

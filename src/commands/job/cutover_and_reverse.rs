@@ -176,7 +176,6 @@ fn progress_printer(quiet: bool) -> impl FnMut(&JobStatus, &CutoverStatus) {
         let wait = Some((cutover.step, status.waits_for.is_some()));
         if status.now_ms.since(cutover.step_since_ms) >= SLOW_STEP_MS
             && explained != wait
-            && cutover.tried_again.is_none()
             && let Some(reason) = status.cutover_wait()
         {
             output::print_note(quiet, &format!("waiting for {reason}"));
