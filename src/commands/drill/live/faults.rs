@@ -17,6 +17,8 @@ use crate::commands::drill::relay::LinkState;
 use crate::commands::drill::scenario::Action;
 use crate::output::error::{Result, io_failure};
 
+const TAKEOVER_TIME: Duration = Duration::from_secs(2);
+
 /// Holds every process that reaches a point, until it is dropped.
 pub struct Hold {
     pub point: String,
@@ -56,8 +58,6 @@ impl LiveInjector<'_> {
     /// Injects a fault while `held` waits at `hold`, and restarts the processes that it kills. Returns
     /// a description.
     pub async fn inject(&mut self, action: Action, hold: Hold, held: &str) -> Result<String> {
-        // Long enough for the lease to expire and for a successor to do the work.
-        let outage = Duration::from_millis(Limits::default().lease_ms * 3 / 2);
         let is_worker = WORKERS.contains(&held);
         let leader = if is_worker {
             self.cluster.wait_for_leader().await?
@@ -67,10 +67,11 @@ impl LiveInjector<'_> {
         let (workers, victims) = match action {
             Action::FreezeWorker => {
                 self.cluster.signal_worker(held, Signal::STOP);
-                self.frozen.push((held.to_owned(), Instant::now() + outage));
+                self.frozen
+                    .push((held.to_owned(), Instant::now() + TAKEOVER_TIME));
                 return Ok(format!("kill -STOP {held}"));
             }
-            Action::CutConnections => return self.cut_connections(&leader, hold, outage).await,
+            Action::CutConnections => return self.cut_connections(&leader, hold).await,
             Action::KillLeader => (Vec::new(), format!("{leader}, the leader")),
             Action::KillAll => (WORKERS.to_vec(), "all coordinators and workers".to_owned()),
             _ if is_worker => (vec![held], held.to_owned()),
@@ -92,10 +93,11 @@ impl LiveInjector<'_> {
         Ok(format!("kill -9 {victims}"))
     }
 
-    async fn cut_connections(&self, leader: &str, hold: Hold, outage: Duration) -> Result<String> {
+    async fn cut_connections(&self, leader: &str, hold: Hold) -> Result<String> {
         self.cluster.set_links(leader, &self.relays, LinkState::Cut);
         drop(hold);
-        sleep(outage).await;
+        // Long enough for the leases to expire.
+        sleep(Duration::from_millis(Limits::default().lease_ms * 3 / 2)).await;
         self.cluster
             .set_links(leader, &self.relays, LinkState::Open);
         let relays = self.cluster.relays.iter().chain(&self.relays);
@@ -107,8 +109,15 @@ impl LiveInjector<'_> {
         Ok(format!("cut the connections to: {}", peers.join(", ")))
     }
 
-    /// Lets the frozen workers continue whose time has come.
-    pub fn thaw_workers(&mut self) {
+    /// Lets a frozen worker continue once the leader has declared it lost, and its successor has had time
+    /// to do the work.
+    pub async fn thaw_workers(&mut self) {
+        for (name, until) in &mut self.frozen {
+            let listed = self.cluster.list_workers().await;
+            if !listed.is_ok_and(|workers| workers.iter().all(|worker| worker.name != *name)) {
+                *until = Instant::now() + TAKEOVER_TIME;
+            }
+        }
         for (worker, _) in self
             .frozen
             .extract_if(.., |(_, until)| *until <= Instant::now())

@@ -411,7 +411,7 @@ impl<'a> Migration<'a> {
     /// Waits for one polling interval and reads the status. Fails if the scenario cannot pass anymore.
     async fn poll(&mut self, what: &str, deadline: Instant) -> Result<()> {
         sleep(POLL_INTERVAL).await;
-        self.injector.thaw_workers();
+        self.injector.thaw_workers().await;
         let round = |status: &JobStatus| status.cutover.as_ref().map(|attempt| attempt.round);
         let answer = Box::pin(self.injector.cluster.client.job_status(self.scenario.name)).await;
         match answer {
