@@ -5,8 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
+use super::downtime_measurement::{DowntimeMeasurement, ResponseTimes};
 use super::schema_changes;
 use crate::base::id::{JobId, TableNo};
 use crate::control::cluster_observations::ClusterView;
@@ -16,7 +15,7 @@ use crate::state::State;
 use crate::status::cdc::follow_status;
 
 /// Raft commits and the wait for the last checkpoint.
-const BASE_DOWNTIME_MS: u64 = 150;
+const BASE_DOWNTIME_MS: u64 = 220;
 /// The sessions and further round trips on the old side.
 const OLD_SIDE_CALLS: (u64, u64) = (4, 10);
 /// The same on the new side.
@@ -28,7 +27,7 @@ const SYNC_CALLS: (u64, u64) = (1, 20);
 /// The same for creating objects on the new side.
 const OBJECT_CALLS: (u64, u64) = (2, 20);
 /// Assumed server time for an object that is committed by itself.
-const OBJECT_MS: u64 = 4;
+const OBJECT_MS: u64 = 3;
 /// Assumed server time for an object that shares a transaction.
 const BATCHED_OBJECT_MS: u64 = 1;
 /// Assumed time to add the foreign keys of a table without validating them.
@@ -38,37 +37,10 @@ const VERIFIED_BYTES_PER_MS: u64 = 40_000;
 /// Limits the size of a worker's report.
 const GROWN_TABLES_MAX: usize = 8;
 
-/// The response times of one database, as a worker sees them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct ResponseTimes {
-    /// The time to open and set up a session.
-    pub session_us: u64,
-    pub round_trip_us: u64,
-}
-
 impl ResponseTimes {
     fn duration_ms(self, (sessions, round_trips): (u64, u64)) -> u64 {
         (sessions * self.session_us + round_trips * self.round_trip_us) / 1_000
     }
-}
-
-/// What the checks of an attempt have measured for the job that replicates to the new side.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct DowntimeMeasurement {
-    /// The number of the task that measured. The latest one counts.
-    pub task: u32,
-    pub old_side: ResponseTimes,
-    pub new_side: ResponseTimes,
-    /// The time to read the old side's sequence values.
-    pub sequences_ms: u64,
-    /// What the growth of the deferred tables since planning adds to their final sync.
-    sync_growth_ms: u64,
-    /// The tables that have grown most since planning, with their growth in bytes.
-    grown_tables: Vec<(TableNo, u64)>,
 }
 
 impl DowntimeMeasurement {

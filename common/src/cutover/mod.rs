@@ -5,7 +5,8 @@
 //! the *old side* to the *new side*.
 
 pub mod block_scope;
-pub mod downtime_estimate;
+mod downtime_estimate;
+pub mod downtime_measurement;
 pub mod key_generators;
 mod lag_and_timeout_decisions;
 pub mod mirrored_objects;

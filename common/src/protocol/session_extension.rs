@@ -13,7 +13,7 @@ use super::lease::Lease;
 use super::server_capacity::{ServerCapacity, ServerSharing};
 use crate::base::id::{JobId, JobUid};
 use crate::cdc::table_counts::TableCounts;
-use crate::cutover::downtime_estimate::DowntimeMeasurement;
+use crate::cutover::downtime_measurement::DowntimeMeasurement;
 use crate::spec::job::Endpoint;
 
 /// Further data that a worker sends to the leader with each report.

@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use common::base::id::JobUid;
-use common::cutover::downtime_estimate::DowntimeMeasurement;
+use common::cutover::downtime_measurement::DowntimeMeasurement;
 
 /// Only this many jobs keep their measurement, which bounds the size of a report.
 const JOBS_MAX: usize = 64;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use common::cutover::downtime_estimate::{DowntimeMeasurement, ResponseTimes};
+use common::cutover::downtime_measurement::{DowntimeMeasurement, ResponseTimes};
 use common::cutover::{CutoverTask, Side};
 use common::plan::Plan;
 use common::protocol::lease::WorkUnit;

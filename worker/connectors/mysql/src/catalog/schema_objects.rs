@@ -328,7 +328,22 @@ async fn collect_views(
             None => found.note_unreadable("view", &name),
         }
     }
-    let mut missing = missing.clone();
+    omit_dependent_views(&mut views, missing.clone(), found);
+    for (name, statements) in views {
+        let read = statements.last().map(|sql| quoted_identifiers(sql));
+        let view = found.add("view", &name, statements);
+        view.optional = broken.contains(&name);
+        view.needs.extend(read.into_iter().flatten());
+    }
+    Ok(())
+}
+
+/// Removes and lists the views that read one of the `missing` tables, also through other views.
+fn omit_dependent_views(
+    views: &mut Vec<(String, Vec<String>)>,
+    mut missing: BTreeSet<String>,
+    found: &mut CollectedObjects,
+) {
     loop {
         let lost = views.iter().position(|(name, statements)| {
             let names = statements.last().map(|sql| quoted_identifiers(sql));
@@ -343,13 +358,6 @@ async fn collect_views(
         )));
         missing.insert(name);
     }
-    for (name, statements) in views {
-        let read = statements.last().map(|sql| quoted_identifiers(sql));
-        let view = found.add("view", &name, statements);
-        view.optional = broken.contains(&name);
-        view.needs.extend(read.into_iter().flatten());
-    }
-    Ok(())
 }
 
 async fn collect_triggers(
