@@ -10,7 +10,6 @@ use common::status::{JobStatus, JobStatusExtension};
 use crate::cli::{GlobalArgs, OutputFormat, StatusArgs};
 use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::{self, Result};
-use crate::output::progress::steps;
 use crate::output::{self, cdc_status, note_merging, omission_file, verify_report};
 use crate::signals::Signals;
 
