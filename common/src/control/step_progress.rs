@@ -25,6 +25,9 @@ pub enum StepKind {
     Indexes,
     ForeignKeys,
     Verification,
+    /// A step that only a newer coordinator knows.
+    #[serde(other)]
+    Other,
 }
 
 impl StepKind {
@@ -33,6 +36,7 @@ impl StepKind {
             StepKind::Indexes => "building indexes",
             StepKind::ForeignKeys => "adding foreign keys",
             StepKind::Verification => "verifying",
+            StepKind::Other => "working",
         }
     }
 

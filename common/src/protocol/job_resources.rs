@@ -23,7 +23,7 @@ pub struct JobResources {
     /// Whether the job has no plan yet and does not continue another job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_new: bool,
-    /// Whether a cutover blocks writes, or is about to.
+    /// Whether a cutover has passed its checks, and may block writes at any moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub blocks_writes: bool,
 }
@@ -93,6 +93,9 @@ pub enum Obstacle {
     MissingData,
     /// The policy does not allow the source, the target or a secret.
     DeniedData,
+    /// An obstacle that only a newer worker knows.
+    #[serde(other)]
+    Other,
 }
 
 /// A worker's most severe obstacle to a job.

@@ -428,7 +428,16 @@ impl AdminService {
             name: request.name,
             address: request.address,
         };
+        let revision = self.shared.consensus.members().revision;
         let added = self.shared.consensus.add_peer(peer, request.learner).await;
+        // The code of other refusals says that nothing was changed.
+        if let Err(ProposeError::Refused(what)) = &added
+            && self.shared.consensus.members().revision > revision
+        {
+            let failure =
+                Failure::new(Code::TimedOut, what.clone()).fix("sterna operator raft list-peers");
+            return Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure));
+        }
         added.map_err(membership_error_status)?;
         self.show_peers(v1::Empty {}).await
     }

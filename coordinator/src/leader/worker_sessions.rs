@@ -66,7 +66,6 @@ struct WorkerSession {
 }
 
 /// A summary of a worker's directives, used to detect changes without building the full message.
-#[derive(PartialEq)]
 struct DirectivesSummary {
     units: Vec<(Lease, bool)>,
     throttle: ThrottleDirectives,
@@ -281,7 +280,10 @@ impl LeaderState {
     ) -> Vec<PendingDirectives> {
         let now = Instant::now();
         view.throttles.decide(state, self.term, time);
-        let job_resources = placement::job_resources(state);
+        let mut extension = DirectivesExtension::default();
+        extension.job_resources = placement::job_resources(state);
+        extension.shared_servers = view.throttles.shared_servers(state);
+        extension.coordinators = Some(coordinators.clone());
         let mut due = Vec::new();
         for (id, session) in &mut self.sessions {
             let Some(worker) = session.worker else {
@@ -292,18 +294,11 @@ impl LeaderState {
                 session.worker = None;
                 continue;
             }
-            let mut extension = DirectivesExtension::default();
-            extension.job_resources.clone_from(&job_resources);
             extension.logs_to_measure = common::status::logs_to_measure(state, view, worker);
-            extension.shared_servers = view.throttles.shared_servers(state);
-            extension.coordinators = Some(coordinators.clone());
-            let outline = DirectivesSummary {
-                units: messages::directive_summary(state, worker),
-                throttle: view.throttles.orders(state, worker),
-                extension,
-            };
+            let units = messages::directive_summary(state, worker);
+            let throttle = view.throttles.orders(state, worker);
             if let Some((at, sent)) = &session.sent
-                && *sent == outline
+                && (&sent.units, &sent.throttle, &sent.extension) == (&units, &throttle, &extension)
                 && now.duration_since(*at) < HEARTBEAT_INTERVAL
             {
                 continue;
@@ -323,10 +318,12 @@ impl LeaderState {
             let directives = v1::Directives::pack(directives, resource);
             due.push(PendingDirectives {
                 session: *id,
-                directives: Arc::new(
-                    directives.with_extension(&outline.throttle, &outline.extension),
-                ),
-                summary: outline,
+                directives: Arc::new(directives.with_extension(&throttle, &extension)),
+                summary: DirectivesSummary {
+                    units,
+                    throttle,
+                    extension: extension.clone(),
+                },
             });
         }
         due

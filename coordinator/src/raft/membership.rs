@@ -176,7 +176,7 @@ impl Consensus {
     }
 
     /// Adds a member and, unless `learner` is set, promotes it to voter once it has caught up.
-    /// Adding an existing member has no effect, and neither has a request that is refused.
+    /// Adding an existing member has no effect. One that is slow to catch up remains a learner.
     pub async fn add_peer(&self, peer: Peer, learner: bool) -> Result<(), ProposeError> {
         self.require_leader()?;
         let id = node_id_from_name(&peer.name);
@@ -202,8 +202,7 @@ impl Consensus {
         }
         self.check_candidate(&peer).await?;
         self.inner.network.record_contact(id);
-        let is_new = membership.get_node(&id).is_none();
-        if is_new {
+        if membership.get_node(&id).is_none() {
             self.change_membership(ChangeMembers::AddNodes([(id, peer.clone())].into()))
                 .await?;
         }
@@ -215,14 +214,10 @@ impl Consensus {
             .await
         {
             Err(ProposeError::Refused(_)) => {
-                if is_new {
-                    self.change_membership(ChangeMembers::RemoveNodes([id].into()))
-                        .await?;
-                }
                 return Err(refused(format!(
-                    "coordinator {peer} did not catch up within {CATCH_UP_DEADLINE:?}; check in \
-                     its log that it reaches the other coordinators. To give it more time, add it \
-                     with --learner, and again without once it has caught up"
+                    "coordinator {peer} did not catch up within {CATCH_UP_DEADLINE:?} and remains \
+                     a non-voting learner; check in its log that it reaches the other \
+                     coordinators, and repeat the command"
                 )));
             }
             other => other?,

@@ -162,7 +162,9 @@ async fn revoke_user(name: &str, global: &GlobalArgs) -> Result<()> {
 /// Parses a serial number, but not a name that consists of hexadecimal digits, such as `ada`.
 fn parse_serial(text: &str) -> Option<String> {
     const BARE_DIGITS_MIN: usize = 15;
-    let is_unambiguous = text.len() >= BARE_DIGITS_MIN || text.contains(':');
+    let is_unambiguous = text.len() >= BARE_DIGITS_MIN
+        || text.contains(':')
+        || text.starts_with(|c: char| c.is_ascii_digit());
     canonical_serial(text.strip_prefix("0x").or(is_unambiguous.then_some(text))?)
 }
 
@@ -179,7 +181,7 @@ async fn revoke(certificate: &str, global: &GlobalArgs) -> Result<()> {
                 format!("{certificate} is neither a serial number nor a readable file: {error}");
             return Err(Failure::new(Code::Usage, what)
                 .fix("to revoke a user: sterna tls revoke --user NAME")
-                .fix("write a short serial number with the prefix 0x"));
+                .fix("write the serial number with the prefix 0x"));
         }
     };
     let (client, request) = (
