@@ -7,35 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_observations::ClusterView;
+use super::shortage::Shortage;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
 use crate::state::{Phase, State};
-use crate::throttle::leader::connection_ledger::{ConnectionShortage, ScarceResource};
 
 /// Time in which workers report whether their policies allow a new job.
 const POLICY_REPORT_MS: u64 = 2_000;
-
-/// The reason why a job is queued.
-#[derive(Clone, Debug)]
-pub(crate) enum Shortage {
-    /// CDC jobs have reserved every slot of the workers that may run the job.
-    WorkerSlot,
-    /// A server lacks room for a CDC job's reservation, or for any job's checks and bulk work.
-    Server(ConnectionShortage),
-    /// Whether the job fits depends on which workers may run it, which they have yet to report.
-    PolicyReports,
-}
-
-impl Shortage {
-    /// Returns whether the job waits only for the workers' reports.
-    pub fn is_undecided(&self) -> bool {
-        match self {
-            Shortage::WorkerSlot => false,
-            Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,
-            Shortage::PolicyReports => true,
-        }
-    }
-}
+/// Time for which a job that only awaits measurements is not reported as queued.
+const UNDECIDED_GRACE_MS: u64 = 3_000;
 
 /// Returns the jobs that must wait. Paused jobs and jobs without a worker are not part
 /// of the queue, so that they delay no others.
@@ -47,20 +27,20 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
             && !job.is_backing_off(view.now)
             && available_workers(state, view).any(|(worker, _)| view.may_run(worker, *id))
     });
-    let (candidates, others): (Vec<_>, Vec<_>) =
-        waiting.partition(|(_, job)| job.awaits_admission());
+    let mut waiting = Vec::from_iter(waiting);
+    // Planned jobs come first, because their sources may retain the change log.
+    waiting.sort_by_key(|(_, job)| job.plan.is_none() && job.parent().is_none());
     let mut queue = BTreeMap::new();
-    if candidates.is_empty() && others.is_empty() {
-        return queue;
-    }
-    let mut connections = view.throttles.connections.ledger(state);
-    for (id, _) in others {
-        if let Err(shortage) = connections.take_turn(id) {
-            queue.insert(id, Shortage::Server(shortage));
+    let (mut connections, mut slots) = (None, None);
+    for (id, job) in waiting {
+        let connections =
+            connections.get_or_insert_with(|| view.throttles.connections.ledger(state));
+        if !job.awaits_admission() {
+            if let Err(shortage) = connections.take_turn(id) {
+                queue.insert(id, Shortage::Server(shortage));
+            }
+            continue;
         }
-    }
-    let mut slots = None;
-    for (id, job) in candidates {
         let slots = slots.get_or_insert_with(|| SlotReservations::of_admitted_jobs(state, view));
         let is_new = view.now.since(job.submitted_at) < POLICY_REPORT_MS;
         // Connections come first, so that a job waits for a slot only if a new worker helps.
@@ -77,6 +57,23 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
         queue.insert(id, shortage);
     }
     queue
+}
+
+/// Returns the position and the shortage of each job that is reported as queued.
+pub(crate) fn reported_queue(
+    state: &State,
+    view: &ClusterView,
+) -> BTreeMap<JobId, (u32, Shortage)> {
+    let mut queue = queued_jobs(state, view);
+    queue.retain(|id, shortage| {
+        let progress = view.progress.get(id);
+        let waited_ms = progress.map(|it| view.now.since(it.progressed_at));
+        !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
+    });
+    let numbered = (1..).zip(queue);
+    numbered
+        .map(|(position, (id, shortage))| (id, (position, shortage)))
+        .collect()
 }
 
 /// A matching of CDC jobs to slots of the workers that may run them. It shows that the jobs fit, and

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::failure_detector::WorkerHealth;
+use super::shortage::Shortage;
 use crate::base::id::{JobId, Millis, WorkerId};
 use crate::cdc::{ChangeCounts, FollowProgress};
 use crate::protocol::lease::{Lease, WorkUnit};
@@ -48,6 +49,8 @@ pub struct JobProgress {
     pub(super) units: BTreeMap<Lease, (Millis, UnitProgress)>,
     /// The first observation of each running step, by the step's label.
     pub(super) steps: BTreeMap<&'static str, StepBaseline>,
+    /// The job's position in the queue, and the reason.
+    pub(crate) queued: Option<(u32, Shortage)>,
 }
 
 /// The work, in rows, that a step had finished at one time.

@@ -9,6 +9,7 @@ pub mod placement;
 pub mod planning;
 pub mod progress_tracker;
 pub mod scheduler;
+pub(crate) mod shortage;
 pub mod step_progress;
 pub mod two_phase_commit;
 mod worker_slots;

@@ -1,8 +1,9 @@
 //! The number of work units that a job could run at once, and what limits that number. `sterna
 //! status` and the `sterna_workers_desired` metric are derived from it.
 
-use super::admission::{Shortage, queued_jobs};
+use super::admission::queued_jobs;
 use super::cluster_observations::ClusterView;
+use super::shortage::Shortage;
 use crate::base::id::JobId;
 use crate::state::{Intent, Job, Phase, State};
 use crate::throttle::{MonitoredSide, ThrottleClass, throttle_class};

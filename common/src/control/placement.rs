@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::cluster_observations::ClusterView;
-use super::failure_detector::WorkerHealth;
+use super::worker_slots::available_workers;
 use crate::base::error_code::{Code, ErrorClass};
 use crate::base::id::{JobId, Millis, WorkerId};
 use crate::protocol::job_resources::{JobResources, Obstacle, Refusal};
@@ -73,11 +73,9 @@ impl ClusterView {
                 .filter(|found| found.obstacle >= fatal || job.is_cutting_over())
         };
         let obstacle = |worker: WorkerId| refusal(worker).map(|found| found.obstacle);
-        let available = state.workers().filter(|(worker, record)| {
-            let seen = self.workers.get(worker);
-            !record.draining && seen.is_some_and(|seen| seen.health == WorkerHealth::Live)
-        });
-        let Some((best, record)) = available.min_by_key(|(worker, _)| obstacle(*worker)) else {
+        let Some((best, record)) =
+            available_workers(state, self).min_by_key(|(worker, _)| obstacle(*worker))
+        else {
             return;
         };
         let wait = refusal(best)

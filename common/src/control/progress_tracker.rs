@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::admission::queued_jobs;
+use super::admission::reported_queue;
 use super::cluster_observations::{ClusterView, JobProgress};
 use super::failure_detector::WorkerHealth;
 use super::step_progress::observe_steps;
@@ -29,12 +29,13 @@ impl ClusterView {
         }
         let observe = |(id, job)| (id, observe_job(state, self, id, job));
         self.progress = state.active_jobs().map(observe).collect();
-        // Time in the queue does not count towards a stall.
-        for (id, shortage) in queued_jobs(state, self) {
-            if !shortage.is_undecided()
-                && let Some(progress) = self.progress.get_mut(&id)
-            {
-                progress.progressed_at = self.now;
+        for (id, (position, shortage)) in reported_queue(state, self) {
+            if let Some((job, progress)) = state.job(id).zip(self.progress.get_mut(&id)) {
+                // A planned job can stall in the queue, because its source may retain the change log.
+                if job.plan.is_none() && !shortage.is_undecided() {
+                    progress.progressed_at = self.now;
+                }
+                progress.queued = Some((position, shortage));
             }
         }
         self.progress_observed_at = self.now;
@@ -65,6 +66,7 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
         progressed_at: unchanged.map_or(now, |before| before.progressed_at),
         finished,
         units,
+        queued: None,
         steps: observe_steps(id, job, view),
     }
 }

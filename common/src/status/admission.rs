@@ -7,13 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{JobListEntry, JobsStatus};
 use crate::base::id::JobId;
-use crate::control::admission::{Shortage, queued_jobs};
+use crate::control::admission::reported_queue;
 use crate::control::cluster_observations::ClusterView;
+use crate::control::shortage::Shortage;
 use crate::state::State;
 use crate::throttle::leader::connection_ledger::ScarceResource;
-
-/// Time for which a job that only awaits measurements is not reported as queued.
-const UNDECIDED_GRACE_MS: u64 = 3_000;
 
 /// The resource for which a job is queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,25 +79,20 @@ impl fmt::Display for QueueStatus {
 
 /// Returns the status of every queued job.
 pub fn queue_statuses(state: &State, view: &ClusterView) -> BTreeMap<JobId, QueueStatus> {
-    let queue = queued_jobs(state, view)
+    reported_queue(state, view)
         .into_iter()
-        .filter(|(id, shortage)| {
-            let waited_ms = view
-                .progress
-                .get(id)
-                .map(|it| view.now.since(it.progressed_at));
-            !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
-        });
-    (1..)
-        .zip(queue)
-        .map(|(position, (id, shortage))| (id, QueueStatus::new(position, &shortage)))
+        .map(|(id, (position, shortage))| (id, QueueStatus::new(position, &shortage)))
         .collect()
 }
 
 /// Returns the job's place in the queue, or `None` if the job is not queued.
 pub fn queue_status(state: &State, id: JobId, view: &ClusterView) -> Option<QueueStatus> {
     state.job(id).filter(|job| job.has_assignable_work())?;
-    queue_statuses(state, view).remove(&id)
+    let Some(progress) = view.progress.get(&id) else {
+        return queue_statuses(state, view).remove(&id);
+    };
+    let (position, shortage) = progress.queued.as_ref()?;
+    Some(QueueStatus::new(*position, shortage))
 }
 
 impl JobsStatus {

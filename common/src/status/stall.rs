@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::admission::queue_status;
 use super::bottleneck::{NO_FREE_SLOT, NO_WORKER, describe_lock_waits};
 use super::{cdc, throttle};
 use crate::base::id::{JobId, Millis};
@@ -58,6 +59,7 @@ fn describe_cause(
     let is_held = view.throttles.gate(state, id).open == 0;
     let refusing_side = view.throttles.connections.refusing_side(id, view.now);
     { is_held.then(throttled).flatten() }
+        .or_else(|| queue_status(state, id, view).map(|queued| queued.reason))
         .or_else(|| is_waiting_for_slot(state, view, id, job).then(|| NO_FREE_SLOT.to_owned()))
         .or_else(|| describe_lock_waits(id, Some(view)).map(|locks| format!("waiting for {locks}")))
         .or_else(|| describe_retries(state, id, since))

@@ -1,0 +1,25 @@
+//! The reasons for which admission queues a job.
+
+use crate::throttle::leader::connection_ledger::{ConnectionShortage, ScarceResource};
+
+/// The reason why a job is queued.
+#[derive(Clone, Debug)]
+pub(crate) enum Shortage {
+    /// CDC jobs have reserved every slot of the workers that may run the job.
+    WorkerSlot,
+    /// A server lacks room for a CDC job's reservation, or for any job's checks and bulk work.
+    Server(ConnectionShortage),
+    /// Whether the job fits depends on which workers may run it, which they have yet to report.
+    PolicyReports,
+}
+
+impl Shortage {
+    /// Returns whether the job waits only for the workers' reports.
+    pub fn is_undecided(&self) -> bool {
+        match self {
+            Shortage::WorkerSlot => false,
+            Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,
+            Shortage::PolicyReports => true,
+        }
+    }
+}
