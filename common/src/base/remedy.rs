@@ -30,6 +30,9 @@ pub struct Remedy {
     /// The job that [`Action::Resync`] names. Empty until the remedy is adapted to a job.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(crate) job: String,
+    /// The names of the failed tables that [`Action::Reload`] copies again, separated by commas.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) tables: String,
 }
 
 /// The kind of change that the manual step of a [`Remedy`] makes.
@@ -152,6 +155,11 @@ impl Remedy {
     /// Returns whether the remedy recovers the failed job, rather than starting another.
     pub fn continues_job(&self) -> bool {
         self.action == Some(Action::Resume) || self.resyncs() || self.reloads_tables()
+    }
+
+    /// Returns whether the remedy is for the table `name`, which may itself contain a comma.
+    pub(crate) fn is_for_table(&self, name: &str) -> bool {
+        format!(",{},", self.tables).contains(&format!(",{name},"))
     }
 
     pub(crate) fn reloads_tables(&self) -> bool {

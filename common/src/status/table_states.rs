@@ -9,11 +9,9 @@ use super::verification_method_and_notes::verified_rows;
 use super::{JobStatus, TableStatus};
 use crate::base::count_formatting::format_count;
 use crate::base::id::{JobId, TableNo};
-use crate::base::remedy::Action;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::step_progress::{StepProgress, step_progress};
 use crate::schema::inventory::Inventory;
-use crate::spec::job::exact_pattern;
 use crate::state::{Job, Phase, State, TableChangeCounts};
 
 /// Additions to [`JobStatus`]. Older coordinators send none.
@@ -92,23 +90,18 @@ impl TableStateStatus {
     }
 }
 
-/// Returns the patterns of the tables at which the job has failed.
-fn failed_patterns(job: &Job) -> Vec<String> {
-    let Some((failure, plan)) = job.failure.as_ref().zip(job.plan.as_ref()) else {
-        return Vec::new();
-    };
+/// Returns a test for the names of the tables at which the job has failed.
+fn failed_tables(job: &Job) -> Option<impl Fn(&str) -> bool> {
+    let (failure, plan) = job.failure.as_ref().zip(job.plan.as_ref())?;
     let of_unit = job.failed_on.and_then(|no| plan.tables.get(no.0 as usize));
-    let name = of_unit
+    let table = of_unit
         .map(|it| it.source.full_name())
         .or_else(|| failure.table.clone());
-    let mut patterns = Vec::from_iter(name.as_deref().map(exact_pattern));
     // A schema change can stop several tables, which only its remedy lists.
-    for remedy in failure.remedies() {
-        if let Some(Action::Reload { tables, .. }) = &remedy.action {
-            patterns.extend(tables.trim_matches('\'').split(',').map(str::to_owned));
-        }
-    }
-    patterns
+    let remedies = failure.remedies();
+    Some(move |name: &str| {
+        table.as_deref() == Some(name) || remedies.iter().any(|it| it.is_for_table(name))
+    })
 }
 
 /// Clients poll the status of a running job, which may select one table out of very many.
@@ -135,9 +128,9 @@ impl JobStatusExtension {
         // A table that was created again follows the dropped one, and replaces it here.
         let tables = state.table_states(stream.map_or(id, |(stream, _)| stream));
         let is_counted = job.phase == Phase::Completed;
-        let failed = failed_patterns(stream.map_or(job, |(_, stream)| stream));
+        let failed = failed_tables(stream.map_or(job, |(_, stream)| stream));
         let entries = tables.into_iter().map(|table| {
-            let has_failed = !failed.is_empty() && failed.contains(&exact_pattern(&table.name));
+            let has_failed = failed.as_ref().is_some_and(|test| test(&table.name));
             let status = TableStateStatus {
                 has_failed,
                 changes: None,
@@ -166,17 +159,23 @@ impl JobStatusExtension {
 
     /// Like [`JobStatusExtension::from_state`], with what only the leader knows.
     pub fn from_view(state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
-        let mut extension = JobStatusExtension {
+        let mut extension =
+            JobStatusExtension::from_state(state, id).with_progress(state, id, view);
+        extension.add_change_counts(state, id, view);
+        extension
+    }
+
+    /// Adds what the leader knows about the job as a whole.
+    pub fn with_progress(self, state: &State, id: JobId, view: &ClusterView) -> JobStatusExtension {
+        JobStatusExtension {
             steps: state
                 .job(id)
                 .map_or_else(Vec::new, |job| step_progress(id, job, Some(view))),
             queued: queue_status(state, id, view),
             retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),
-            ..JobStatusExtension::from_state(state, id)
-        };
-        extension.add_change_counts(state, id, view);
-        extension
+            ..self
+        }
     }
 
     /// Adds the counts that workers have last reported for the tables.

@@ -15,7 +15,6 @@ use common::spec::job::JobPurpose;
 use common::state::{Event, EventKind, Intent, Job, Phase, State};
 use common::status::completion::{describe_cleanup, describe_dropped_tables};
 use common::status::progress::{mean_row_bytes, total_progress};
-use common::status::verification_job::last_number;
 use common::status::{self, FollowStatus, JobStatus, JobStatusExtension, StepKind, StepProgress};
 use common::verify::TableVerdict;
 use serde::{Deserialize, Serialize};
@@ -25,7 +24,7 @@ use tonic::Status;
 use super::paging::{PageFilter, page_rows};
 use super::partition_map::{PartitionMap, partition_map};
 use super::plan::{column_page, inventory_page};
-use super::table_list::{is_replicating, known_differences, table_page};
+use super::table_list::{comparisons, is_replicating, known_differences, table_page};
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 /// The job list has every active or failed job and this many of the newest ended ones.
@@ -181,13 +180,13 @@ pub struct JobSummary {
     /// Whether the job replicates to a database, or has failed while doing so.
     #[serde(default)]
     pub is_replicating: bool,
-    /// The newest job named `JOB-verify-N`.
+    /// The newest verification in the direction in which the job replicates.
     pub verification: Option<Verification>,
     /// The most recent request to sync tables, without its rows by table.
     pub sync: Option<SyncOutcome>,
     /// What completing the job would remove.
     pub completion_effect: Option<String>,
-    /// The further keys of the status, without table states and the inventory.
+    /// The further keys of the status that only the leader knows.
     #[serde(default)]
     pub details: Box<JobStatusExtension>,
 }
@@ -204,12 +203,11 @@ pub struct Verification {
 }
 
 fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> {
-    let later = state.jobs().filter(|(id, _)| *id > parent.id);
-    let own = later.filter(|(_, job)| last_number(&parent.job, &[job.spec.name.as_str()]) > 0);
-    let (_, job) = own.max_by_key(|(id, _)| *id)?;
     let (_, stream) = state
         .stream_of(parent.id)
         .or(state.job_named(&parent.job))?;
+    let is_verification = |job: &&Job| matches!(job.spec.purpose, JobPurpose::Verify(_));
+    let job = comparisons(state, stream).filter(is_verification).last()?;
     let is_sampled = matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.sample_permille.is_some() || !it.columns.is_empty());
     let tables = |job: &Job| job.totals.len().saturating_sub(job.apart.aside.len());
     Some(Verification {
@@ -277,9 +275,10 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
         Phase::CutOver => Some(describe_cleanup(&status, false)),
         _ => describe_dropped_tables(&status),
     };
-    let mut details = Box::new(JobStatusExtension::from_view(state, status.id, view));
-    let omissions = std::mem::take(&mut details.inventory).describe_omissions();
-    details.table_states.clear();
+    let details = Box::new(JobStatusExtension::default().with_progress(state, status.id, view));
+    let omissions = state
+        .job(status.id)
+        .map_or_else(Vec::new, |job| job.inventory().describe_omissions());
     status.tables = Vec::new();
     if status.notes.len() > NOTES_MAX {
         let omitted = status.notes.split_off(NOTES_MAX).len();

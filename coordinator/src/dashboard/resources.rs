@@ -36,7 +36,9 @@ pub struct JobFilter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum JobOrder {
+    /// Active and failed jobs before the others.
     #[default]
+    Newest,
     Health,
     Name,
     Phase,
@@ -57,18 +59,20 @@ impl JobsResource {
                 format!("{} {} {}", it.job, it.source, it.target)
             })
         });
-        jobs.sort_by_key(|job| {
-            // Applications may be unable to write during a stalled cutover.
-            let is_outage =
-                job.assessment.health == Health::Stalled && is_switching(&job.summary.status);
-            let is_over = matches!(
-                job.summary.status.phase,
-                Phase::Completed | Phase::Cancelled
-            );
-            (!is_outage, is_over, job.assessment.health)
-        });
+        if filter.sort != JobOrder::Newest {
+            jobs.sort_by_key(|job| {
+                // Applications may be unable to write during a stalled cutover.
+                let is_outage =
+                    job.assessment.health == Health::Stalled && is_switching(&job.summary.status);
+                let is_over = matches!(
+                    job.summary.status.phase,
+                    Phase::Completed | Phase::Cancelled
+                );
+                (!is_outage, is_over, job.assessment.health)
+            });
+        }
         match filter.sort {
-            JobOrder::Health => {}
+            JobOrder::Newest | JobOrder::Health => {}
             JobOrder::Name => jobs.sort_by_cached_key(|job| job.summary.status.job.clone()),
             JobOrder::Phase => jobs.sort_by_key(|job| job.summary.status.phase),
             JobOrder::Progress => jobs.sort_by_key(|job| job.summary.percent()),

@@ -90,6 +90,17 @@ fn copy_progress(table: &TableStatus, verdict: Option<&TableVerdict>) -> (CopyPr
     (state, percent)
 }
 
+/// Returns the later jobs that compare the databases of a migration, oldest first.
+pub fn comparisons<'a>(state: &'a State, job: &'a Job) -> impl Iterator<Item = &'a Job> {
+    state.jobs().map(|(_, other)| other).filter(move |other| {
+        job.spec.purpose.is_migration()
+            && !other.spec.purpose.is_migration()
+            && other.submitted_at >= job.submitted_at
+            && other.spec.source.url == job.spec.source.url
+            && other.spec.target.url == job.spec.target.url
+    })
+}
+
 /// Returns the newest `verify` or `repair` job whose differences no later one has ruled out, and the
 /// differing rows of each table. Only the direction in which the job replicates counts.
 pub fn known_differences(
@@ -98,14 +109,7 @@ pub fn known_differences(
 ) -> Option<(String, BTreeMap<String, u64>)> {
     let can_switch = matches!(status.phase, Phase::Following | Phase::CutOver);
     let (_, job) = state.stream_of(status.id).filter(|_| can_switch)?;
-    let is_comparison = |other: &&Job| {
-        !other.spec.purpose.is_migration()
-            && other.phase == Phase::Completed
-            && other.submitted_at >= job.submitted_at
-            && other.spec.source.url == job.spec.source.url
-            && other.spec.target.url == job.spec.target.url
-    };
-    let all = Vec::from_iter(state.jobs().map(|(_, other)| other).filter(is_comparison));
+    let all = Vec::from_iter(comparisons(state, job).filter(|it| it.phase == Phase::Completed));
     let oldest = all.iter().position(|it| status::has_differences(it))?;
     let (mut found_by, mut tables) = (None::<&String>, BTreeMap::<String, u64>::new());
     for (age, comparison) in all[oldest..].iter().rev().enumerate() {

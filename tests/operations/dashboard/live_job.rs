@@ -149,7 +149,8 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
         .await;
     for (query, first) in [
         ("", "shop"),
-        ("reverse=true", "shop-verify-1"),
+        ("sort=health", "shop"),
+        ("sort=health&reverse=true", "shop-verify-1"),
         ("sort=phase", "shop-verify-1"),
         ("search=VERIFY-1", "shop-verify-1"),
     ] {

@@ -39,8 +39,9 @@ impl JobSpec {
         } else {
             "this table"
         };
-        Remedy::from(self.reload_action(tables))
-            .effect(format!("copies only {which} again and resumes the job"))
+        let mut remedy = Remedy::from(self.reload_action(tables));
+        tables.clone_into(&mut remedy.tables);
+        remedy.effect(format!("copies only {which} again and resumes the job"))
     }
 
     /// [`JobSpec::reload_remedy`] as text.

@@ -13,8 +13,11 @@ use connector_base::api::change_stream_and_applier::{RECENT_COUNTS_LANE, TABLE_C
 
 use crate::runtime::progress_meter::ProgressMeter;
 
-/// Keeps the row of recent counts below PostgreSQL's TOAST threshold of 2 kB.
-const RECENT_TABLES_MAX: usize = 48;
+/// Returns the capacity of the row of recent counts. The minimum keeps it below PostgreSQL's TOAST
+/// threshold of 2 kB; with many tables, a larger row avoids frequent writes of all counts.
+fn recent_tables_max(committed: &CountsByTable) -> usize {
+    (committed.len() / 8).max(48)
+}
 
 pub struct TableCounter {
     /// Holds the committed counts.
@@ -76,7 +79,7 @@ impl TableCounter {
                 let before = committed.tables.get(&no).copied().unwrap_or_default();
                 recent.insert(no, std::array::from_fn(|at| before[at] + added[at]));
             }
-            if recent.len() <= RECENT_TABLES_MAX {
+            if recent.len() <= recent_tables_max(&committed.tables) {
                 return Some((RECENT_COUNTS_LANE, serde_json::to_string(&*recent).ok()?));
             }
             let mut all = committed.tables.clone();
@@ -89,12 +92,14 @@ impl TableCounter {
         let Some(recent) = self.committing.take() else {
             return;
         };
-        self.meter.update_table_counts(|counts| {
+        let capacity = self.meter.update_table_counts(|counts| {
+            let capacity = recent_tables_max(&counts.tables);
             counts.tables.extend(&recent);
             counts.changed_tables = counts.tables.len();
+            capacity
         });
         self.recent = recent;
-        if self.recent.len() > RECENT_TABLES_MAX {
+        if self.recent.len() > capacity {
             self.recent.clear();
         }
     }
