@@ -43,13 +43,45 @@ fn many_objects(triggers: usize) -> Vec<String> {
     statements
 }
 
+fn postgres_triggers(triggers: usize) -> Vec<String> {
+    let function =
+        "CREATE FUNCTION g() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'";
+    let trigger = |no| {
+        format!("CREATE TRIGGER g{no} AFTER INSERT ON word FOR EACH ROW EXECUTE PROCEDURE g()")
+    };
+    let first = [function, "CREATE VIEW a AS SELECT n FROM word"].map(str::to_owned);
+    first
+        .into_iter()
+        .chain((0..triggers).map(trigger))
+        .collect()
+}
+
 async fn check_many_triggers(engines: [Engine; 2]) {
-    const TRIGGERS: usize = 300;
-    let dir = TestDir::new();
-    let Some(pair) = DatabasePair::new(engines, &dir).await else {
+    let Some(few) = Box::pin(count_round_trips(engines, 12)).await else {
         return;
     };
-    pair.source.exec(&many_objects(TRIGGERS)).await;
+    let many = Box::pin(count_round_trips(engines, 300))
+        .await
+        .expect("available");
+    // Polling adds some round trips on a busy machine.
+    assert!(
+        many < 300 && many < few + 60,
+        "{few} and {many} round trips"
+    );
+}
+
+/// Returns the round trips to the target during the write stop.
+async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<u64> {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new(engines, &dir).await?;
+    let (objects, query) = match engines[0] {
+        Engine::PostgresPrepared => (
+            postgres_triggers(triggers),
+            TRIGGERS_QUERY.replace("DATABASE()", "'public'"),
+        ),
+        _ => (many_objects(triggers), TRIGGERS_QUERY.to_owned()),
+    };
+    pair.source.exec(&objects).await;
     let proxy = TrafficProxy::start(port(&pair.target), None).await;
     let (closed, opened) = (FaultHold::new(), FaultHold::new());
     let faults = [closed.at("cutover-closed"), opened.at("cutover-opened")];
@@ -57,8 +89,7 @@ async fn check_many_triggers(engines: [Engine; 2]) {
         [("STERNA_FAULT", faults.join(","))],
         proxy.url(&pair.target.url),
     );
-    let fixture =
-        CutoverFixture::start(dir, &pair.source.url, &target, "reverse = false", &env).await;
+    let fixture = CutoverFixture::start(dir, &pair.source.url, &target, "", &env).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
     fixture.until_step("closing").await;
     proxy.take();
@@ -67,10 +98,9 @@ async fn check_many_triggers(engines: [Engine; 2]) {
     let traffic = proxy.take();
     opened.release();
     fixture.until_step("done").await;
-    assert!(traffic.round_trips < TRIGGERS as u64, "{traffic:?}");
-    let created = query_strings(&pair.target, TRIGGERS_QUERY).await;
-    assert_eq!(created.len(), TRIGGERS);
-    assert_eq!(created, query_strings(&pair.source, TRIGGERS_QUERY).await);
+    let created = query_strings(&pair.target, &query).await;
+    assert_eq!(created.len(), triggers);
+    assert_eq!(created, query_strings(&pair.source, &query).await);
     assert_eq!(
         query_strings(&pair.target, "SELECT CONCAT(SUM(n)) FROM a").await,
         ["3"]
@@ -78,6 +108,12 @@ async fn check_many_triggers(engines: [Engine; 2]) {
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
+    Some(traffic.round_trips)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn triggers_share_round_trips_on_postgres() {
+    Box::pin(check_many_triggers([Engine::PostgresPrepared; 2])).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

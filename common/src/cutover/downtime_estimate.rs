@@ -11,7 +11,7 @@ use crate::base::id::{JobId, TableNo};
 use crate::control::cluster_observations::ClusterView;
 use crate::plan::Plan;
 use crate::schema::ObjectStage;
-use crate::state::State;
+use crate::state::{Job, State};
 use crate::status::cdc::follow_status;
 
 /// Raft commits and the wait for the last checkpoint.
@@ -95,15 +95,30 @@ impl DowntimeMeasurement {
     }
 }
 
+fn latest_measurement(view: &ClusterView, job: &Job) -> Option<DowntimeMeasurement> {
+    let reports = view.report_extensions().values();
+    let all = reports.filter_map(|report| report.downtimes.get(&job.uid.0));
+    all.max_by_key(|it| it.task).cloned()
+}
+
+/// Returns the response times of the first cutover, in the direction of the next switch.
+fn first_response_times(view: &ClusterView, job: &Job) -> Option<DowntimeMeasurement> {
+    let mut measured = latest_measurement(view, job)?;
+    if !job.authority.is_source() {
+        std::mem::swap(&mut measured.old_side, &mut measured.new_side);
+    }
+    // Reverse replication has a later plan, with its own table numbers.
+    (measured.sync_growth_ms, measured.grown_tables) = (0, Vec::new());
+    Some(measured)
+}
+
 /// Estimates the write downtime of the job's next switch in milliseconds, without hooks and large
 /// objects. Returns `None` if the lag is unknown, or no worker reports a recent measurement.
 pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
     let (stream, job) = state.stream_of(id)?;
     let (options, plan) = (&state.job(id)?.spec.cutover, job.plan.as_deref()?);
-    let reports = view.report_extensions().values();
-    let measured = reports
-        .filter_map(|report| report.downtimes.get(&job.uid.0))
-        .max_by_key(|it| it.task)?;
+    let measured =
+        latest_measurement(view, job).or_else(|| first_response_times(view, state.job(id)?))?;
     // The cutover waits until the lag is within its limit.
     let lag_ms = follow_status(stream, job, Some(view))?
         .lag_ms?
@@ -111,7 +126,7 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
     let steps_ms = measured.old_side.duration_ms(OLD_SIDE_CALLS)
         + measured.new_side.duration_ms(NEW_SIDE_CALLS);
     let synced = job.final_sync_tables();
-    let sync_ms = plan.final_sync_ms(&synced)
+    let sync_ms = plan.final_comparison_ms(&synced)
         + measured.sync_growth_ms
         + synced.len() as u64 * measured.slower_side_ms(SYNC_CALLS);
     let compared = job.last_proofs(options.max_proof_age_ms.is_some());

@@ -132,7 +132,7 @@ impl Plan {
     }
 
     /// Estimates the duration of a final sync of `tables` that finds no differences.
-    fn final_comparison_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
+    pub(crate) fn final_comparison_ms(&self, tables: &BTreeSet<TableNo>) -> u64 {
         let cost_ms = |no: &TableNo| {
             SYNC_PER_TABLE_MS + self.table(*no).source.bytes_estimate / SYNCED_BYTES_PER_MS
         };

@@ -9,7 +9,7 @@ use super::{follow_status, stall};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
-use crate::cutover::{HookKind, Side, check_lag, estimate_downtime_ms};
+use crate::cutover::{Side, check_lag, estimate_downtime_ms};
 use crate::plan::naming::shell_word;
 use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;
@@ -102,17 +102,6 @@ pub(super) fn describe_wait(
         .find_map(|id| describe_blockers(id, state.job(id)?, view))
 }
 
-/// Returns whether the step does nothing, because the job lacks its hook.
-fn lacks_hook(job: &Job, step: CutoverStep) -> bool {
-    let kind = match step {
-        CutoverStep::Holding | CutoverStep::Resuming => HookKind::Hold,
-        CutoverStep::Switching => HookKind::Switch,
-        CutoverStep::Releasing => HookKind::Release,
-        _ => return false,
-    };
-    job.spec.cutover.hook(kind).is_none()
-}
-
 fn attempt_status(
     state: &State,
     id: JobId,
@@ -136,9 +125,7 @@ fn attempt_status(
         dry_run: cutover.dry_run,
         step: cutover.step,
         step_since_ms: cutover.step_since,
-        took: took
-            .filter(|it| it.ms > 0 || !lacks_hook(job, it.step))
-            .collect(),
+        took: took.collect(),
         checks,
         estimated_stop_ms: view.and_then(|view| estimate_downtime_ms(state, view, id)),
         stopped_ms: cutover.stood_ms,

@@ -5,7 +5,7 @@ use super::{CutoverStatus, JobStatus};
 use crate::base::count_formatting::{format_bytes, format_seconds};
 use crate::base::error_code::Code;
 use crate::base::remedy::Action;
-use crate::cutover::Side;
+use crate::cutover::{HookKind, Side};
 use crate::schema::Engine;
 use crate::state::{CutoverStep, Intent, Phase};
 
@@ -131,6 +131,18 @@ impl JobStatus {
 }
 
 impl CutoverStatus {
+    /// Returns the hook that the step would call, if the attempt's checks found none.
+    fn missing_hook(&self, step: CutoverStep) -> Option<HookKind> {
+        let kind = match step {
+            CutoverStep::Holding => HookKind::Hold,
+            CutoverStep::Switching => HookKind::Switch,
+            CutoverStep::Releasing | CutoverStep::Resuming => HookKind::Release,
+            _ => return None,
+        };
+        let name = format!("hook-{}", kind.name());
+        self.checks.iter().all(|it| it.name != name).then_some(kind)
+    }
+
     /// Returns the label and the duration in milliseconds of each step that has ended. The step that
     /// a rollback has interrupted does not claim its result.
     pub fn finished_steps(&self) -> Vec<(String, u64)> {
@@ -139,6 +151,8 @@ impl CutoverStatus {
         let steps = self.took.iter().enumerate().map(|(at, took)| {
             let label = if Some(at) == interrupted {
                 format!("aborted while {}", took.step.activity())
+            } else if let Some(hook) = self.missing_hook(took.step).filter(|_| took.ms == 0) {
+                format!("no {} hook", hook.name())
             } else {
                 took.step.title().to_owned()
             };

@@ -32,11 +32,13 @@ struct Measuring {
 impl RetainedLogMonitor {
     /// Measures exactly these jobs from now on.
     pub fn set_jobs(&self, jobs: &[(JobUid, Endpoint)], secrets: &Secrets) {
+        let mut known = self.sizes();
+        known.retain(|(uid, _)| jobs.iter().any(|(job, _)| job == uid));
         let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if jobs.is_empty() {
             *current = None;
         } else if current.as_ref().is_none_or(|it| it.jobs != jobs) {
-            let (sender, sizes) = watch::channel(Sizes::new());
+            let (sender, sizes) = watch::channel(known);
             let mut task = JoinSet::new();
             task.spawn(measure_repeatedly(jobs.to_vec(), secrets.clone(), sender));
             *current = Some(Measuring {

@@ -52,7 +52,7 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
             checks.extend(current.check_final_sync(&ctx.job.spec, &tables));
         }
         Err(error) => {
-            tracing::info!(lease = %ctx.lease, %error, "cannot estimate the write downtime")
+            tracing::warn!(lease = %ctx.lease, %error, "cannot estimate the write downtime")
         }
     }
     Ok(ctx

@@ -316,13 +316,11 @@ pub async fn advance_next_values(
     let behind = lagging_counters(&mut session, host, work, &counters).await?;
     if !behind.is_empty() {
         work.current.still_ours().await?;
-        let mut wanted = Vec::from_iter(
+        let wanted = Vec::from_iter(
             behind
                 .iter()
                 .map(|(no, next)| (&work.tables[no.0 as usize], *next)),
         );
-        // Such a table would keep the dummy row.
-        wanted.retain(|(table, _)| !table.non_transactional);
         advance_by_insert(&mut session, &host.database, &wanted).await?;
         // Fall back to ALTER TABLE where the dummy row was rejected, for example by a CHECK
         // constraint.

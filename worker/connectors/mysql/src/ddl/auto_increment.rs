@@ -22,7 +22,8 @@ pub async fn advance_by_insert(
     session.run(&lax).await?;
     for counters in counters.chunks(limits::BATCH_TABLES_MAX) {
         let mut statements = Vec::new();
-        for (table, next) in counters {
+        // A table without transactions would keep the row.
+        for (table, next) in counters.iter().filter(|(it, _)| !it.non_transactional) {
             let Some(column) = table.columns.iter().find(|column| column.auto_increment) else {
                 continue;
             };
