@@ -351,6 +351,16 @@ async fn cdc_job_waits_for_the_wal_sender_of_another_job() {
     let [running, queued] = wait_for_queue(&cluster, "replication_slot").await;
     let slots = server.sql("postgres", "SELECT count(*) FROM pg_replication_slots");
     assert_eq!((slots.as_str(), queued.len()), ("2", 1));
+    server.kill();
+    let is_unmeasured = |status: &Value| status["queued"]["resource"] == "unknown";
+    cluster
+        .wait_status(&queued[0], "the outage", short_wait(), is_unmeasured)
+        .await;
+    server.restart();
+    assert_eq!(
+        wait_for_queue(&cluster, "replication_slot").await[1],
+        queued
+    );
     cluster.sterna(&["complete", "-j", &running[0]]).ok().await;
     let is_following = |status: &Value| status["phase"] == "Following";
     cluster

@@ -14,6 +14,9 @@ pub enum LimitScope {
     ReplicationSlots,
     /// The processes that send the log of a replication slot.
     LogSenders,
+    /// A limit of a later version, which counts as one on connections.
+    #[serde(other)]
+    Unknown,
 }
 
 impl LimitScope {
@@ -34,6 +37,8 @@ pub struct ServerCapacity {
     pub spare: Vec<(LimitScope, i64)>,
     /// Whether the server was too full to accept the measuring connection.
     pub is_refused: bool,
+    /// Whether the measurement failed for a reason that may pass, such as a restart.
+    pub is_unreachable: bool,
 }
 
 impl ServerCapacity {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use common::base::error_code::Failure;
+use common::base::error_code::{ErrorClass, Failure};
 use common::base::id::JobId;
 use common::protocol::server_capacity::ServerCapacity;
 use common::spec::job::Endpoint;
@@ -162,9 +162,10 @@ impl Measurements {
             Ok(Ok(found)) => capacity = found,
             Ok(Err(error)) => {
                 tracing::debug!(%error, "cannot count the server's free connections");
+                capacity.is_unreachable = error.class == ErrorClass::Transient;
                 capacity.is_refused = connection_limit::is_refusal(&endpoint.url, &error.failure);
             }
-            Err(_) => tracing::debug!("counting the server's free connections timed out"),
+            Err(_) => capacity.is_unreachable = true,
         }
         // A lone job and a repeated measurement reuse the connection. A queued job would not.
         let is_repeated = lock_unpoisoned(&self.capacities).contains_key(&endpoint.url);

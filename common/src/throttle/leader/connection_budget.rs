@@ -146,6 +146,7 @@ impl ConnectionBudgets {
             // A worker of an older version reports only the tightest limit.
             let capacity = reported.cloned().unwrap_or_else(|| ServerCapacity {
                 spare: Vec::from_iter(spare.map(|spare| (LimitScope::Server, spare))),
+                is_unreachable: spare.is_none(),
                 ..ServerCapacity::default()
             });
             if capacity.spare.is_empty() {
@@ -226,7 +227,7 @@ impl ConnectionBudgets {
             let is_active = budget.active_until.is_some();
             let is_needed = match used.measurement {
                 Measurement::Pending => is_active || self.has_several_migrations,
-                Measurement::Failed | Measurement::Refused => is_active,
+                Measurement::Failed | Measurement::Unreachable | Measurement::Refused => is_active,
                 Measurement::Measured(_) => {
                     is_active && used.measured_limits().any(|limit| !covered.contains(limit))
                 }

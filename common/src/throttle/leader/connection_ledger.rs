@@ -9,14 +9,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use super::server_limits::{
-    LimitKey, Measurement, ServerLimits, ServerUse, has_several_migrations, running_bulk_units,
-    runs_work, server_sides, wants_to_work,
+    LimitKey, Measurement, ServerLimits, ServerUse, has_several_migrations, is_replicating,
+    running_bulk_units, runs_work, server_sides, wants_to_work,
 };
 use crate::base::id::JobId;
 use crate::cdc::FollowMode;
 use crate::protocol::server_capacity::{LimitScope, ServerSharing};
+use crate::protocol::task::TaskKind;
 use crate::state::{Job, Phase, State};
 use crate::throttle::MonitoredSide;
+use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
 
 /// Connections of a stream on the server whose log it reads. It needs one on the other server, but a
 /// cutover swaps the two.
@@ -80,7 +82,7 @@ impl ConnectionShortage {
             return format!("if this lasts, check that the workers can reach the {side}");
         }
         let limit = match &self.scope {
-            LimitScope::Server => "max_connections".to_owned(),
+            LimitScope::Server | LimitScope::Unknown => "max_connections".to_owned(),
             LimitScope::Account(name) => format!("the connection limit of account {name}"),
             LimitScope::Database(name) => format!("the connection limit of database {name}"),
             LimitScope::ReplicationSlots | LimitScope::LogSenders => {
@@ -149,6 +151,15 @@ impl Demand {
     }
 }
 
+/// Work of an admitted migration that must not wait for other jobs' copies. One migration per server
+/// and purpose uses the shared reserve for it, and further ones need free connections.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Maintenance {
+    Cutover,
+    /// Table syncs, resyncs and reloads.
+    Sync,
+}
+
 /// The bookings of one limit.
 #[derive(Default)]
 struct Bookings {
@@ -158,8 +169,8 @@ struct Bookings {
     waiting: usize,
     /// Whether an older CDC job waits for this limit.
     has_queue: bool,
-    /// The migration whose cutover uses the shared reserve.
-    cutover: Option<JobId>,
+    /// The admitted migrations that have a turn, by purpose.
+    maintenance: BTreeMap<Maintenance, BTreeSet<JobId>>,
 }
 
 /// The room for further bulk work units under one limit.
@@ -227,37 +238,51 @@ impl<'a> ConnectionLedger<'a> {
         self.request(id, Claim::ADMISSION)
     }
 
-    /// Books a turn, unless the job has one or needs none. A stream, its table syncs and a cleanup
-    /// need none.
+    /// Books a turn, unless the job has one or needs none. A stream and a cleanup need none.
     pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
         let state = self.state;
-        match state
+        let is_exempt = !self.is_enforced || self.turns.contains(&id) || state.is_waited_for(id);
+        let Some(job) = state
             .job(id)
-            .filter(|job| job.ending.is_none() && job.spec.reverse.is_none())
-        {
-            _ if self.turns.contains(&id) || state.is_waited_for(id) => Ok(()),
-            Some(job) if state.cutover_owner(id).is_some() => self.begin_cutover(id, job),
-            Some(job) if wants_to_work(job) => self.request(id, Claim::TURN),
-            _ => Ok(()),
+            .filter(|job| job.ending.is_none() && !is_exempt)
+        else {
+            return Ok(());
+        };
+        let Some(purpose) = self.maintenance(id, job) else {
+            return self.request(id, Claim::TURN);
+        };
+        if purpose == Maintenance::Sync && job.spec.reload.is_none() && !awaits_sync(job) {
+            return Ok(());
         }
-    }
-
-    /// Books the turn of a cutover's checks. One cutover per server uses the shared reserve, and
-    /// further ones need free connections.
-    fn begin_cutover(&mut self, id: JobId, job: &Job) -> Result<(), ConnectionShortage> {
+        let migration = job.parent().unwrap_or(id);
         for (limit, (side, demand)) in self.demands(id, job, Claim::TURN) {
-            let first = self.bookings.get(limit).and_then(|it| it.cutover);
+            let bookings = self.bookings.get(limit);
+            let is_taken = bookings.is_some_and(|it| {
+                it.maintenance.contains_key(&purpose)
+                    && it
+                        .maintenance
+                        .values()
+                        .all(|users| !users.contains(&migration))
+            });
             let is_unmeasured =
                 limit.1 == LimitScope::Server && !self.servers.capacities.contains_key(limit);
-            if self.is_enforced
-                && first.is_some_and(|first| first != id)
-                && (is_unmeasured || !self.fits(limit, demand))
+            if is_taken && !limit.1.is_replication() && (is_unmeasured || !self.fits(limit, demand))
             {
                 return Err(ConnectionShortage::new(side, limit.1.clone()));
             }
         }
+        if job.spec.reload.is_some() {
+            return self.request(id, Claim::TURN);
+        }
         self.book(id, job, Claim::TURN);
         Ok(())
+    }
+
+    fn maintenance(&self, id: JobId, job: &Job) -> Option<Maintenance> {
+        match self.state.cutover_owner(id) {
+            Some(_) => Some(Maintenance::Cutover),
+            None => (is_replicating(job) || job.parent().is_some()).then_some(Maintenance::Sync),
+        }
     }
 
     /// Takes back the turn of a CDC job that fits but waits for a worker. Its reservation stays
@@ -278,7 +303,7 @@ impl<'a> ConnectionLedger<'a> {
             return Ok(());
         };
         for side in server_sides(job) {
-            self.require_measurement(id, side)?;
+            self.require_measurement(id, side, claim)?;
         }
         for (limit, (side, demand)) in self.demands(id, job, claim) {
             if waits_for(job, &limit.1) && !self.fits(limit, demand) {
@@ -299,18 +324,22 @@ impl<'a> ConnectionLedger<'a> {
     }
 
     /// Fails until the side's limits are known. After a failed measurement the job proceeds, so that
-    /// its checks report the cause.
+    /// its checks report the cause. An outage must not admit the CDC jobs that queue behind others.
     fn require_measurement(
         &self,
         id: JobId,
         side: MonitoredSide,
+        claim: Claim,
     ) -> Result<(), ConnectionShortage> {
         let unmeasured = Err(ConnectionShortage::unmeasured(side));
         let Some(used) = self.servers.uses.get(&(id, side)) else {
             return unmeasured;
         };
         let is_expired = |limit: &LimitKey| !self.servers.capacities.contains_key(limit);
+        let server = self.bookings.get(&used.limits[0]);
+        let is_booked = server.is_some_and(|it| it.demand.amount > 0);
         match used.measurement {
+            Measurement::Unreachable if claim.stream && is_booked => unmeasured,
             Measurement::Refused => Err(ConnectionShortage::new(side, LimitScope::Server)),
             Measurement::Pending => unmeasured,
             _ if used.measured_limits().any(is_expired) => unmeasured,
@@ -327,7 +356,8 @@ impl<'a> ConnectionLedger<'a> {
         let Some((capacity, bookings)) = known.filter(|_| wanted.amount > 0) else {
             return true;
         };
-        if wanted.streams > 0 && bookings.has_queue {
+        // Later jobs leave the room to a queued CDC job, but one of them may always work.
+        if bookings.has_queue && (wanted.streams > 0 || bookings.demand.turns > 0) {
             return false;
         }
         let booked = bookings.demand;
@@ -345,11 +375,13 @@ impl<'a> ConnectionLedger<'a> {
     }
 
     fn book(&mut self, id: JobId, job: &Job, claim: Claim) {
+        let purpose = self.maintenance(id, job).filter(|_| claim.turn);
         for (limit, (_, demand)) in self.demands(id, job, claim) {
             let bookings = self.bookings.entry(limit).or_default();
             bookings.demand = bookings.demand.plus(demand);
-            if claim.turn {
-                bookings.cutover = bookings.cutover.or(self.state.cutover_owner(id));
+            if let Some(purpose) = purpose {
+                let users = bookings.maintenance.entry(purpose).or_default();
+                users.insert(job.parent().unwrap_or(id));
             }
         }
         self.turns.extend(claim.turn.then_some(id));
@@ -425,6 +457,17 @@ impl<'a> ConnectionLedger<'a> {
     }
 }
 
+/// Returns whether the next task of a job, apart from its stream, belongs to a table sync.
+fn awaits_sync(job: &Job) -> bool {
+    let is_sync = |kind: &TaskKind| {
+        matches!(kind, TaskKind::Resync(_)) || throttle_class(kind) == ThrottleClass::AsWork
+    };
+    let next = job.next_waiting_task(None, |_, task| {
+        !task.kind.is_endless() && !task.kind.is_background()
+    });
+    next.is_some_and(|(_, _, task)| is_sync(&task.kind))
+}
+
 /// Returns whether the job must wait if it does not fit under a limit.
 fn waits_for(job: &Job, scope: &LimitScope) -> bool {
     match scope {
@@ -432,7 +475,7 @@ fn waits_for(job: &Job, scope: &LimitScope) -> bool {
         LimitScope::ReplicationSlots | LimitScope::LogSenders => {
             job.spec.follow != FollowMode::Auto && job.secured.is_none()
         }
-        // A job that has a turn may be waiting for its reload.
+        // A reload gets its connections as maintenance.
         _ => job.spec.reload.is_none(),
     }
 }

@@ -29,6 +29,7 @@ pub enum Measurement {
     #[default]
     Pending,
     Failed,
+    Unreachable,
     Refused,
     Measured(Vec<LimitScope>),
 }
@@ -75,7 +76,10 @@ impl ServerUse {
         let recent = self.worked_at.filter(|at| now.since(*at) < SETTLE_MS);
         self.worked_at = runs_work(job).then_some(now).or(recent);
         self.bulk_units = running_bulk_units(job, side);
-        let streams = job.leased_tasks().any(|(_, task)| task.kind.is_endless());
+        let streams = job
+            .current_outage(now)
+            .is_none_or(|it| now >= it.retry_at.plus(SETTLE_MS))
+            && job.leased_tasks().any(|(_, task)| task.kind.is_endless());
         self.streaming_since = streams.then_some(self.streaming_since.unwrap_or(now));
         let has_slot = side == MonitoredSide::Source
             && job.secured.is_some()
@@ -166,6 +170,7 @@ impl ServerLimits {
         if scopes.is_empty() {
             used.measurement = match found.is_refused {
                 true => Measurement::Refused,
+                false if found.is_unreachable => Measurement::Unreachable,
                 false => Measurement::Failed,
             };
             return Vec::new();
