@@ -52,6 +52,7 @@ const POSTGRES: Deployments = Deployments {
 const MARIADB: Deployments = Deployments {
     setup: &[
         "CREATE VIEW rate AS SELECT 1 AS n",
+        "SET NAMES latin1",
         "CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DO DELETE FROM word",
     ],
     on_target: &[
@@ -130,6 +131,9 @@ async fn check_deployments(engine: Engine, deployments: &Deployments) {
         if new.kind.is_mysql() {
             let running = "SELECT count(*) FROM information_schema.events WHERE event_schema = DATABASE() AND status = 'ENABLED'";
             assert_eq!(old.query_bool(running).await, Ok(false));
+            let unchanged =
+                running.replace("status = 'ENABLED'", "character_set_client = 'latin1'");
+            assert_eq!(source.query_bool(&unchanged).await, Ok(true));
         }
     }
     assert!(has_index(target, "one_name").await);

@@ -21,21 +21,63 @@ const ENABLED: &str = "status = 'ENABLED'";
 /// MySQL 8.4 calls the status `REPLICA_SIDE_DISABLED`.
 const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
 
-/// Returns the quoted name, definer and collation of the database's events that satisfy `condition`.
-async fn list(
-    session: &mut MysqlSession,
-    host: &MysqlHost,
-    condition: &str,
-) -> Result<Vec<(String, String, String)>> {
+struct Event {
+    /// Quoted, like the definer.
+    name: String,
+    definer: String,
+    charset: String,
+    collation: String,
+}
+
+impl Event {
+    /// Returns whether a session with the event's character set would misread its names in UTF-8.
+    fn has_foreign_names(&self, database: &str) -> bool {
+        let is_ascii = self.name.is_ascii() && self.definer.is_ascii() && database.is_ascii();
+        !is_ascii && !self.charset.starts_with("utf8")
+    }
+
+    /// `ALTER EVENT` stores the session's character set and collation, but keeps the bytes of the
+    /// body. Without `DEFINER`, the event would run with Sterna's privileges afterwards.
+    fn alter_statements(&self, database: &str, status: &str) -> Vec<String> {
+        let alter = format!(
+            "ALTER DEFINER = {} EVENT {database}.{} {status}",
+            self.definer, self.name
+        );
+        let settings = format!(
+            "SET character_set_client = {}, collation_connection = {}",
+            text_literal(&self.charset),
+            text_literal(&self.collation)
+        );
+        if !self.has_foreign_names(database) {
+            return vec![settings, alter];
+        }
+        vec![
+            "SET NAMES utf8mb4".to_owned(),
+            format!("SET @sterna_event = {}", text_literal(&alter)),
+            "PREPARE sterna_event FROM @sterna_event".to_owned(),
+            settings,
+            "EXECUTE sterna_event".to_owned(),
+            "DEALLOCATE PREPARE sterna_event".to_owned(),
+        ]
+    }
+}
+
+/// Returns the database's events that satisfy `condition`.
+async fn list(session: &mut MysqlSession, host: &MysqlHost, condition: &str) -> Result<Vec<Event>> {
     let sql = format!(
-        "SELECT event_name, definer, collation_connection FROM information_schema.events WHERE event_schema = {} AND {condition}",
+        "SELECT event_name, definer, character_set_client, collation_connection FROM information_schema.events WHERE event_schema = {} AND {condition}",
         text_literal(&host.database)
     );
     let event = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().flatten();
         let (name, definer) = (cells.next()?, cells.next()?);
         let (user, from) = definer.rsplit_once('@')?;
-        Some((quote_ident(&name), account_name(user, from), cells.next()?))
+        Some(Event {
+            name: quote_ident(&name),
+            definer: account_name(user, from),
+            charset: cells.next()?,
+            collation: cells.next()?,
+        })
     };
     Ok(session
         .query_rows(&sql)
@@ -99,18 +141,11 @@ async fn alter(
     let (mut refused, database) = (None, quote_ident(&host.database));
     let events = list(session, host, condition).await?;
     for events in events.chunks(EVENTS_PER_REQUEST) {
-        let mut statements = Vec::new();
-        for (name, definer, collation) in events {
-            // ALTER EVENT stores the session's collation in the event.
-            statements.push(format!(
-                "SET collation_connection = {}",
-                text_literal(collation)
-            ));
-            // Without DEFINER, the event would run with Sterna's privileges afterwards.
-            statements.push(format!(
-                "ALTER DEFINER = {definer} EVENT {database}.{name} {status}"
-            ));
-        }
+        let statements = Vec::from_iter(
+            events
+                .iter()
+                .flat_map(|it| it.alter_statements(&database, status)),
+        );
         lease.still_ours().await?;
         let outcomes = session.run_each(&statements).await?;
         for (outcome, statement) in outcomes.into_iter().zip(&statements) {
@@ -142,7 +177,9 @@ pub(super) async fn check(
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
             .any(|privilege| grants.on_server(privilege));
-        events.retain(|(_, definer, _)| !sets_definer && *definer != own);
+        // MySQL before 9.0 cannot prepare ALTER EVENT.
+        let is_misread = |it: &Event| !session.info.mariadb && it.has_foreign_names(&host.database);
+        events.retain(|it| (!sets_definer && it.definer != own) || is_misread(it));
     }
     if events.is_empty() {
         return Ok(Check::passed(
@@ -151,7 +188,7 @@ pub(super) async fn check(
             "scheduled events run only on the active side",
         ));
     }
-    let names = Vec::from_iter(events.into_iter().map(|(name, ..)| name));
+    let names = Vec::from_iter(events.into_iter().map(|it| it.name));
     if scope.is_shared() {
         let found = format!(
             "events keep running for the rows outside the row filters: {}",
@@ -162,7 +199,7 @@ pub(super) async fn check(
             .fix("-- disable them after the cutover if no tenant stays on this side"));
     }
     let found = format!(
-        "the user cannot stop the events of other definers: {}",
+        "the user cannot stop the events of other definers, or with names that are not UTF-8: {}",
         format_name_list(&names)
     );
     Ok(Check::warning(name, work.end, Code::Privileges, found)
