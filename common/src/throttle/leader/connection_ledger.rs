@@ -16,6 +16,7 @@ use crate::base::id::JobId;
 use crate::cdc::FollowMode;
 use crate::protocol::server_capacity::{LimitScope, ServerSharing};
 use crate::protocol::task::TaskKind;
+use crate::spec::job::JobPurpose;
 use crate::state::{Job, Phase, State};
 use crate::throttle::MonitoredSide;
 use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
@@ -24,7 +25,8 @@ use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
 /// cutover swaps the two.
 const STREAM_CONNECTIONS: i64 = 2;
 /// Connections of a working job besides its bulk work units: the latency probe, the lock monitor
-/// and a catalog session. A stream's reservation covers one of them.
+/// and a catalog session. A stream's reservation covers one of them. Once measurements include
+/// them, only the lock monitor stays booked, because it connects intermittently.
 const MONITOR_CONNECTIONS: i64 = 3;
 /// Connections that the streams of a server share for a cutover. Half a connection per stream is
 /// added for catalog queries and for moves between workers.
@@ -158,6 +160,8 @@ enum Maintenance {
     Cutover,
     /// Table syncs, resyncs and reloads.
     Sync,
+    /// The verification of a CDC job, which a cutover may require.
+    Verification,
 }
 
 /// The bookings of one limit.
@@ -281,6 +285,9 @@ impl<'a> ConnectionLedger<'a> {
     fn maintenance(&self, id: JobId, job: &Job) -> Option<Maintenance> {
         match self.state.cutover_owner(id) {
             Some(_) => Some(Maintenance::Cutover),
+            None if matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.following.is_some()) => {
+                Some(Maintenance::Verification)
+            }
             None => (is_replicating(job) || job.parent().is_some()).then_some(Maintenance::Sync),
         }
     }
@@ -404,7 +411,7 @@ impl<'a> ConnectionLedger<'a> {
             for limit in &used.limits {
                 let (_, demand) = demands.entry(limit).or_insert((side, Demand::default()));
                 if limit.1.is_replication() {
-                    demand.amount |= i64::from(needs_slot(job, side, used, claim));
+                    demand.amount |= i64::from(needs_slot(job, side, claim));
                     demand.streams = i64::from(claim.stream && demand.amount > 0);
                     continue;
                 }
@@ -416,7 +423,11 @@ impl<'a> ConnectionLedger<'a> {
                 if claim.turn {
                     let covered = i64::from(job.spec.follow == FollowMode::Live);
                     let units = i64::from(running_bulk_units(job, side).max(1));
-                    demand.amount += units + MONITOR_CONNECTIONS - covered;
+                    demand.amount += units
+                        + match used.has_measured_monitors {
+                            true => 1,
+                            false => MONITOR_CONNECTIONS - covered,
+                        };
                     demand.turns += 1;
                 }
             }
@@ -481,12 +492,13 @@ fn waits_for(job: &Job, scope: &LimitScope) -> bool {
 }
 
 /// Returns whether a claim includes a replication slot on one side of the job.
-fn needs_slot(job: &Job, side: MonitoredSide, used: &ServerUse, claim: Claim) -> bool {
+fn needs_slot(job: &Job, side: MonitoredSide, claim: Claim) -> bool {
     match (side, job.spec.follow) {
         (MonitoredSide::Target, _) => claim.stream && job.spec.cutover.reverse,
         (_, FollowMode::Live) if job.spec.reload.is_none() => claim.stream,
         (_, FollowMode::Off) => false,
-        _ if job.secured.is_some() => used.has_slot(),
+        // The last task of a job drops its slot.
+        _ if job.secured.is_some() => !job.phase.is_ended(),
         _ if job.spec.since().is_some() => false,
         _ => claim.turn && job.phase <= Phase::Creating && job.spec.purpose.is_migration(),
     }

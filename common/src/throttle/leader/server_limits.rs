@@ -48,6 +48,9 @@ pub struct ServerUse {
     streaming_since: Option<Millis>,
     has_slot_since: Option<Millis>,
     pub bulk_units: u32,
+    bulk_since: Option<Millis>,
+    /// Whether bulk work has run for so long that measurements include its monitoring sessions.
+    pub has_measured_monitors: bool,
 }
 
 impl ServerUse {
@@ -58,10 +61,6 @@ impl ServerUse {
     /// Returns whether the first measurement is expected at any moment.
     pub fn is_being_measured(&self) -> bool {
         self.measurement == Measurement::Pending && self.added_at.is_some()
-    }
-
-    pub fn has_slot(&self) -> bool {
-        self.has_slot_since.is_some()
     }
 
     /// Returns the limits that measuring this endpoint would refresh.
@@ -76,6 +75,8 @@ impl ServerUse {
         let recent = self.worked_at.filter(|at| now.since(*at) < SETTLE_MS);
         self.worked_at = runs_work(job).then_some(now).or(recent);
         self.bulk_units = running_bulk_units(job, side);
+        self.bulk_since = (self.bulk_units > 0).then_some(self.bulk_since.unwrap_or(now));
+        self.has_measured_monitors = self.bulk_since.is_some_and(|at| now.since(at) >= SETTLE_MS);
         let streams = job
             .current_outage(now)
             .is_none_or(|it| now >= it.retry_at.plus(SETTLE_MS))
