@@ -71,6 +71,14 @@ async fn workers_and_clients_follow_growth_and_the_replacement_of_all_coordinato
     );
     raft(&cluster, &["add-peer", "c3", &third]).ok().await;
     raft(&cluster, &["add-peer", "c2", &second]).ok().await;
+    // An event stream learns the members only every few seconds.
+    let remembered = cluster.dir.path().join("watcher/sterna/coordinators");
+    until(
+        "the event stream to learn a member",
+        short_wait(),
+        || async { remembered.exists().then_some(()) },
+    )
+    .await;
     kill_coordinator(&mut cluster, 0).await;
     for (index, (old, new)) in [("c1", "c4"), ("c2", "c5"), ("c3", "c6")]
         .into_iter()
