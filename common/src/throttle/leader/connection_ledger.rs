@@ -255,7 +255,8 @@ impl<'a> ConnectionLedger<'a> {
         let Some(purpose) = self.maintenance(id, job) else {
             return self.request(id, Claim::TURN);
         };
-        if purpose == Maintenance::Sync && job.spec.reload.is_none() && !awaits_sync(job) {
+        let is_reloading = job.spec.reload.is_some() && wants_to_work(job);
+        if purpose == Maintenance::Sync && !is_reloading && !awaits_sync(job) {
             return Ok(());
         }
         let migration = job.parent().unwrap_or(id);
@@ -275,7 +276,7 @@ impl<'a> ConnectionLedger<'a> {
                 return Err(ConnectionShortage::new(side, limit.1.clone()));
             }
         }
-        if job.spec.reload.is_some() {
+        if is_reloading {
             return self.request(id, Claim::TURN);
         }
         self.book(id, job, Claim::TURN);
