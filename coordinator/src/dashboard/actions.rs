@@ -126,7 +126,10 @@ impl JobAction {
             JobAction::Stopped {} => commands.of("cutover stopped"),
             JobAction::Verify {} => commands.of("verify"),
             JobAction::Sync { table, .. } => {
-                of_table("verify", table) + " --plan repair.json; sterna repair --plan repair.json"
+                let (verify, address) = (of_table("verify", table), shell_word(commands.address));
+                format!(
+                    "{verify} --plan repair.json; sterna -C {address} repair --plan repair.json"
+                )
             }
             JobAction::Reload { table, .. } => of_table("reload", table),
             JobAction::Resync { .. } => commands.of("resync"),
