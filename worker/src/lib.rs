@@ -196,6 +196,7 @@ async fn start_with(
     let policy = Arc::new(WorkerPolicy::new(security.policy, config.asks.commands));
     let guard = Arc::clone(&policy);
     let shared = Arc::new(WorkerServices {
+        name: config.name.clone(),
         contexts: JobContextCache::new(leader_rx),
         secrets: config
             .secrets

@@ -38,6 +38,7 @@ use crate::throttle::rate_limiter::{JobThrottles, UnitThrottle};
 
 /// The services shared by all work units of a worker.
 pub struct WorkerServices {
+    pub(crate) name: String,
     pub contexts: JobContextCache,
     pub secrets: Secrets,
     pub metrics: WorkerMetrics,

@@ -74,9 +74,12 @@ pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
         checks.push(match check_hook(ctx, hook, &call).await {
             Ok(found) => Check::passed(&name, CheckScope::Both, found),
             Err(Error { failure, .. }) => {
-                let check = Check::failed(&name, CheckScope::Both, failure.code, failure.what)
+                let found = format!("{} (on worker {})", failure.what, ctx.shared.name);
+                let check = Check::failed(&name, CheckScope::Both, failure.code, found)
                     .means("the cutover would fail while clients cannot write");
-                with_fixes(check, failure.fixes)
+                with_fixes(check, failure.fixes).fix(
+                    "-- fix the hook on that worker; if only others can run it, drain that worker",
+                )
             }
         });
     }

@@ -199,9 +199,15 @@ fn object_statements(
         Some(statements) if object.optional => statements,
         // An earlier attempt created the object, and this server formats its definition
         // differently.
-        _ if is_retry => Vec::new(),
+        _ if is_retry && !is_on_another_table(found, object) => Vec::new(),
         _ => return Err(object_conflicts::object_conflict_error(&[object])),
     }))
+}
+
+/// Trigger names are unique in a database, so the namesake may belong to an unrelated table.
+fn is_on_another_table(found: &SchemaObject, planned: &SchemaObject) -> bool {
+    let tables = found.needs.first().zip(planned.needs.first());
+    planned.kind == "trigger" && tables.is_some_and(|(a, b)| a.to_lowercase() != b.to_lowercase())
 }
 
 async fn existing_objects(
