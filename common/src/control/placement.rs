@@ -16,6 +16,8 @@ use crate::state::{Command, EventKind, Job, State, TaskStage};
 
 /// Time for which a lost worker is expected back.
 const RESTART_GRACE_MS: u64 = 180_000;
+/// Time in which every worker notices and reports a change of its policy.
+const RECHECK_MS: u64 = 3_000;
 
 /// Returns the resources of the active jobs, which every worker checks.
 pub fn job_resources(state: &State) -> BTreeMap<JobId, JobResources> {
@@ -43,13 +45,15 @@ impl ClusterView {
     pub fn update_placement(&mut self, state: &State) {
         self.throttles.excluded.clear();
         self.throttles.placement_waits.clear();
+        let refused = std::mem::take(&mut self.throttles.refused_since);
         if self
             .report_extensions()
             .values()
             .any(|report| !report.refused_jobs.is_empty())
         {
             for (id, job) in state.active_jobs() {
-                self.place_job(state, id, job);
+                let since = refused.get(&id).copied().unwrap_or(self.now);
+                self.place_job(state, id, job, since.max(job.phase_since));
             }
         }
     }
@@ -61,7 +65,8 @@ impl ClusterView {
             .get(&job)
     }
 
-    fn place_job(&mut self, state: &State, id: JobId, job: &Job) {
+    /// `since` is the time since which all available workers have refused the job, if they do.
+    fn place_job(&mut self, state: &State, id: JobId, job: &Job, since: Millis) {
         // Only the initial checks and a cutover need the hooks.
         let fatal = if job.plan.is_none() {
             Obstacle::DeniedAction
@@ -78,21 +83,22 @@ impl ClusterView {
         else {
             return;
         };
-        let wait = refusal(best)
-            .filter(|found| found.obstacle >= fatal)
-            .and_then(|found| {
-                let awaited = match state
-                    .workers()
-                    .find(|(worker, _)| obstacle(*worker) < Some(fatal))
-                {
-                    Some((_, unavailable)) => unavailable.hello.name.as_str(),
-                    None => restarting_worker(state, self.now)?,
-                };
-                let (name, reason) = (&record.hello.name, found.reason.replace('\n', " "));
-                Some(format!(
-                    "worker {awaited}, because no other can run the job; on {name}: {reason}"
-                ))
-            });
+        let refused = refusal(best).filter(|found| found.obstacle >= fatal);
+        let refused_since = refused.map(|_| (id, since));
+        let is_recent = state.workers().count() > 1 && self.now.since(since) < RECHECK_MS;
+        let wait = refused.and_then(|found| {
+            let able = state
+                .workers()
+                .find(|(worker, _)| obstacle(*worker) < Some(fatal));
+            let able = able.map(|(_, unavailable)| unavailable.hello.name.as_str());
+            let awaited = match able.or_else(|| restarting_worker(state, self.now)) {
+                Some(name) => format!("worker {name}, because no other can run the job"),
+                None if is_recent => "a worker that can run the job".to_owned(),
+                None => return None,
+            };
+            let (name, reason) = (&record.hello.name, found.reason.replace('\n', " "));
+            Some(format!("{awaited}; on {name}: {reason}"))
+        });
         let excluded = state
             .workers()
             .map(|(worker, _)| (id, worker))
@@ -102,6 +108,7 @@ impl ClusterView {
             });
         let excluded = Vec::from_iter(excluded);
         self.throttles.excluded.extend(excluded);
+        self.throttles.refused_since.extend(refused_since);
         self.throttles
             .placement_waits
             .extend(wait.map(|wait| (id, wait)));
@@ -157,7 +164,13 @@ impl ClusterView {
             let refusing = state
                 .workers()
                 .filter(|(other, _)| self.refusal(*other, lease.job).is_some());
-            let names = Vec::from_iter(refusing.map(|(_, other)| other.hello.name.as_str()));
+            let names = Vec::from_iter(refusing.map(|(id, other)| {
+                let report = self.report_extensions().get(&id).filter(|_| id != worker);
+                match report.and_then(|report| report.policy_error.as_ref()) {
+                    Some(error) => format!("{} cannot load its policy: {error}", other.hello.name),
+                    None => other.hello.name.clone(),
+                }
+            }));
             failure.what = format!(
                 "no worker can run the job ({}); on {}: {}",
                 names.join(", "),

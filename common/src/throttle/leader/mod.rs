@@ -59,6 +59,8 @@ pub struct ClusterThrottle {
     pub(crate) excluded: BTreeSet<(JobId, WorkerId)>,
     /// What each job is waiting for if all available workers are excluded.
     pub(crate) placement_waits: BTreeMap<JobId, String>,
+    /// The time since which no available worker has been able to run each job.
+    pub(crate) refused_since: BTreeMap<JobId, Millis>,
     /// The last counts that the extensions had for each job.
     pub(crate) table_counts: BTreeMap<JobId, TableCounts>,
 }
