@@ -154,7 +154,7 @@ async fn revoke_user(name: &str, global: &GlobalArgs) -> Result<()> {
     if reply["known"] == false {
         let note =
             format!("warning: no token or audit record has the name {name}; check its spelling");
-        output::print_note(global.quiet, &note);
+        output::print_note(false, &note);
     }
     output::print_result(global, &reply, &format!("user/{name} revoked"))
 }
