@@ -53,6 +53,8 @@ pub(crate) struct ConnectionShortage {
     pub side: MonitoredSide,
     pub resource: ScarceResource,
     scope: LimitScope,
+    /// The name of a job that has a turn under the limit.
+    working_job: Option<String>,
 }
 
 impl ConnectionShortage {
@@ -67,6 +69,7 @@ impl ConnectionShortage {
             side,
             resource,
             scope,
+            working_job: None,
         }
     }
 
@@ -75,6 +78,7 @@ impl ConnectionShortage {
             side,
             resource: ScarceResource::Unmeasured,
             scope: LimitScope::Server,
+            working_job: None,
         }
     }
 
@@ -103,7 +107,10 @@ impl fmt::Display for ConnectionShortage {
             (_, MonitoredSide::Source) => "has no unreserved replication slot",
             (_, MonitoredSide::Target) => "has no unreserved replication slot for failback",
         };
-        write!(f, "the {} {problem}", self.side)
+        write!(f, "the {} {problem}", self.side)?;
+        self.working_job
+            .iter()
+            .try_for_each(|name| write!(f, " while job {name} uses it"))
     }
 }
 
@@ -273,7 +280,7 @@ impl<'a> ConnectionLedger<'a> {
                 limit.1 == LimitScope::Server && !self.servers.capacities.contains_key(limit);
             if is_taken && !limit.1.is_replication() && (is_unmeasured || !self.fits(limit, demand))
             {
-                return Err(ConnectionShortage::new(side, limit.1.clone()));
+                return Err(self.shortage(side, limit));
             }
         }
         if is_reloading {
@@ -316,7 +323,7 @@ impl<'a> ConnectionLedger<'a> {
         for (limit, (side, demand)) in self.demands(id, job, claim) {
             if waits_for(job, &limit.1) && !self.fits(limit, demand) {
                 self.bookings.entry(limit).or_default().has_queue |= claim.stream;
-                return Err(ConnectionShortage::new(side, limit.1.clone()));
+                return Err(self.shortage(side, limit));
             }
         }
         // An older or admitted job may turn out to use the same limits.
@@ -352,6 +359,17 @@ impl<'a> ConnectionLedger<'a> {
             Measurement::Pending => unmeasured,
             _ if used.measured_limits().any(is_expired) => unmeasured,
             _ => Ok(()),
+        }
+    }
+
+    fn shortage(&self, side: MonitoredSide, limit: &LimitKey) -> ConnectionShortage {
+        let mut uses = self.servers.uses.iter();
+        let working = uses.find(|(_, used)| used.is_working() && used.limits.contains(limit));
+        let job = working.and_then(|((id, _), _)| self.state.job(*id));
+        let job = job.filter(|_| !limit.1.is_replication());
+        ConnectionShortage {
+            working_job: job.map(|job| job.spec.name.clone()),
+            ..ConnectionShortage::new(side, limit.1.clone())
         }
     }
 
