@@ -26,6 +26,8 @@ const COMPARISON_CALLS: (u64, u64) = (3, 4);
 const SYNC_CALLS: (u64, u64) = (1, 20);
 /// The same for creating objects on the new side.
 const OBJECT_CALLS: (u64, u64) = (2, 20);
+/// The number of schema inspections while objects are mirrored.
+const MIRRORING_INSPECTIONS: u64 = 5;
 /// Assumed server time for an object that is committed by itself.
 const OBJECT_MS: u64 = 3;
 /// Assumed server time for an object that shares a transaction.
@@ -61,6 +63,16 @@ impl DowntimeMeasurement {
         self.grown_tables
             .sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
         self.grown_tables.truncate(GROWN_TABLES_MAX);
+    }
+
+    /// Records the cost of mirroring the objects of `current`, whose inspection took `inspection_ms`.
+    pub fn record_mirroring(&mut self, planned: &Plan, current: &Plan, inspection_ms: u64) {
+        if schema_changes::writing_objects(current).any(|it| it.kind == "trigger") {
+            let added = current.objects.len().saturating_sub(planned.objects.len());
+            self.mirroring_ms = MIRRORING_INSPECTIONS * inspection_ms
+                + self.new_side.duration_ms(OBJECT_CALLS)
+                + added as u64 * OBJECT_MS;
+        }
     }
 
     fn slower_side_ms(&self, calls: (u64, u64)) -> u64 {
@@ -142,7 +154,7 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
             + lag_ms
             + steps_ms
             + sync_ms
-            + proving_ms
+            + proving_ms.max(measured.mirroring_ms)
             + handover_ms
             + foreign_keys_ms(plan),
     )

@@ -25,6 +25,8 @@ pub struct DowntimeMeasurement {
     pub new_side: ResponseTimes,
     /// The time to read the old side's sequence values.
     pub sequences_ms: u64,
+    /// The time to mirror the active side's objects, if triggers make that part of the write stop.
+    pub(super) mirroring_ms: u64,
     /// What the growth of the deferred tables since planning adds to their final sync.
     pub(super) sync_growth_ms: u64,
     /// The tables that have grown most since planning, with their growth in bytes.

@@ -138,12 +138,22 @@ async fn check_hook(ctx: &TaskContext, hook: &Hook, call: &HookCall) -> Result<&
 fn inspect_program(argv: &[String]) -> io::Result<bool> {
     // The program's output goes to such a file.
     tempfile::tempfile()?;
+    let program = argv.first().map_or("", String::as_str);
+    let start = read_header(&find_executable(program)?);
+    if !start.is_empty() && !start.starts_with("#!") && !start.contains('\0') {
+        return Err(io::Error::other(format!(
+            "{program} is a script without a #! line"
+        )));
+    }
     let header = read_header(&find_started_file(argv.iter().map(String::as_str))?);
     if let Some(line) = header
         .strip_prefix("#!")
         .and_then(|it| it.split('\n').next())
     {
-        find_started_file(line.split([' ', '\t']).filter(|word| !word.is_empty()))?;
+        // Linux passes everything after the interpreter as one argument.
+        let blank = [' ', '\t'];
+        let words = line.trim_matches(blank).splitn(2, blank);
+        find_started_file(words.map(str::trim_start))?;
     }
     Ok(header
         .lines()

@@ -8,10 +8,11 @@ use common::cutover::downtime_measurement::{DowntimeMeasurement, ResponseTimes};
 use common::cutover::{CutoverTask, Side};
 use common::plan::Plan;
 use common::protocol::lease::WorkUnit;
-use connector_base::Result;
+use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::verify::schema_check;
 
 const SAMPLES: usize = 3;
 
@@ -28,6 +29,13 @@ pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Plan> {
     let started = Instant::now();
     old.connector.guardable()?.numbers(&old.work).await?;
     measurement.sequences_ms = started.elapsed().as_millis() as u64;
+    if ctx.job.spec.mirrors_schema() {
+        let started = Instant::now();
+        let seen = old.connector.inspect(Role::Source, &ctx.job.spec).await?;
+        let inspection_ms = started.elapsed().as_millis() as u64;
+        let (deployed, _) = schema_check::replan(ctx, seen)?;
+        measurement.record_mirroring(ctx.plan()?, &deployed, inspection_ms);
+    }
     let seen = old.connector.source_tables(&ctx.job.spec).await?;
     let seen = BTreeMap::from_iter(seen.iter().map(|it| (it.full_name(), it)));
     let mut current = ctx.plan()?.clone();
