@@ -196,7 +196,7 @@ pub struct Verification {
     pub job: String,
     pub phase: Phase,
     pub ended_at_ms: Option<Millis>,
-    pub exit_code: u8,
+    pub exit_code: Option<u8>,
     pub has_differences: bool,
     /// Whether it selects only some tables, columns or ranges.
     pub is_partial: bool,
@@ -215,7 +215,7 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
         job: job.spec.name.clone(),
         phase: job.phase,
         ended_at_ms: job.ended_at,
-        exit_code: status::exit_code(job),
+        exit_code: job.phase.is_ended().then(|| status::exit_code(job)),
         has_differences: status::has_differences(job),
     })
 }

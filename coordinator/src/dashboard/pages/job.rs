@@ -181,7 +181,7 @@ pub fn verification_tile(job: &JobSummary) -> Markup {
     let result = match verification.phase {
         Phase::Completed if verification.has_differences => "differences",
         Phase::Completed if verification.is_partial => "partial",
-        Phase::Completed if verification.exit_code == 0 => "equal",
+        Phase::Completed if verification.exit_code == Some(0) => "equal",
         Phase::Completed => "inconclusive",
         Phase::Failed => "failed",
         Phase::Cancelled => "cancelled",
