@@ -175,3 +175,26 @@ async fn an_unfit_value_is_reported_and_retains_no_wal() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_namesake_on_another_table_does_not_pass_for_a_migrated_trigger() {
+    let dir = TestDir::new();
+    let pair = Box::pin(DatabasePair::new([Engine::Mariadb; 2], &dir))
+        .await
+        .expect("available");
+    let trigger = "CREATE TRIGGER g AFTER INSERT ON word FOR EACH ROW SET @n = 1";
+    pair.source.exec(&[trigger]).await;
+    let fixture = CutoverFixture::start(dir, &pair.source.url, &pair.target.url, "", &[]).await;
+    let namesake = trigger.replace("word", "mine");
+    pair.target
+        .exec(&["CREATE TABLE mine (n int)", &namesake])
+        .await;
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
+    assert_eq!(refused.code, 13, "{refused}");
+    // The rollback must leave the namesake alone.
+    pair.target
+        .exec(&["DROP TRIGGER g", "DROP TABLE mine"])
+        .await;
+    fixture.switch("cutover").await;
+    Box::pin(finish(pair, fixture)).await;
+}

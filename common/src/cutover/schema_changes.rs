@@ -197,6 +197,9 @@ pub fn is_unchanged(check: &Check) -> bool {
     *check == check_unapplied_changes(&[])
 }
 
+/// Precedes the kind of an object that a rollback drops.
+pub const REMOVAL_PREFIX: &str = "removal of ";
+
 /// Returns the planned events and triggers that would write to the target while it still receives
 /// replicated changes.
 pub fn writing_objects(plan: &Plan) -> impl Iterator<Item = &SchemaObject> {

@@ -204,7 +204,7 @@ fn reverse_status(
         let is_behind = !follow.in_sync;
         { follow.warning }.filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX))
     }));
-    if warnings.is_empty() && !closed {
+    if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
     Some(ReverseStatus {

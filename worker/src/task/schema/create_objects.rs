@@ -151,7 +151,7 @@ pub async fn drop_active_objects(ctx: &TaskContext) -> Result<TaskResult> {
     let plan = ctx.plan()?;
     // No existing object has this kind, so the statements are always executed.
     let removal = |object: &SchemaObject| SchemaObject {
-        kind: format!("removal of {}", object.kind),
+        kind: format!("{}{}", schema_changes::REMOVAL_PREFIX, object.kind),
         statements: object.undo.clone(),
         undo: Vec::new(),
         optional: false,

@@ -11,6 +11,7 @@ use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
+use common::cutover::schema_changes::REMOVAL_PREFIX;
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::TargetMode;
 use common::sql::lexer::Syntax;
@@ -180,7 +181,11 @@ fn object_statements(
                 && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
                 && work.spec.leaves_alone(it)
         });
-        return Ok(if is_kept {
+        let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
+            && existing
+                .iter()
+                .any(|it| it.name == object.name && is_on_another_table(it, object));
+        return Ok(if is_kept || drops_namesake {
             Some(Vec::new())
         } else {
             (!is_replacement(object)).then(|| object.statements.clone())
@@ -207,7 +212,7 @@ fn object_statements(
 /// Trigger names are unique in a database, so the namesake may belong to an unrelated table.
 fn is_on_another_table(found: &SchemaObject, planned: &SchemaObject) -> bool {
     let tables = found.needs.first().zip(planned.needs.first());
-    planned.kind == "trigger" && tables.is_some_and(|(a, b)| a.to_lowercase() != b.to_lowercase())
+    found.kind == "trigger" && tables.is_some_and(|(a, b)| a.to_lowercase() != b.to_lowercase())
 }
 
 async fn existing_objects(
