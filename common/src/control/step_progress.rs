@@ -12,7 +12,7 @@ use crate::base::id::{JobId, TableNo, TaskNo};
 use crate::plan::TablePlan;
 use crate::protocol::lease::{Lease, WorkUnit};
 use crate::protocol::task::TaskKind;
-use crate::state::{Intent, Job, Task, TaskStage};
+use crate::state::{Intent, Job, Phase, Task, TaskStage};
 
 /// Time for which a step must have been observed before it has an ETA.
 const ETA_WARMUP_MS: u64 = 2_000;
@@ -71,7 +71,7 @@ pub struct StepProgress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RunningStep {
-    /// The table, or the first table of a batch.
+    /// The table, or the first table of a batch, with the indexes if the task builds only some.
     pub name: String,
     /// What the server says that it is doing.
     pub stage: Option<String>,
@@ -141,6 +141,8 @@ pub(super) fn observe_steps(
 /// Returns the tasks of the step, without those of earlier phases, syncs and cutovers.
 fn current_tasks(job: &Job, kind: StepKind) -> Vec<(TaskNo, &Task)> {
     let (mut tasks, mut has_open) = (Vec::new(), false);
+    // The first index builds start during the copy and continue after the replay.
+    let spans_phases = kind == StepKind::Indexes && job.phase <= Phase::Indexing;
     for (no, task) in job.tasks() {
         if StepKind::from_task(task) == Some(kind) {
             let is_open = matches!(
@@ -148,10 +150,14 @@ fn current_tasks(job: &Job, kind: StepKind) -> Vec<(TaskNo, &Task)> {
                 TaskStage::Waiting { .. } | TaskStage::Leased { .. }
             );
             has_open |= is_open;
-            if is_open || (task.stage == TaskStage::Done && task.assigned_at >= job.phase_since) {
+            if is_open
+                || (task.stage == TaskStage::Done
+                    && (spans_phases || task.assigned_at >= job.phase_since))
+            {
                 tasks.push((no, task));
             }
         } else if !has_open
+            && !spans_phases
             && (task.kind.moves_target() || matches!(task.kind, TaskKind::Cutover(_)))
         {
             tasks.clear();
@@ -202,15 +208,17 @@ fn measure(
                 _ => build.and_then(|build| build.permille),
             };
             done += rows * f64::from(permille.unwrap_or(0)) / 1_000.0;
-            let table = task_table(job, task.kind.first_member());
             running.push(RunningStep {
-                name: table
-                    .map(|(_, table)| table.source.full_name())
-                    .unwrap_or_default(),
+                name: task_name(job, task.kind.first_member()).unwrap_or_default(),
                 stage: build.map(|build| build.stage.clone()),
                 permille,
             });
         }
+    }
+    if kind == StepKind::Indexes && job.phase == Phase::Copying {
+        // The tasks for the remaining indexes do not exist yet.
+        let later = (0..job.totals.len() as u32).map(|no| TaskKind::Index { table: TableNo(no) });
+        total += later.filter_map(|task| weights.rows(&task)).sum::<f64>();
     }
     let is_measured = running.iter().any(|task| task.permille.is_some());
     let step = StepProgress {
@@ -229,6 +237,14 @@ fn to_permille(done: f64, total: f64) -> u32 {
     ((done * 1_000.0 / total) as u32).min(999)
 }
 
+fn task_name(job: &Job, task: &TaskKind) -> Option<String> {
+    let table = task_table(job, task)?.1.source.full_name();
+    Some(match task {
+        TaskKind::EarlyIndexes { indexes, .. } => format!("{table} ({})", indexes.join(", ")),
+        _ => table,
+    })
+}
+
 fn task_table<'a>(job: &'a Job, task: &TaskKind) -> Option<(TableNo, &'a TablePlan)> {
     let no = task.table().or_else(|| job.table_of_range(task.range()?))?;
     Some((no, job.plan.as_ref()?.tables.get(no.0 as usize)?))
@@ -239,7 +255,7 @@ struct TaskWeights<'a> {
     job: &'a Job,
     /// The number of tasks that share each table, by the tasks' name.
     parts: BTreeMap<(TableNo, &'static str), u32>,
-    /// The number of each table's indexes that were built during the copy.
+    /// The number of each table's indexes that are built during the copy.
     early_indexes: BTreeMap<TableNo, usize>,
 }
 
@@ -251,10 +267,10 @@ impl<'a> TaskWeights<'a> {
                 *parts.entry((no, member.name())).or_insert(0) += 1;
             }
         }
-        let finished = job
+        let early = job
             .tasks()
-            .filter(|(_, task)| task.stage == TaskStage::Done);
-        for member in finished.flat_map(|(_, task)| task.kind.members()) {
+            .filter(|(_, task)| task.stage != TaskStage::Dropped);
+        for member in early.flat_map(|(_, task)| task.kind.members()) {
             if let TaskKind::EarlyIndexes { table, indexes } = member {
                 *early_indexes.entry(*table).or_insert(0) += indexes.len();
             }

@@ -329,6 +329,7 @@ fn running(job: &JobSummary, commands: Commands) -> Assessment {
         (Phase::Indexing, _) => "Indexes and foreign keys are being built.",
         (Phase::Verifying, _) => "The rows are being verified.",
         (Phase::Repairing, _) => "Differing rows are being repaired.",
+        _ if job.current_step().is_some() => "The copied rows are being indexed or checked.",
         _ => "Rows are being copied.",
     };
     let is_throttled = { status.throttle.as_ref() }.is_some_and(|it| !it.reasons.is_empty());

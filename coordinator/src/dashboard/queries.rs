@@ -224,6 +224,7 @@ impl JobSummary {
     /// Returns the index builds or the verification on which the job's phase waits.
     pub fn current_step(&self) -> Option<&StepProgress> {
         let kind = match self.status.phase {
+            Phase::Copying if self.progress.percent == 100 => return self.details.steps.first(),
             Phase::Indexing => StepKind::Indexes,
             Phase::Verifying if self.rows_differing.is_none() => StepKind::Verification,
             _ => return None,
