@@ -181,10 +181,18 @@ fn object_statements(
                 && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
                 && work.spec.leaves_alone(it)
         });
-        let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
-            && existing
+        // On a table of the job, which may have been renamed, it would fire on replicated rows.
+        let is_migrated = |name: &String| {
+            work.tables
                 .iter()
-                .any(|it| it.name == object.name && is_on_another_table(it, object));
+                .any(|it| it.target.name.eq_ignore_ascii_case(name))
+        };
+        let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
+            && existing.iter().any(|it| {
+                it.name == object.name
+                    && is_on_another_table(it, object)
+                    && !it.needs.iter().any(is_migrated)
+            });
         return Ok(if is_kept || drops_namesake {
             Some(Vec::new())
         } else {
