@@ -99,6 +99,14 @@ pub fn describe_bottleneck(
     if is_waiting_for_slot(state, view, id, job) {
         return Some(NO_FREE_SLOT.to_owned());
     }
+    for (child, reload) in state
+        .active_jobs()
+        .filter(|(_, it)| it.parent() == Some(id))
+    {
+        if let Some(queued) = queue_status(state, child, view) {
+            return Some(format!("job {} is {queued}", reload.spec.name));
+        }
+    }
     if let Some(side) = view.throttles.connections.refusing_side(id, view.now) {
         return Some(format!(
             "{side} connection budget (the server is refusing connections or prepared transactions)"
