@@ -15,6 +15,7 @@ use super::worker_slots::WorkerSlots;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
 use crate::protocol::task::TaskKind;
+use crate::spec::job::JobPurpose;
 use crate::state::{Command, Job, PartitionExtent, Phase, State, Task, TaskStage};
 use crate::throttle::{SchedulingLimits, ThrottleClass, throttle_class};
 
@@ -73,7 +74,11 @@ pub(crate) fn is_waiting_for_slot(state: &State, view: &ClusterView, id: JobId, 
 /// cluster with fewer slots than reservations, initial copies take turns instead.
 fn has_reserved_slot(state: &State, id: JobId, job: &Job) -> bool {
     let fits = || state.admitted_jobs().count() <= state.slots() as usize;
+    // A cutover waits for the reloads and the verification of its job.
+    let serves_cdc = job.spec.reload.is_some()
+        || matches!(&job.spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
     job.spec.reverse.is_some()
+        || (serves_cdc && fits())
         || job.awaits_admission()
         || (state.holds_reservation(id) && (job.phase >= Phase::Following || fits()))
 }
