@@ -27,7 +27,7 @@ pub enum TlsCommand {
     },
     /// Revoke a certificate or a user in the whole cluster, including open connections
     Revoke {
-        /// Path of the certificate, or its serial number in hexadecimal (0x may precede it)
+        /// Path of the certificate, or its serial number in hexadecimal (0xada, not ada)
         #[arg(required_unless_present = "user")]
         certificate: Option<String>,
         /// Permanently revoke the token and all certificates with this name, also future ones

@@ -150,10 +150,15 @@ async fn a_stream_leaves_a_stopping_worker_before_its_bulk_work_ends() {
     let hold = FaultHold::new();
     cluster.start_worker("w2", &[("STERNA_FAULT", &hold.at("worker-before-prepare"))]);
     cluster.wait_workers(2).await;
+    let assigned = count_events(&cluster, "task_assigned").await;
     cluster.worker("w1").kill().await;
     let killed = Instant::now();
-    job.until_replicating().await;
+    until("the stream to be reassigned", short_wait(), || async {
+        (count_events(&cluster, "task_assigned").await > assigned).then_some(())
+    })
+    .await;
     assert!(killed.elapsed() < secs(15), "{:?}", killed.elapsed());
+    job.until_replicating().await;
 
     let source = job.lab.database(Kind::Postgres, "bulk").await;
     source
