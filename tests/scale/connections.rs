@@ -334,8 +334,13 @@ async fn cdc_jobs_leave_connections_for_the_application() {
     ] {
         let server = PgServer::start(&[setting]);
         let cluster = submit_cdc_jobs(&server, 8, role_options).await;
-        let [_, queued] = wait_for_queue(&cluster, "connections").await;
+        let [running, queued] = wait_for_queue(&cluster, "connections").await;
         assert!(!queued.is_empty());
+        cluster.sterna(&["complete", "-j", &running[0]]).ok().await;
+        cluster
+            .wait_completed(&running[0], short_wait())
+            .await
+            .expect_ok();
         let log = read_lossy(&server.log_path());
         assert!(
             !log.contains("too many") && !log.contains("slots are reserved"),

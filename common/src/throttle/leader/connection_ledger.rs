@@ -165,8 +165,10 @@ impl Demand {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Maintenance {
     Cutover,
-    /// Table syncs, resyncs and reloads.
+    /// Completion and table syncs stop the stream, so they also use its connections.
+    Completion,
     Sync,
+    Reload,
     /// The verification of a CDC job, which a cutover may require.
     Verification,
 }
@@ -263,7 +265,10 @@ impl<'a> ConnectionLedger<'a> {
             return self.request(id, Claim::TURN);
         };
         let is_reloading = job.spec.reload.is_some() && wants_to_work(job);
-        if purpose == Maintenance::Sync && !is_reloading && !awaits_sync(job) {
+        if matches!(purpose, Maintenance::Sync | Maintenance::Reload)
+            && !is_reloading
+            && !awaits_sync(job)
+        {
             return Ok(());
         }
         let migration = job.parent().unwrap_or(id);
@@ -296,6 +301,8 @@ impl<'a> ConnectionLedger<'a> {
             None if matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.following.is_some()) => {
                 Some(Maintenance::Verification)
             }
+            None if job.spec.reload.is_some() => Some(Maintenance::Reload),
+            None if job.complete && job.phase >= Phase::Following => Some(Maintenance::Completion),
             None => (is_replicating(job) || job.parent().is_some()).then_some(Maintenance::Sync),
         }
     }
