@@ -157,6 +157,12 @@ impl Remedy {
         self.action == Some(Action::Resume) || self.resyncs() || self.reloads_tables()
     }
 
+    /// Records the failed `tables`, a comma-separated list of names.
+    pub(crate) fn for_tables(mut self, tables: &str) -> Remedy {
+        tables.clone_into(&mut self.tables);
+        self
+    }
+
     /// Returns whether the remedy is for the table `name`, which may itself contain a comma.
     pub(crate) fn is_for_table(&self, name: &str) -> bool {
         format!(",{},", self.tables).contains(&format!(",{name},"))

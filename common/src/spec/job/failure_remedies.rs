@@ -39,9 +39,9 @@ impl JobSpec {
         } else {
             "this table"
         };
-        let mut remedy = Remedy::from(self.reload_action(tables));
-        tables.clone_into(&mut remedy.tables);
-        remedy.effect(format!("copies only {which} again and resumes the job"))
+        Remedy::from(self.reload_action(tables))
+            .for_tables(tables)
+            .effect(format!("copies only {which} again and resumes the job"))
     }
 
     /// [`JobSpec::reload_remedy`] as text.

@@ -309,7 +309,7 @@ impl Job {
         let mut failure = Failure::new(Code::SchemaDrift, what);
         failure.add_remedies(match self.not_reloaded.get(&first) {
             Some(why) => self.failed_reload_remedies(&first, why),
-            None => vec![self.spec.reload_action(&first).into()],
+            None => vec![Remedy::from(self.spec.reload_action(&first)).for_tables(&first)],
         });
         Some(failure)
     }
@@ -375,6 +375,7 @@ impl Job {
     }
 
     fn remedies_with_retry(&self, table: &str, why: &Failure, again: Remedy) -> Vec<Remedy> {
+        let again = again.for_tables(table);
         let mut fixes = match why.code {
             // The table was altered repeatedly, and the original remedies refer to the internal
             // reload job.

@@ -235,6 +235,9 @@ impl Job {
         let mut tables = BTreeSet::new();
         for range in &request.ranges {
             let name = &range.table;
+            if !numbers.contains_key(name) {
+                return refuse(format!("table {name} is not in the job's plan"));
+            }
             let can_sync = |no: &&TableNo| {
                 self.can_sync(**no) || (!range.keys.is_empty() && self.can_sync_listed_keys(**no))
             };
