@@ -10,7 +10,7 @@ use super::cluster_observations::ClusterView;
 use super::shortage::Shortage;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
-use crate::state::{Phase, State};
+use crate::state::{Job, Phase, State};
 
 /// Time in which workers report whether their policies allow a new job.
 const POLICY_REPORT_MS: u64 = 2_000;
@@ -28,8 +28,7 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
             && available_workers(state, view).any(|(worker, _)| view.may_run(worker, *id))
     });
     let mut waiting = Vec::from_iter(waiting);
-    // Planned jobs come first, because their sources may retain the change log.
-    waiting.sort_by_key(|(_, job)| job.plan.is_none() && job.parent().is_none());
+    waiting.sort_by_key(|(_, job)| !has_precedence(job));
     let mut queue = BTreeMap::new();
     let (mut connections, mut slots) = (None, None);
     for (id, job) in waiting {
@@ -59,6 +58,11 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
     queue
 }
 
+/// Returns whether the job is served before new ones, because its source may retain the change log.
+fn has_precedence(job: &Job) -> bool {
+    job.plan.is_some() || job.parent().is_some()
+}
+
 /// Returns the position and the shortage of each job that is reported as queued.
 pub(crate) fn reported_queue(
     state: &State,
@@ -70,6 +74,8 @@ pub(crate) fn reported_queue(
         let waited_ms = progress.map(|it| view.now.since(it.progressed_at));
         !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
     });
+    let mut queue = Vec::from_iter(queue);
+    queue.sort_by_key(|(id, _)| !state.job(*id).is_some_and(has_precedence));
     let numbered = (1..).zip(queue);
     numbered
         .map(|(position, (id, shortage))| (id, (position, shortage)))

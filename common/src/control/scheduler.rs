@@ -15,7 +15,6 @@ use super::worker_slots::WorkerSlots;
 use crate::base::id::{JobId, Millis, PartitionNo, TableNo, TaskNo, WorkerId};
 use crate::base::limits::{COMMANDS_PER_ENTRY_MAX, Limits};
 use crate::protocol::task::TaskKind;
-use crate::spec::job::JobPurpose;
 use crate::state::{Command, Job, PartitionExtent, Phase, State, Task, TaskStage};
 use crate::throttle::{SchedulingLimits, ThrottleClass, throttle_class};
 
@@ -75,8 +74,11 @@ pub(crate) fn is_waiting_for_slot(state: &State, view: &ClusterView, id: JobId, 
 fn has_reserved_slot(state: &State, id: JobId, job: &Job) -> bool {
     let fits = || state.admitted_jobs().count() <= state.slots() as usize;
     // A cutover waits for the reloads and the verification of its job.
-    let serves_cdc = job.spec.reload.is_some()
-        || matches!(&job.spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    let is_first_verification = job.verified_cdc_job().is_some_and(|uid| {
+        let mut older = state.active_jobs().filter(|(other, _)| *other < id);
+        !older.any(|(_, other)| other.verified_cdc_job() == Some(uid))
+    });
+    let serves_cdc = job.spec.reload.is_some() || is_first_verification;
     job.spec.reverse.is_some()
         || (serves_cdc && fits())
         || job.awaits_admission()

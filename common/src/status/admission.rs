@@ -30,7 +30,7 @@ pub enum AwaitedResource {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueStatus {
-    /// 1 for the oldest queued job. A job passes older ones that wait for other servers or workers.
+    /// 1 for the first job in line. A job passes those that wait for other servers or workers.
     pub position: u32,
     pub resource: AwaitedResource,
     pub reason: String,

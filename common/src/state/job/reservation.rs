@@ -3,10 +3,11 @@
 //! The assignment of a job's inspection is its admission, so a queued job has no plan, retains no
 //! log and has not changed its target.
 
-use crate::base::id::{JobId, Millis, TaskNo, WorkerId};
+use crate::base::id::{JobId, JobUid, Millis, TaskNo, WorkerId};
 use crate::cdc::FollowMode;
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::TaskKind;
+use crate::spec::job::JobPurpose;
 use crate::state::{Intent, Job, Phase, State, Task, TaskStage};
 
 impl State {
@@ -52,6 +53,14 @@ impl Job {
             TaskStage::Leased { worker } if task.kind.is_endless() => Some((no, task, worker)),
             _ => None,
         })
+    }
+
+    /// Returns the running CDC job that this job verifies.
+    pub(crate) fn verified_cdc_job(&self) -> Option<&JobUid> {
+        match &self.spec.purpose {
+            JobPurpose::Verify(options) => options.following.as_ref(),
+            _ => None,
+        }
     }
 
     fn needs_reservation(&self) -> bool {

@@ -16,7 +16,6 @@ use crate::base::id::JobId;
 use crate::cdc::FollowMode;
 use crate::protocol::server_capacity::{LimitScope, ServerSharing};
 use crate::protocol::task::TaskKind;
-use crate::spec::job::JobPurpose;
 use crate::state::{Job, Phase, State};
 use crate::throttle::MonitoredSide;
 use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
@@ -298,9 +297,7 @@ impl<'a> ConnectionLedger<'a> {
     fn maintenance(&self, id: JobId, job: &Job) -> Option<Maintenance> {
         match self.state.cutover_owner(id) {
             Some(_) => Some(Maintenance::Cutover),
-            None if matches!(&job.spec.purpose, JobPurpose::Verify(it) if it.following.is_some()) => {
-                Some(Maintenance::Verification)
-            }
+            None if job.verified_cdc_job().is_some() => Some(Maintenance::Verification),
             None if job.spec.reload.is_some() => Some(Maintenance::Reload),
             None if job.complete && job.phase >= Phase::Following => Some(Maintenance::Completion),
             None => (is_replicating(job) || job.parent().is_some()).then_some(Maintenance::Sync),
