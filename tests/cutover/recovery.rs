@@ -189,9 +189,11 @@ async fn a_namesake_on_another_table_does_not_pass_for_a_migrated_trigger() {
     pair.target
         .exec(&["CREATE TABLE mine (n int)", &namesake])
         .await;
-    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
-    assert_eq!(refused.code, 13, "{refused}");
-    // The rollback must leave the namesake alone.
+    let refused = fixture.run(&["cutover", "--dry-run"]).await;
+    assert!(
+        refused.code == 13 && refused.stdout.contains("object-namesakes"),
+        "{refused}"
+    );
     pair.target
         .exec(&["DROP TRIGGER g", "DROP TABLE mine"])
         .await;

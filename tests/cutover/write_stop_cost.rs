@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use test_support::network::fault_proxy::Proxy;
 use test_support::processes::fault_hold::FaultHold;
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::Database;
 use test_support::traffic::TrafficProxy;
 
@@ -86,15 +86,24 @@ async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<u64>
     let (closed, opened) = (FaultHold::new(), FaultHold::new());
     let faults = [closed.at("cutover-closed"), opened.at("cutover-opened")];
     let (env, target) = (
-        [("STERNA_FAULT", faults.join(","))],
+        [
+            ("STERNA_FAULT", faults.join(",")),
+            ("STERNA_LOG", "warn".to_owned()),
+        ],
         proxy.url(&pair.target.url),
     );
-    let fixture = CutoverFixture::start(dir, &pair.source.url, &target, "", &env).await;
+    let mut fixture = CutoverFixture::start(dir, &pair.source.url, &target, "", &env).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
-    fixture.until_step("closing").await;
+    fixture
+        .process()
+        .wait_output("cutover-closed", short_wait())
+        .await;
     proxy.take();
     closed.release();
-    fixture.until_step("opening").await;
+    fixture
+        .process()
+        .wait_output("cutover-opened", short_wait())
+        .await;
     let traffic = proxy.take();
     opened.release();
     fixture.until_step("done").await;

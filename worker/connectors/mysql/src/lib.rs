@@ -431,6 +431,10 @@ impl TargetConnector for MysqlConnector {
         dry_run::dry_run_ddl(&self.host, plan).await.map(Some)
     }
 
+    async fn check_namesakes(&self, plan: &Plan, spec: &JobSpec) -> Result<Option<Check>> {
+        ddl::create_objects::check_namesakes(&self.host, plan, spec).await
+    }
+
     async fn check_replacements(&self, changes: &[SchemaDifference]) -> Result<Option<Check>> {
         ddl::routine_grants::check(&self.host, changes).await
     }

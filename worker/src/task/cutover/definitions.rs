@@ -133,6 +133,9 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
             object
         });
         checks.push(migration.rehearse(migrates_grants, objects.collect()).await);
+        if step.is_first {
+            checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
+        }
     }
     if plan.surveyed && target.writable()?.enforces_access_limits() {
         // The `definitions` check reports an unreadable catalog.

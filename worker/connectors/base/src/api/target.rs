@@ -45,6 +45,12 @@ pub trait TargetConnector: Send + Sync {
         Ok(None)
     }
 
+    /// Reports the existing objects that the first cutover would take for the plan's own, although
+    /// their definitions differ.
+    async fn check_namesakes(&self, _: &Plan, _: &JobSpec) -> Result<Option<Check>> {
+        Ok(None)
+    }
+
     /// Runs a DDL task that creates tables, indexes, foreign keys or other objects. Idempotent.
     ///
     /// First registers its session in the fence and terminates sessions of older epochs, so that a

@@ -65,19 +65,24 @@ impl Event {
 /// Returns the database's events that satisfy `condition`.
 async fn list(session: &mut MysqlSession, host: &MysqlHost, condition: &str) -> Result<Vec<Event>> {
     let sql = format!(
-        "SELECT event_name, definer, character_set_client, collation_connection FROM information_schema.events WHERE event_schema = {} AND {condition}",
+        "SELECT event_name, definer, character_set_client, collation_connection, event_definition FROM information_schema.events WHERE event_schema = {} AND {condition}",
         text_literal(&host.database)
     );
     let event = |row: Vec<Option<String>>| {
         let mut cells = row.into_iter().flatten();
         let (name, definer) = (cells.next()?, cells.next()?);
         let (user, from) = definer.rsplit_once('@')?;
-        Some(Event {
+        let mut event = Event {
             name: quote_ident(&name),
             definer: account_name(user, from),
             charset: cells.next()?,
             collation: cells.next()?,
-        })
+        };
+        // An ASCII body means the same in UTF-8.
+        if event.has_foreign_names(&host.database) && cells.next().is_some_and(|it| it.is_ascii()) {
+            "utf8mb4".clone_into(&mut event.charset);
+        }
+        Some(event)
     };
     Ok(session
         .query_rows(&sql)
@@ -177,7 +182,7 @@ pub(super) async fn check(
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
             .any(|privilege| grants.on_server(privilege));
-        // MySQL before 9.0 cannot prepare ALTER EVENT.
+        // Only MariaDB can prepare ALTER EVENT in every version.
         let is_misread = |it: &Event| !session.info.mariadb && it.has_foreign_names(&host.database);
         events.retain(|it| (!sets_definer && it.definer != own) || is_misread(it));
     }

@@ -7,28 +7,32 @@
 
 use std::collections::BTreeSet;
 
-use common::base::error_code::ErrorClass;
+use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::cutover::schema_changes::REMOVAL_PREFIX;
+use common::plan::Plan;
+use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{Engine, ObjectStage, SchemaObject};
-use common::spec::job::TargetMode;
+use common::spec::job::{JobSpec, TargetMode};
 use common::sql::lexer::Syntax;
 use connector_base::shared::fault_injection;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::shared::preflight::object_conflicts::{
     self, KindConflict, reject_kind_conflicts,
 };
-use connector_base::{DdlRequest, Result};
+use connector_base::{DdlRequest, Result, Role};
 
 use super::leased_session::MysqlDdlSession;
 use super::pipeline::{DdlPipeline, OBJECTS_MAX};
 use super::routine_grants::{is_replacement, read_grants};
+use super::sql_builder::objects_database;
 use crate::catalog::database_name_rewrite;
 use crate::catalog::inspection::current_database;
 use crate::catalog::schema_objects::{self, parse_definer};
 use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
-use crate::connection::session::{MysqlSession, SQL_MODE};
+use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
 use crate::error::{MISSING_DEPENDENCY, MysqlError, SPECIFIC_ACCESS_DENIED};
 use crate::load::metadata_tables::METADATA_TABLES;
 
@@ -49,7 +53,7 @@ pub async fn create_objects(
         Some(job) => Box::pin(DdlPipeline::open(ddl, job, waiting.len())).await?,
         None => None,
     };
-    let existing = existing_objects(&mut ddl.session, database, work).await?;
+    let existing = existing_objects(&mut ddl.session, database, &work.spec).await?;
     ddl.session
         .run(&format!("USE {}", quote_ident(database)))
         .await?;
@@ -132,7 +136,7 @@ pub async fn reject_conflicting_objects(
     if work.objects.is_empty() || work.spec.target_mode == TargetMode::Recreate {
         return Ok(());
     }
-    let existing = existing_objects(session, database, work).await?;
+    let existing = existing_objects(session, database, &work.spec).await?;
     let is_other = |object: &&SchemaObject| {
         find_existing(object, &existing).is_some_and(|found| !is_same_definition(found, object))
     };
@@ -217,6 +221,51 @@ fn object_statements(
     }))
 }
 
+/// Implements `TargetConnector::check_namesakes`. Most namesakes only warn, because an aborted
+/// cutover may have created them, and this server may format their definitions differently.
+pub async fn check_namesakes(
+    host: &MysqlHost,
+    plan: &Plan,
+    spec: &JobSpec,
+) -> Result<Option<Check>> {
+    const NAME: &str = "object-namesakes";
+    let planned = Vec::from_iter(plan.objects.iter().filter(|it| {
+        it.stage == ObjectStage::AfterData && !it.is_value() && spec.excluding(it).is_none()
+    }));
+    if planned.is_empty() {
+        return Ok(None);
+    }
+    let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
+    let database = objects_database(&host.database, &plan.tables);
+    let existing = existing_objects(&mut session, database, spec).await?;
+    let (mut taken, mut kept) = (Vec::new(), Vec::new());
+    for object in planned {
+        let name = format!("{} {}", object.kind, object.name);
+        match find_existing(object, &existing).filter(|it| !is_same_definition(it, object)) {
+            Some(found) if is_on_another_table(found, object) => taken.push(name),
+            Some(_) if spec.target_mode != TargetMode::Recreate => kept.push(name),
+            _ => {}
+        }
+    }
+    let check = if !taken.is_empty() {
+        let found = format!("another table has {}", format_name_list(&taken));
+        Check::failed(NAME, CheckScope::Target, Code::TargetDiffers, found)
+            .means("the source's trigger of that name cannot be created")
+    } else if !kept.is_empty() {
+        let found = format!(
+            "the target has its own definition of {}",
+            format_name_list(&kept)
+        );
+        Check::warning(NAME, CheckScope::Target, Code::TargetDiffers, found)
+            .means("the cutover keeps it instead of the source's")
+    } else {
+        return Ok(None);
+    };
+    Ok(Some(
+        check.fix("-- drop or rename these objects on the target"),
+    ))
+}
+
 /// Trigger names are unique in a database, so the namesake may belong to an unrelated table.
 fn is_on_another_table(found: &SchemaObject, planned: &SchemaObject) -> bool {
     let tables = found.needs.first().zip(planned.needs.first());
@@ -226,7 +275,7 @@ fn is_on_another_table(found: &SchemaObject, planned: &SchemaObject) -> bool {
 async fn existing_objects(
     session: &mut MysqlSession,
     database: &str,
-    work: &DdlRequest,
+    spec: &JobSpec,
 ) -> Result<Vec<SchemaObject>> {
     let exists = format!(
         "SELECT 1 FROM information_schema.schemata WHERE schema_name = {}",
@@ -240,11 +289,9 @@ async fn existing_objects(
         .run(&format!("USE {}", quote_ident(database)))
         .await?;
     let database = current_database(session, database).await?;
-    Ok(
-        schema_objects::read_objects(session, &database, &work.spec, &[])
-            .await?
-            .objects,
-    )
+    Ok(schema_objects::read_objects(session, &database, spec, &[])
+        .await?
+        .objects)
 }
 
 /// Finds target objects that have the name of a planned object but a different kind. Tables, views
