@@ -221,7 +221,7 @@ impl ConnectionBudgets {
         let mut covered = BTreeSet::<LimitKey>::new();
         for (key, budget) in &mut self.budgets {
             budget.measurer = None;
-            let Some(used) = self.servers.uses.get(key) else {
+            let Some(used) = self.servers.uses.get_mut(key) else {
                 continue;
             };
             let is_active = budget.active_until.is_some();
@@ -249,6 +249,7 @@ impl ConnectionBudgets {
                 budget.measurer = Some((*worker, interval_ms));
                 covered.extend(used.measured_limits().cloned());
             }
+            used.set_asked(budget.measurer.is_some(), now);
         }
     }
 

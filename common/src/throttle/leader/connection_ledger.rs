@@ -334,7 +334,7 @@ impl<'a> ConnectionLedger<'a> {
         let precedes = |other: JobId| other < id || self.state.holds_reservation(other);
         let mut uses = self.servers.uses.iter();
         if let Some(side) = server_sides(job).next().filter(|_| claim.stream)
-            && uses.any(|((other, _), used)| used.is_being_measured() && precedes(*other))
+            && uses.any(|((other, _), used)| used.is_being_measured && precedes(*other))
         {
             return Err(ConnectionShortage::unmeasured(side));
         }

@@ -16,6 +16,8 @@ use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
 
 /// Time within which a job opens its connections after an assignment, and closes idle ones.
 pub const SETTLE_MS: u64 = 2_000;
+/// Maximum time for which the measurement of one job delays the admission of others.
+const MEASUREMENT_WAIT_MS: u64 = 10_000;
 /// Age at which a measurement is discarded. It exceeds the longest interval between measurements.
 const CAPACITY_EXPIRY_MS: u64 = 15_000;
 
@@ -43,8 +45,10 @@ pub struct ServerUse {
     pub limits: Vec<LimitKey>,
     /// The last time at which the job ran anything but its stream, unless that is long ago.
     worked_at: Option<Millis>,
-    /// The time at which this leader first saw the endpoint, unless that is long ago.
-    added_at: Option<Millis>,
+    /// The time since which a worker is asked for the pending measurement.
+    asked_since: Option<Millis>,
+    /// Whether that measurement is expected at any moment.
+    pub is_being_measured: bool,
     streaming_since: Option<Millis>,
     has_slot_since: Option<Millis>,
     pub bulk_units: u32,
@@ -58,9 +62,13 @@ impl ServerUse {
         self.worked_at.is_some()
     }
 
-    /// Returns whether the first measurement is expected at any moment.
-    pub fn is_being_measured(&self) -> bool {
-        self.measurement == Measurement::Pending && self.added_at.is_some()
+    /// Records whether a worker is asked to measure the endpoint.
+    pub fn set_asked(&mut self, is_asked: bool, now: Millis) {
+        let is_pending = is_asked && self.measurement == Measurement::Pending;
+        self.asked_since = is_pending.then_some(self.asked_since.unwrap_or(now));
+        self.is_being_measured = self
+            .asked_since
+            .is_some_and(|at| now.since(at) < MEASUREMENT_WAIT_MS);
     }
 
     /// Returns the limits that measuring this endpoint would refresh.
@@ -71,7 +79,6 @@ impl ServerUse {
     }
 
     fn observe(&mut self, job: &Job, side: MonitoredSide, now: Millis) {
-        self.added_at.take_if(|at| now.since(*at) >= SETTLE_MS);
         let recent = self.worked_at.filter(|at| now.since(*at) < SETTLE_MS);
         self.worked_at = runs_work(job).then_some(now).or(recent);
         self.bulk_units = running_bulk_units(job, side);
@@ -147,7 +154,6 @@ impl ServerLimits {
                 let mut used = known.unwrap_or_default();
                 if used.limits.is_empty() {
                     used.url.clone_from(url);
-                    used.added_at = Some(now);
                     used.assign_limits(&self.server_ids);
                 }
                 used.observe(job, side, now);
