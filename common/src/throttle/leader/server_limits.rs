@@ -102,7 +102,7 @@ impl ServerUse {
             |since: Option<Millis>| i64::from(since.is_some_and(|at| now.since(at) >= SETTLE_MS));
         match scope {
             LimitScope::ReplicationSlots => settled(self.has_slot_since),
-            LimitScope::LogSenders => settled(self.has_slot_since.and(self.streaming_since)),
+            LimitScope::LogSenders => 0,
             _ => settled(self.streaming_since) + i64::from(self.bulk_units),
         }
     }

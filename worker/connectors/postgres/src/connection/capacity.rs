@@ -28,7 +28,8 @@ const DETAILS_QUERY: &str = "SELECT 0, (SELECT count(*) FROM pg_stat_get_wal_sen
     UNION ALL SELECT current_setting('max_replication_slots')::int, count(*), 'slots', '' \
     FROM pg_replication_slots HAVING current_setting('wal_level') = 'logical' \
     UNION ALL SELECT current_setting('max_wal_senders')::int, count(*), 'senders', '' \
-    FROM pg_stat_get_wal_senders() HAVING current_setting('wal_level') = 'logical'";
+    FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid) \
+    WHERE application_name <> 'sterna' HAVING current_setting('wal_level') = 'logical'";
 
 pub async fn server_capacity(session: &mut PgSession) -> Result<ServerCapacity> {
     let sql = format!("{LIMITS_QUERY} UNION ALL {DETAILS_QUERY}");
