@@ -151,14 +151,14 @@ async fn drill_fails_when_the_write_block_is_removed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn existing_tables_stay_writable_and_unchanged() {
-    let servers = Servers::new(Kind::Mariadb, Kind::Postgres, "drill_baseline").await;
+    let servers = Servers::new(Kind::Mariadb, Kind::Postgres, "drill_rollback").await;
     let servers = servers.expect("these engines are always tested");
     for database in &servers.databases {
         database
             .exec(&["CREATE TABLE drill_keyed (id bigint)"])
             .await;
     }
-    let mut running = servers.command(&["run", "live-baseline"]).spawn();
+    let mut running = servers.command(&["run", "live-rollback"]).spawn();
     running.wait_output("the target is active", secs(300)).await;
     for database in &servers.databases {
         database

@@ -41,6 +41,8 @@ pub struct Migration<'a> {
     injector: LiveInjector<'a>,
     load: WriteLoad,
     status: JobStatus,
+    /// When a switch last entered another step, which extends every deadline.
+    step_since: Instant,
     anomalies: Anomalies,
     report: LiveReport,
     seed: u32,
@@ -93,6 +95,7 @@ impl<'a> Migration<'a> {
             },
             load,
             status,
+            step_since: Instant::now(),
             anomalies: Anomalies::default(),
             report: LiveReport::default(),
             seed,
@@ -412,6 +415,7 @@ impl<'a> Migration<'a> {
     async fn poll(&mut self, what: &str, deadline: Instant) -> Result<()> {
         sleep(POLL_INTERVAL).await;
         self.injector.thaw_workers().await;
+        let previous_step = self.attempt().map(|attempt| attempt.step);
         let round = |status: &JobStatus| status.cutover.as_ref().map(|attempt| attempt.round);
         let answer = Box::pin(self.injector.cluster.client.job_status(self.scenario.name)).await;
         match answer {
@@ -436,8 +440,14 @@ impl<'a> Migration<'a> {
                 "the write block does not hold",
             ));
         }
-        if Instant::now() > deadline {
-            return Err(timeout_failure(what));
+        if step != previous_step {
+            self.step_since = Instant::now();
+        }
+        if Instant::now() > deadline.max(self.step_since + SETTLE_DEADLINE) {
+            let running = step.filter(|step| !step.is_over());
+            let during =
+                running.map_or_else(String::new, |it| format!(", while {}", it.activity()));
+            return Err(timeout_failure(&format!("{what}{during}")));
         }
         Ok(())
     }
