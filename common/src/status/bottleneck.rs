@@ -99,14 +99,6 @@ pub fn describe_bottleneck(
     if is_waiting_for_slot(state, view, id, job) {
         return Some(NO_FREE_SLOT.to_owned());
     }
-    for (child, reload) in state
-        .active_jobs()
-        .filter(|(_, it)| it.parent() == Some(id))
-    {
-        if let Some(queued) = queue_status(state, child, view) {
-            return Some(format!("job {} is {queued}", reload.spec.name));
-        }
-    }
     if let Some(side) = view.throttles.connections.refusing_side(id, view.now) {
         return Some(format!(
             "{side} connection budget (the server is refusing connections or prepared transactions)"
@@ -117,6 +109,16 @@ pub fn describe_bottleneck(
         (Some(limit), Some(waits)) => Some(format!("{limit}; {waits}")),
         (limit, waits) => limit.or(waits),
     }
+}
+
+/// Describes why a started job, its reload or its reverse replication is queued.
+pub(super) fn describe_queued_work(state: &State, id: JobId, view: &ClusterView) -> Option<String> {
+    let jobs = state.active_jobs();
+    jobs.filter(|(other, job)| job.parent() == Some(id) || (*other == id && job.plan.is_some()))
+        .find_map(|(other, job)| {
+            let queued = queue_status(state, other, view)?;
+            Some(format!("job {} is {queued}", job.spec.name))
+        })
 }
 
 /// Describes why the job runs no more bulk work units at once.
