@@ -237,20 +237,13 @@ impl World {
             let job = state.job(*id);
             job.is_some_and(|job| !matches!(job.phase, Phase::Completed | Phase::Cancelled))
         });
-        let commands = self.schedule();
-        let is_moving = matches!(commands[..], [Command::Release { .. }, ..]);
-        self.assign(commands)?;
-        if is_moving {
+        self.assign(self.schedule())?;
+        // A round can itself leave a stream waiting: it moves one, or restarts a cutover's drain.
+        if self.has_waiting_stream() {
             self.assign(self.schedule())?;
         }
+        require(!self.has_waiting_stream(), "streams_never_wait")?;
         let (state, view) = (&self.model.state, &self.model.view);
-        for (_, job) in state
-            .active_jobs()
-            .filter(|(_, it)| it.intent == Intent::Run)
-        {
-            let waits = job.waiting_tasks().any(|(_, task)| task.kind.is_endless());
-            require(!waits, "streams_never_wait")?;
-        }
         for id in queue_statuses(state, view).into_keys() {
             require(!self.admitted.contains(&id), "admission_is_final")?;
             require(
@@ -366,6 +359,12 @@ impl World {
 
     fn run(&mut self, ticks: u32) -> Result<(), &'static str> {
         (0..ticks).try_for_each(|_| self.tick())
+    }
+
+    fn has_waiting_stream(&self) -> bool {
+        self.model.state.active_jobs().any(|(_, job)| {
+            job.intent == Intent::Run && job.waiting_tasks().any(|(_, task)| task.kind.is_endless())
+        })
     }
 
     fn is_overcommitted(&self) -> bool {
