@@ -184,7 +184,14 @@ async fn a_namesake_on_another_table_does_not_pass_for_a_migrated_trigger() {
         .expect("available");
     let trigger = "CREATE TRIGGER g AFTER INSERT ON word FOR EACH ROW SET @n = 1";
     pair.source.exec(&[trigger]).await;
-    let fixture = CutoverFixture::start(dir, &pair.source.url, &pair.target.url, "", &[]).await;
+    let fixture = CutoverFixture::start(
+        dir,
+        &pair.source.url,
+        &pair.target.url,
+        "reverse = false",
+        &[],
+    )
+    .await;
     let namesake = trigger.replace("word", "mine");
     pair.target
         .exec(&["CREATE TABLE mine (n int)", &namesake])

@@ -92,7 +92,9 @@ async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<u64>
         ],
         proxy.url(&pair.target.url),
     );
-    let mut fixture = CutoverFixture::start(dir, &pair.source.url, &target, "", &env).await;
+    // Triggers on a MySQL source rule out reverse replication.
+    let options = format!("reverse = {}", !pair.source.kind.is_mysql());
+    let mut fixture = CutoverFixture::start(dir, &pair.source.url, &target, &options, &env).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
     fixture
         .process()
