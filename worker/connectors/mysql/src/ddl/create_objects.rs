@@ -12,8 +12,8 @@ use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::cutover::schema_changes::REMOVAL_PREFIX;
-use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
+use common::plan::{Plan, TablePlan};
 use common::schema::{Engine, ObjectStage, SchemaObject};
 use common::spec::job::{JobSpec, TargetMode};
 use common::sql::lexer::Syntax;
@@ -185,18 +185,10 @@ fn object_statements(
                 && (it.kind.as_str(), &it.name) == (altered_kind(object), &object.name)
                 && work.spec.leaves_alone(it)
         });
-        // On a table of the job, which may have been renamed, it would fire on replicated rows.
-        let is_migrated = |name: &String| {
-            work.tables
-                .iter()
-                .any(|it| it.target.name.eq_ignore_ascii_case(name))
-        };
         let drops_namesake = object.kind.strip_prefix(REMOVAL_PREFIX) == Some("trigger")
-            && existing.iter().any(|it| {
-                it.name == object.name
-                    && is_on_another_table(it, object)
-                    && !it.needs.iter().any(is_migrated)
-            });
+            && existing
+                .iter()
+                .any(|it| it.name == object.name && is_unrelated_trigger(it, &work.tables));
         return Ok(if is_kept || drops_namesake {
             Some(Vec::new())
         } else {
@@ -216,7 +208,7 @@ fn object_statements(
         Some(statements) if object.optional => statements,
         // An earlier attempt created the object, and this server formats its definition
         // differently.
-        _ if is_retry && !is_on_another_table(found, object) => Vec::new(),
+        _ if is_retry && !is_unrelated_trigger(found, &work.tables) => Vec::new(),
         _ => return Err(object_conflicts::object_conflict_error(&[object])),
     }))
 }
@@ -242,7 +234,7 @@ pub async fn check_namesakes(
     for object in planned {
         let name = format!("{} {}", object.kind, object.name);
         match find_existing(object, &existing).filter(|it| !is_same_definition(it, object)) {
-            Some(found) if is_on_another_table(found, object) => taken.push(name),
+            Some(found) if is_unrelated_trigger(found, &plan.tables) => taken.push(name),
             Some(_) if spec.target_mode != TargetMode::Recreate => kept.push(name),
             _ => {}
         }
@@ -267,9 +259,13 @@ pub async fn check_namesakes(
 }
 
 /// Trigger names are unique in a database, so the namesake may belong to an unrelated table.
-fn is_on_another_table(found: &SchemaObject, planned: &SchemaObject) -> bool {
-    let tables = found.needs.first().zip(planned.needs.first());
-    found.kind == "trigger" && tables.is_some_and(|(a, b)| a.to_lowercase() != b.to_lowercase())
+fn is_unrelated_trigger(found: &SchemaObject, tables: &[TablePlan]) -> bool {
+    let owner = found.needs.first().filter(|_| found.kind == "trigger");
+    owner.map(|name| name.to_lowercase()).is_some_and(|name| {
+        tables
+            .iter()
+            .all(|it| it.target.name.to_lowercase() != name)
+    })
 }
 
 async fn existing_objects(
