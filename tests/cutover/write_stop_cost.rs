@@ -6,7 +6,7 @@ use test_support::network::fault_proxy::Proxy;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::Database;
-use test_support::traffic::TrafficProxy;
+use test_support::traffic::{Traffic, TrafficProxy};
 
 use super::engine_pairs::DatabasePair;
 use super::fixture::CutoverFixture;
@@ -63,15 +63,16 @@ async fn check_many_triggers(engines: [Engine; 2]) {
     let many = Box::pin(count_round_trips(engines, 300))
         .await
         .expect("available");
-    // Polling adds some round trips on a busy machine.
+    assert!(many.round_trips < 300, "{many:?}");
+    // DDL runs on new connections. CDC and the monitors poll on theirs for as long as the stop lasts.
     assert!(
-        many < 300 && many < few + 60,
-        "{few} and {many} round trips"
+        many.new_connection_round_trips < few.new_connection_round_trips + 60,
+        "{few:?} and {many:?}"
     );
 }
 
 /// Returns the round trips to the target during the write stop.
-async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<u64> {
+async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<Traffic> {
     let dir = TestDir::new();
     let pair = DatabasePair::new(engines, &dir).await?;
     let (objects, query) = match engines[0] {
@@ -119,7 +120,7 @@ async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<u64>
     let dir = fixture.complete().await;
     pair.tear_down().await;
     drop(dir);
-    Some(traffic.round_trips)
+    Some(traffic)
 }
 
 #[tokio::test(flavor = "multi_thread")]

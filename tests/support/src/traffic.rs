@@ -17,6 +17,10 @@ pub struct Traffic {
     pub connections: u64,
     /// Responses that followed a request on the same connection.
     pub round_trips: u64,
+    /// Those on connections opened since the last `take`, which leaves out background polling.
+    pub new_connection_round_trips: u64,
+    /// The number of earlier calls of `take`.
+    period: u64,
     pub bytes_to_server: u64,
     pub bytes_to_client: u64,
 }
@@ -73,7 +77,10 @@ impl TrafficProxy {
 
     /// Returns the traffic since the previous call.
     pub fn take(&self) -> Traffic {
-        std::mem::take(&mut *self.traffic.lock().expect("not poisoned"))
+        let mut traffic = self.traffic.lock().expect("not poisoned");
+        let taken = std::mem::take(&mut *traffic);
+        traffic.period = taken.period + 1;
+        taken
     }
 
     /// Closes all connections and sends new ones to `port`.
@@ -134,6 +141,7 @@ async fn forward_counted(
     traffic: &Mutex<Traffic>,
 ) -> std::io::Result<()> {
     let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+    let opened_in = traffic.lock().expect("not poisoned").period;
     let awaits_response = AtomicBool::new(false);
     let requests = copy_counted(from_client, to_server, |bytes| {
         awaits_response.store(true, Ordering::Relaxed);
@@ -141,7 +149,11 @@ async fn forward_counted(
     });
     let responses = copy_counted(from_server, to_client, |bytes| {
         let mut traffic = traffic.lock().expect("not poisoned");
-        traffic.round_trips += u64::from(awaits_response.swap(false, Ordering::Relaxed));
+        let completed = u64::from(awaits_response.swap(false, Ordering::Relaxed));
+        traffic.round_trips += completed;
+        if traffic.period == opened_in {
+            traffic.new_connection_round_trips += completed;
+        }
         traffic.bytes_to_client += bytes;
     });
     tokio::try_join!(requests, responses).map(drop)
