@@ -71,6 +71,26 @@ async fn check_many_triggers(engines: [Engine; 2]) {
     );
 }
 
+/// Lets a switch finish, and returns its traffic from a fault point until writes are enabled.
+async fn traffic_until_opened(
+    fixture: &mut CutoverFixture,
+    proxy: &TrafficProxy,
+    (point, start): (&str, FaultHold),
+    opened: FaultHold,
+) -> Traffic {
+    fixture.process().wait_output(point, short_wait()).await;
+    proxy.take();
+    start.release();
+    fixture
+        .process()
+        .wait_output("cutover-opened", short_wait())
+        .await;
+    let traffic = proxy.take();
+    opened.release();
+    fixture.until_step("done").await;
+    traffic
+}
+
 /// Returns the round trips to the target during the write stop.
 async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<Traffic> {
     let dir = TestDir::new();
@@ -97,19 +117,8 @@ async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<Traf
     let options = format!("reverse = {}", !pair.source.kind.is_mysql());
     let mut fixture = CutoverFixture::start(dir, &pair.source.url, &target, &options, &env).await;
     fixture.run(&["cutover", "--yes"]).await.expect_ok();
-    fixture
-        .process()
-        .wait_output("cutover-closed", short_wait())
-        .await;
-    proxy.take();
-    closed.release();
-    fixture
-        .process()
-        .wait_output("cutover-opened", short_wait())
-        .await;
-    let traffic = proxy.take();
-    opened.release();
-    fixture.until_step("done").await;
+    let traffic =
+        traffic_until_opened(&mut fixture, &proxy, ("cutover-closed", closed), opened).await;
     let created = query_strings(&pair.target, &query).await;
     assert_eq!(created.len(), triggers);
     assert_eq!(created, query_strings(&pair.source, &query).await);
@@ -121,6 +130,77 @@ async fn count_round_trips(engines: [Engine; 2], triggers: usize) -> Option<Traf
     pair.tear_down().await;
     drop(dir);
     Some(traffic)
+}
+
+/// Creates `objects` after a cutover, and returns the failback's round trips to the source from a
+/// fault point on.
+async fn count_failback_round_trips(engine: Engine, objects: &[String], point: &str) -> u64 {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([engine; 2], &dir)
+        .await
+        .expect("available");
+    let proxy = TrafficProxy::start(port(&pair.source), None).await;
+    let (start, opened) = (FaultHold::new(), FaultHold::new());
+    let faults = format!("{}@2,{}@2", start.at(point), opened.at("cutover-opened"));
+    let env = [("STERNA_FAULT", faults), ("STERNA_LOG", "warn".to_owned())];
+    let source = proxy.url(&pair.source.url);
+    let mut fixture = CutoverFixture::start(dir, &source, &pair.target.url, "", &env).await;
+    fixture.switch("cutover").await;
+    fixture.until_step("done").await;
+    pair.target.exec(objects).await;
+    fixture
+        .run(&["reverse", "--yes", "--no-reverse"])
+        .await
+        .expect_ok();
+    let traffic = traffic_until_opened(&mut fixture, &proxy, (point, start), opened).await;
+    let query = if pair.source.kind.is_mysql() {
+        TRIGGERS_QUERY.to_owned()
+    } else {
+        TRIGGERS_QUERY.replace("DATABASE()", "'public'")
+    };
+    let created = query_strings(&pair.source, &query).await;
+    assert!(!created.is_empty());
+    assert_eq!(created, query_strings(&pair.target, &query).await);
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+    println!("{} objects: {traffic:?}", objects.len());
+    traffic.new_connection_round_trips
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failback_batches_new_triggers_on_mariadb() {
+    let mut counts = Vec::new();
+    for triggers in [12, 300] {
+        let objects = many_objects(triggers);
+        let counting =
+            count_failback_round_trips(Engine::Mariadb, &objects[..triggers], "cutover-closed");
+        counts.push(Box::pin(counting).await);
+    }
+    assert!(counts[1] < 300 && counts[1] < counts[0] + 60, "{counts:?}");
+}
+
+/// This account may create the triggers before the write stop, so the count starts at the checks.
+#[tokio::test(flavor = "multi_thread")]
+async fn failback_batches_new_triggers_and_functions_on_postgres() {
+    let with_function = |no: usize| {
+        [
+            format!(
+                "CREATE FUNCTION g{no}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END'"
+            ),
+            format!(
+                "CREATE TRIGGER g{no} AFTER INSERT ON word FOR EACH ROW EXECUTE PROCEDURE g{no}()"
+            ),
+        ]
+    };
+    let mut counts = Vec::new();
+    for triggers in [12, 300] {
+        let objects = Vec::from_iter((0..triggers).flat_map(with_function));
+        let counting =
+            count_failback_round_trips(Engine::PostgresPrepared, &objects, "cutover-looked");
+        counts.push(Box::pin(counting).await);
+    }
+    assert!(counts[1] < counts[0] + 200, "{counts:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -27,7 +27,7 @@ const SYNC_CALLS: (u64, u64) = (1, 20);
 /// The same for creating objects on the new side.
 const OBJECT_CALLS: (u64, u64) = (2, 20);
 /// The number of schema inspections while objects are mirrored.
-const MIRRORING_INSPECTIONS: u64 = 5;
+const MIRRORING_INSPECTIONS: u64 = 4;
 /// Assumed server time for an object that is committed by itself.
 const OBJECT_MS: u64 = 3;
 /// Assumed server time for an object that shares a transaction.

@@ -63,6 +63,21 @@ pub fn object_changes(
     changes
 }
 
+/// Returns whether [`object_changes`] only creates missing triggers and functions. One pass then
+/// suffices, because no alteration can fail and no dependent object can be dropped.
+pub fn needs_single_pass(plan: &Plan, wanted: &[SchemaObject], existing: &[SchemaObject]) -> bool {
+    let present = by_name(existing);
+    [ObjectUpdate::InPlace, ObjectUpdate::Recreate]
+        .into_iter()
+        .flat_map(|update| object_changes(plan, wanted, existing.to_vec(), update))
+        .all(|it| {
+            let kind = refresh_planned_objects::altered_kind(&it);
+            // Another kind of object, such as an extension, may bring objects that need an update.
+            ["trigger", "function"].contains(&kind)
+                && !present.contains_key(&(kind, it.name.as_str()))
+        })
+}
+
 /// Returns the statements that drop the `former` objects which exist but are not `wanted`.
 pub fn removals(
     former: &[SchemaObject],

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use common::base::error_code::Code;
 use common::cdc::refresh_planned_objects::is_alteration;
 use common::cutover::mirrored_objects::{
-    ObjectUpdate, accept_unchanged, object_changes, removals, restricts_rows,
+    ObjectUpdate, accept_unchanged, needs_single_pass, object_changes, removals, restricts_rows,
 };
 use common::cutover::schema_changes;
 use common::plan::TablePlan;
@@ -31,6 +31,10 @@ pub async fn sync_for_cutover(ctx: &TaskContext) -> Result<()> {
     sync(ctx, &wanted, has_reloaded).await?;
     wanted.retain(|object| object.is_state() && !object.is_value());
     run_ddl(ctx, wanted).await?;
+    // Other targets have no row-level security, and writes may be blocked during this comparison.
+    if !ctx.target()?.writable()?.enforces_access_limits() {
+        return Ok(());
+    }
     let mut unsafe_differences = schema_check::find_schema_changes(ctx).await?;
     unsafe_differences.retain(|difference| restricts_rows(&difference.kind));
     if unsafe_differences.is_empty() {
@@ -90,11 +94,16 @@ async fn sync(ctx: &TaskContext, wanted: &[SchemaObject], has_reloaded: bool) ->
         accept_unchanged(ctx.plan()?, wanted, &mut target.objects, has_reloaded);
         let created = Box::pin(saved_access::record_created(ctx, wanted, &target.objects)).await?;
         let mut changes = removals(&created, wanted, &target.objects);
+        let is_final =
+            changes.is_empty() && needs_single_pass(ctx.plan()?, wanted, &target.objects);
         changes.extend(object_changes(ctx.plan()?, wanted, target.objects, update));
         if !is_atomic && changes.iter().any(is_routine) {
             Box::pin(saved_access::save_grants(ctx)).await?;
         }
         run_ddl(ctx, changes).await?;
+        if is_final {
+            break;
+        }
     }
     Box::pin(saved_access::restore_grants(ctx, wanted)).await
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits::{BATCH_TABLES_MAX, BATCH_TABLES_MIN};
-use common::cdc::refresh_planned_objects::altered_kind;
+use common::cdc::refresh_planned_objects::{altered_kind, is_alteration};
 use common::plan::TablePlan;
 use common::protocol::task::TaskKind;
 use common::schema::policies::{restricted_table, revealed_table};
@@ -496,7 +496,11 @@ fn split_into_batches<'a, 'b>(
         CreateItem::Table(_) => true,
         CreateItem::Object(object) => {
             let state = target_object_state(object, existing, None);
+            // Mirroring creates these as alterations, possibly while writes are blocked.
+            let is_mirrored =
+                is_alteration(object) && ["trigger", "function"].contains(&altered_kind(object));
             let is_numerous = object.is_value()
+                || is_mirrored
                 || [
                     "sequence",
                     "trigger",
