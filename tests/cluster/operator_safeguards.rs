@@ -28,6 +28,10 @@ async fn removing_a_peer_never_breaks_the_quorum() {
         let refused = cluster.sterna(&remove).run().await;
         assert_ne!(refused.code, 0, "{refused}");
         assert!(refused.stderr.contains(&dead_name), "{refused}");
+        assert!(
+            refused.stderr.contains("ST1007") && !refused.stderr.contains("job's"),
+            "{refused}"
+        );
     }
     let lost = cluster.coordinators.iter().position(|c| c.name == leader);
     let leading = cluster.coordinators[lost.expect("ours")].process.as_ref();

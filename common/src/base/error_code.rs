@@ -79,7 +79,7 @@ codes! {
     StateDirBusy = "ST1006", 7, "the state directory is in use by another Sterna process",
         "nothing was changed; the other process is still running",
         "wait for the other process, or stop it with Ctrl-C and run the same command to resume";
-    WrongState = "ST1007", 7, "the operation is not allowed in the job's current state",
+    WrongState = "ST1007", 7, "the operation is not allowed in the current state",
         "nothing was changed",
         "check the job's phase with `sterna status`";
     StateDirOther = "ST1008", 7, "the state directory belongs to another migration or coordinator",
