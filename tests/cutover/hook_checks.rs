@@ -57,6 +57,13 @@ async fn a_failed_check_refuses_and_a_failed_switch_alerts() {
     let fail_next =
         |from: &str, to: &str| std::fs::rename(dir.file(from), dir.file(to)).expect("renamed");
     std::fs::write(dir.file("hook.check.target"), "").expect("writable");
+    std::fs::write(dir.file("hook"), "exit 1").expect("writable");
+    let dry_run = run(&cluster, &["cutover", "--dry-run"]).await;
+    assert!(
+        dry_run.code == 0 && dry_run.stdout.contains("unchecked"),
+        "{dry_run}"
+    );
+    std::fs::write(dir.file("hook"), HOOK).expect("writable");
     for args in [
         &["cutover", "--dry-run"][..],
         &["cutover", "--yes", "--wait"],

@@ -128,7 +128,7 @@ async fn check_hook(ctx: &TaskContext, hook: &Hook, call: &HookCall) -> Result<&
         )
     })?;
     if !accepts_check {
-        return Ok("the hook can be started; it has no check call, so its own needs are unknown");
+        return Ok("unchecked: the hook can be started, but has no check call");
     }
     hooks::invoke(hook, (call, CallMode::Check), policy, &ctx.lease_check()).await?;
     Ok("the hook passed its check call")
