@@ -124,8 +124,8 @@ fn format_lag(follow: &FollowStatus) -> Option<String> {
 }
 
 /// Returns the CDC lines of `sterna status`: stage, position, lag, retention headroom and
-/// throughput.
-pub fn status_lines(status: &JobStatus) -> Vec<String> {
+/// throughput. `total_changes` includes the changes that earlier CDC tasks have applied.
+pub fn status_lines(status: &JobStatus, total_changes: Option<u64>) -> Vec<String> {
     let Some(follow) = &status.follow else {
         return Vec::new();
     };
@@ -169,11 +169,10 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     lines.extend(format_lag(follow).map(|lag| format!("lag         {lag}")));
     if follow.lag_ms.is_some() && follow.lag_bytes.is_some() {
         lines.push(format!("headroom    {}", format_headroom(follow)));
-        lines.push(format!(
-            "read        {}",
-            format_rates(&follow.read_per_second, follow.read.rows())
-        ));
-        let applied = format_rates(&follow.applied_per_second, follow.applied.rows());
+        let earlier = total_changes.map_or(0, |it| it.saturating_sub(follow.applied.rows()));
+        let read = format_rates(&follow.read_per_second, earlier + follow.read.rows());
+        lines.push(format!("read        {read}"));
+        let applied = format_rates(&follow.applied_per_second, earlier + follow.applied.rows());
         lines.push(format!("applied     {applied}"));
     }
     if let (None, Some(bytes)) = (follow.lag_ms, follow.lag_bytes) {

@@ -45,6 +45,12 @@ impl TableCounts {
         self.tables.extend(page.tables);
     }
 
+    /// Returns the number of all row changes, or `None` while a page is missing.
+    pub(crate) fn total(&self) -> Option<u64> {
+        let attributed: u64 = self.tables.values().flatten().sum();
+        (self.tables.len() >= self.changed_tables).then_some(attributed + self.unattributed)
+    }
+
     /// Returns `None` while a missing page may have the table.
     pub fn get(&self, table: TableNo) -> Option<[u64; 3]> {
         let unchanged = (self.tables.len() >= self.changed_tables).then_some([0; 3]);

@@ -43,6 +43,9 @@ pub struct JobStatusExtension {
     /// The applied row changes that the `changes` of no table include.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unattributed_changes: Option<u64>,
+    /// The applied row changes of all CDC tasks since the job started or last switched sides.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub total_changes: Option<u64>,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -187,6 +190,7 @@ impl JobStatusExtension {
         let Some((plan, counts)) = plan.zip(view.throttles.table_counts.get(&id)) else {
             return;
         };
+        self.total_changes = counts.total();
         self.unattributed_changes = Some(counts.unattributed).filter(|rows| *rows > 0);
         for (no, table) in (0u32..).map(TableNo).zip(&plan.tables) {
             if let Some(status) = self.table_states.get_mut(&table.source.full_name()) {

@@ -55,7 +55,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
     let steps = states.steps.iter();
     lines.extend(steps.flat_map(output::progress::steps::status_lines));
-    lines.extend(cdc_status::status_lines(status));
+    lines.extend(cdc_status::status_lines(status, states.total_changes));
     let retained = status.retained_log(states.retained_log_bytes);
     lines.extend(retained.map(|it| format!("retained    {it}")));
     let changes = states.table_changes;

@@ -139,7 +139,9 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
     source
         .script("create function twice(int) returns int language sql as 'select $1 * 2';")
         .await;
-    let (_cluster, http) = start(&source, &target).await;
+    let (cluster, http) = start(&source, &target).await;
+    source.script("insert into idle values (1), (2);").await;
+    await_counts(&http, "idle", [2, 0, 0]).await;
     assert_plan_is_shown(&http).await;
     verify(&http).await;
     source
@@ -168,6 +170,8 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
     )
     .await;
     http.until(JOB, "the reload", is_in_sync).await;
+    let text = cluster.sterna(&["status", "-j", "shop"]).ok().await.stdout;
+    assert_eq!(text.matches("; 2 changes").count(), 2, "{text}");
     assert_eq!(
         target.query_bool("select sum(extra) = 4 from item").await,
         Ok(true)
