@@ -50,9 +50,10 @@ pub struct TableRow {
     /// The name on the active side.
     #[serde(default)]
     pub active_name: String,
-    /// The differences that this job, or its newest verification, has found.
+    /// The differences that this job, or its newest verification, has found. `None` if differences
+    /// have stopped the job's own verification, which records no counts.
     #[serde(default)]
-    pub rows_differing: u64,
+    pub rows_differing: Option<u64>,
     pub percent: u64,
     #[serde(flatten)]
     pub table: TableStatus,
@@ -188,6 +189,8 @@ pub fn table_page(
             .map(differences_by_table)
             .unwrap_or_default(),
     };
+    let is_uncounted =
+        status.phase == Phase::Failed && state.job(status.id).is_some_and(status::has_differences);
     let is_shown = |it: &&TableStateStatus| {
         context.has_changes
             || it.has_failed
@@ -206,7 +209,10 @@ pub fn table_page(
             percent,
             replication: states.table_states.get(name).filter(is_shown).cloned(),
             active_name: name.to_owned(),
-            rows_differing: differences.get(name).copied().unwrap_or(0),
+            rows_differing: differences
+                .get(name)
+                .copied()
+                .or((!is_uncounted).then_some(0)),
             table: table.clone(),
         }
     }));
@@ -218,7 +224,7 @@ pub fn table_page(
         let size = Reverse(row.table.bytes_estimated);
         (
             health,
-            row.rows_differing == 0,
+            row.rows_differing.unwrap_or(0) == 0,
             row.state,
             size,
             row.table.name.clone(),

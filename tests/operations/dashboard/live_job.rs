@@ -176,7 +176,14 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
         target.query_bool("select sum(extra) = 4 from item").await,
         Ok(true)
     );
+    target.script("insert into idle values (9);").await;
     confirm(&http, json!({"action": "complete"})).await;
+    http.until(JOB, "the difference", |job| job["health"] == "failed")
+        .await;
+    let worst = http.get(TABLES).await["tables"][0].clone();
+    assert_eq!(worst.get("rows_differing"), Some(&Value::Null), "{worst}");
+    target.script("delete from idle where id = 9;").await;
+    cluster.sterna(&["resume", "-j", "shop"]).ok().await;
     http.until(JOB, "the end", |job| job["health"] == "completed")
         .await;
 }

@@ -114,11 +114,12 @@ fn table_row(row: &TableRow, context: &TableContext, viewer: Viewer) -> Markup {
         CopyProgress::Waiting | CopyProgress::Dropped => Tone::Idle,
         CopyProgress::Copied | CopyProgress::Indexed => Tone::Good,
     };
+    let differing = row.rows_differing.unwrap_or(0);
     let state = match &row.replication {
         Some(it) if !it.in_sync => replication_state(it, context),
-        _ if row.rows_differing > 0 => html! {
+        _ if differing > 0 => html! {
             (badge(Tone::Bad, "differs")) " "
-            span.muted.small { (plural(row.rows_differing, "row")) " when last verified" }
+            span.muted.small { (plural(differing, "row")) " when last verified" }
         },
         Some(it) if context.is_live => replication_state(it, context),
         _ => badge(tone, &word(row.state)),
