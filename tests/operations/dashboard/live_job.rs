@@ -96,6 +96,15 @@ async fn a_job_is_verified_synced_and_completed_and_keeps_its_counts() {
     .await;
     assert_eq!(verify(&http).await["exit_code"], 0);
 
+    let refused = cluster
+        .sterna(&["reload", "-j", "shop", "-t", "nope"])
+        .run()
+        .await;
+    assert!(
+        refused.code == 8 && refused.stderr.contains("ST1003"),
+        "{refused}"
+    );
+
     // The sync has restarted CDC, which the drained worker cannot have taken.
     source.script("delete from item where id = 5;").await;
     confirm(&http, json!({"action": "complete"})).await;

@@ -96,6 +96,17 @@ impl State {
             .find(|(_, job)| parent_of(job) == Some(id))
     }
 
+    /// Returns the running reload of `patterns` if they match no table that the job knows. Only
+    /// that reload's inspection of the source can tell whether such a table exists.
+    pub fn reload_of_unknown_tables(&self, id: JobId, patterns: &[String]) -> Option<JobId> {
+        let stream = self.stream_of(id).map_or(id, |(stream, _)| stream);
+        let (job, (reload_id, reload)) = self.job(stream).zip(self.reload_of(stream))?;
+        let is_unknown = patterns.iter().all(|it| reload.spec.include.contains(it))
+            && job.planned_tables_matching(patterns).is_empty()
+            && !job.apart.newcomers.iter().any(|it| reload.spec.chooses(it));
+        is_unknown.then_some(reload_id)
+    }
+
     /// Starts a reload of the queued tables, unless one is already running.
     pub(crate) fn begin_reload(&mut self, id: JobId) {
         let busy = self.reload_of(id).is_some() || self.cutover_owner(id).is_some();
