@@ -182,15 +182,12 @@ pub fn table_page(
     filter: &PageFilter,
 ) -> TablePage {
     let mut context = table_context(state, status, states);
+    let job = state.job(status.id);
     let differences = match known_differences(state, status) {
         Some((_, tables)) => tables,
-        None => state
-            .job(status.id)
-            .map(differences_by_table)
-            .unwrap_or_default(),
+        None => job.map(differences_by_table).unwrap_or_default(),
     };
-    let is_uncounted =
-        status.phase == Phase::Failed && state.job(status.id).is_some_and(status::has_differences);
+    let is_uncounted = status.phase == Phase::Failed && job.is_some_and(status::has_differences);
     let is_shown = |it: &&TableStateStatus| {
         context.has_changes
             || it.has_failed

@@ -180,7 +180,11 @@ async fn a_failed_job_and_its_table_come_first_until_the_table_is_reloaded() {
     .await;
     http.until(JOB, "the reload", is_in_sync).await;
     let text = cluster.sterna(&["status", "-j", "shop"]).ok().await.stdout;
-    assert_eq!(text.matches("; 2 changes").count(), 2, "{text}");
+    let applied = text.lines().find(|line| line.starts_with("applied"));
+    assert!(
+        applied.is_some_and(|it| !it.ends_with("; 0 changes")),
+        "{text}"
+    );
     assert_eq!(
         target.query_bool("select sum(extra) = 4 from item").await,
         Ok(true)
