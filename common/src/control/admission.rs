@@ -11,6 +11,7 @@ use super::shortage::Shortage;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
 use crate::state::{Job, Phase, State};
+use crate::throttle::leader::connection_ledger::TurnPriority;
 
 /// Time in which workers report whether their policies allow a new job.
 const POLICY_REPORT_MS: u64 = 2_000;
@@ -28,7 +29,7 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
             && available_workers(state, view).any(|(worker, _)| view.may_run(worker, *id))
     });
     let mut waiting = Vec::from_iter(waiting);
-    waiting.sort_by_key(|(_, job)| !has_precedence(job));
+    waiting.sort_by_key(|(_, job)| serving_order(job));
     let mut queue = BTreeMap::new();
     let (mut connections, mut slots) = (None, None);
     for (id, job) in waiting {
@@ -58,9 +59,10 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
     queue
 }
 
-/// Returns whether the job is served before new ones, because its source may retain the change log.
-fn has_precedence(job: &Job) -> bool {
-    job.plan.is_some() || job.parent().is_some()
+/// Returns the job's sort key in the queue. A planned job is served before new ones, because its
+/// source may retain the change log.
+fn serving_order(job: &Job) -> (TurnPriority, bool) {
+    (TurnPriority::for_job(job), job.plan.is_none())
 }
 
 /// Returns the position and the shortage of each job that is reported as queued.
@@ -75,7 +77,7 @@ pub(crate) fn reported_queue(
         !shortage.is_undecided() || waited_ms >= Some(UNDECIDED_GRACE_MS)
     });
     let mut queue = Vec::from_iter(queue);
-    queue.sort_by_key(|(id, _)| !state.job(*id).is_some_and(has_precedence));
+    queue.sort_by_key(|(id, _)| state.job(*id).map(serving_order));
     let numbered = (1..).zip(queue);
     numbered
         .map(|(position, (id, shortage))| (id, (position, shortage)))

@@ -60,4 +60,7 @@ pub struct ServerSharing {
     pub reserved: u32,
     /// Whether the server lacks room for the idle connections of all its jobs.
     pub is_crowded: bool,
+    /// Whether a copy in automatic mode must leave the free replication slots to CDC jobs.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_replication_slot: bool,
 }

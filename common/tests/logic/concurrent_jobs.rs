@@ -1,7 +1,8 @@
 //! Simulates CDC jobs and copies that compete for a changing set of workers, with pauses, failures,
 //! cutovers, worker policies and leader changes. Invariants are checked after every scheduling round.
+//! Some tests also limit the connections of the servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{JobId, JobUid, TaskNo, WorkerId};
@@ -22,6 +23,7 @@ use common::schema::{InspectedTable, KeySample};
 use common::spec::job::{Endpoint, JobSpec};
 use common::state::{Command, Entry, Intent, Job, PartitionStage, Phase, SwitchRequest};
 use common::status::{overcommit_status, queue_status, queue_statuses, stall};
+use common::throttle::{ConnectionReport, ThrottleReport};
 
 use crate::rng::Rng;
 use crate::support::cluster_model::{ClusterModel, catalog, schema};
@@ -48,6 +50,10 @@ struct World {
     admitted: BTreeSet<JobId>,
     /// The jobs that only worker 1 may run.
     restricted: BTreeSet<JobId>,
+    /// The connection budget of the source and of the target server. Without one, jobs use files.
+    budget: Option<usize>,
+    /// The jobs whose partitions never finish.
+    stuck: BTreeSet<JobId>,
 }
 
 fn require(holds: bool, invariant: &'static str) -> Result<(), &'static str> {
@@ -72,6 +78,8 @@ impl World {
             bug,
             admitted: BTreeSet::new(),
             restricted: BTreeSet::new(),
+            budget: None,
+            stuck: BTreeSet::new(),
         }
     }
 
@@ -96,9 +104,13 @@ impl World {
 
     fn submit(&mut self, follow: FollowMode) -> JobId {
         let name = format!("{:016x}{:016x}", self.rng.next(), self.rng.next());
-        let endpoint = |side| Endpoint::new(format!("sqlite:{name}-{side}").as_str());
+        let endpoint = |side| match self.budget {
+            Some(_) => Endpoint::new(format!("postgres://user@{side}/{name}").as_str()),
+            None => Endpoint::new(format!("sqlite:{name}-{side}").as_str()),
+        };
         let mut spec = Box::new(JobSpec::new(name.as_str(), endpoint("a"), endpoint("b")));
         spec.follow = follow;
+        spec.throttle.governor = false;
         spec.stall_after_ms = 4 * TICK_MS;
         spec.cutover.max_write_stop_ms = 200 * TICK_MS;
         let uid = JobUid::parse(&name).expect("32 hex digits");
@@ -138,6 +150,7 @@ impl World {
                     })),
                     waits_for: None,
                 }),
+                (_, WorkUnit::Partition(_)) if self.stuck.contains(&lease.job) => {}
                 _ if self.rng.chance(400) => {}
                 (WorkOrder::Run { task }, _) => {
                     let result = match task {
@@ -188,6 +201,61 @@ impl World {
         self.model.view.record_extension(worker, extension);
     }
 
+    /// Returns the running units of each migration that runs more than its stream.
+    fn working_migrations(&self) -> BTreeMap<JobId, usize> {
+        let mut working = BTreeMap::new();
+        for (id, job) in self.model.state.jobs() {
+            let mut tasks = job.leased_tasks();
+            if job.in_flight() > 0
+                || tasks.any(|(_, it)| !it.kind.is_endless() && !it.kind.is_background())
+            {
+                let migration = job.spec.reverse.as_ref().map_or(id, |reverse| reverse.of);
+                working.insert(migration, job.in_flight().max(1) as usize);
+            }
+        }
+        working
+    }
+
+    /// Reports the free connections. Measurements miss the sessions that connect intermittently: one
+    /// of each stream and of each working migration.
+    fn measure_connections(&mut self, budget: usize) {
+        let (state, now) = (&self.model.state, self.model.view.now);
+        let units: usize = state.jobs().map(|(_, job)| running_units(job)).sum();
+        let spare = budget as i64 - (units + self.working_migrations().len()) as i64;
+        let throttles = &mut self.model.view.throttles;
+        for (worker, _) in state.workers() {
+            let directives = throttles.orders(state, worker).connections;
+            let reports = directives.iter().map(|it| ConnectionReport {
+                job: it.job,
+                side: it.side,
+                measurements: now.0,
+                spare: Some(spare),
+                refusals: 0,
+            });
+            let report = ThrottleReport {
+                connections: Some(reports.collect()),
+                ..ThrottleReport::default()
+            };
+            throttles.hear(now, worker, report);
+        }
+        throttles.decide(state, 1, now);
+    }
+
+    /// Returns the connections to a server if all intermittent sessions are open.
+    fn peak_connections(&self) -> usize {
+        let working = self.working_migrations().into_values();
+        2 * self.admitted.len() + working.map(|units| units + 2).sum::<usize>()
+    }
+
+    fn cut_over(&mut self, job: JobId) {
+        self.apply(Command::Switch(SwitchRequest {
+            job,
+            to: self.job(job).authority.other(),
+            dry_run: false,
+            without_reverse: false,
+        }));
+    }
+
     /// Returns the scheduler's commands, as changed by the injected bug.
     fn schedule(&self) -> Vec<Command> {
         let (state, view) = (&self.model.state, &self.model.view);
@@ -222,6 +290,9 @@ impl World {
 
     fn tick(&mut self) -> Result<(), &'static str> {
         self.model.view.now = self.model.view.now.plus(TICK_MS);
+        if let Some(budget) = self.budget {
+            self.measure_connections(budget);
+        }
         for worker in self.workers() {
             self.run_worker(worker);
         }
@@ -244,7 +315,14 @@ impl World {
         }
         require(!self.has_waiting_stream(), "streams_never_wait")?;
         let (state, view) = (&self.model.state, &self.model.view);
+        let is_in_budget = self.budget.is_none_or(|it| self.peak_connections() <= it);
+        require(is_in_budget, "connections_fit")?;
         for id in queue_statuses(state, view).into_keys() {
+            require(!state.is_waited_for(id), "started_cutovers_never_wait")?;
+            // The work of a started job can wait for connections.
+            if self.budget.is_some() {
+                continue;
+            }
             require(!self.admitted.contains(&id), "admission_is_final")?;
             require(
                 stall(state, id, self.job(id), view).is_none(),
@@ -319,12 +397,7 @@ impl World {
             (8, _, Some(job)) => self.set_intent(job, Intent::Pause),
             (9..=12, _, Some(job)) => self.set_intent(job, Intent::Run),
             (13, _, Some(job)) => self.apply(Command::Complete { job, lift: false }),
-            (14..=16, _, Some(job)) => self.apply(Command::Switch(SwitchRequest {
-                job,
-                to: self.job(job).authority.other(),
-                dry_run: false,
-                without_reverse: false,
-            })),
+            (14..=16, _, Some(job)) => self.cut_over(job),
             (17, Some(worker), _) => {
                 for directive in worker_directives(&self.model.state, worker) {
                     if matches!(&directive.order, WorkOrder::Run { task } if task.is_endless()) {
@@ -451,4 +524,65 @@ fn paused_jobs_keep_their_slots_and_the_autoscaler_serves_the_queue() -> Result<
     world.run(60)?;
     assert_eq!(world.job(jobs[4]).phase, Phase::Following);
     Ok(())
+}
+
+#[test]
+fn cutover_tasks_run_on_a_full_cluster() -> Result<(), &'static str> {
+    let mut world = World::new(0, None);
+    let job = world.submit(FollowMode::Live);
+    world.run(60)?;
+    // The copy borrows the slot of the paused stream.
+    world.set_intent(job, Intent::Pause);
+    let copy = world.submit(FollowMode::Off);
+    world.stuck.insert(copy);
+    world.run(30)?;
+    world.set_intent(job, Intent::Run);
+    world.run(30)?;
+    assert_eq!(world.job(copy).in_flight(), world.model.state.slots());
+    world.cut_over(job);
+    world.run(150)?;
+    assert_eq!(world.job(job).phase, Phase::CutOver);
+    Ok(())
+}
+
+/// Fills the servers with CDC jobs and a copy, and then cuts over or completes all of them at once.
+fn finish_jobs_on_full_servers(seed: u64) -> Result<(), &'static str> {
+    let mut world = World::new(seed, None);
+    world.budget = Some(20);
+    world.model.add_worker("large", 16);
+    let jobs = [(); 5].map(|()| world.submit(FollowMode::Live));
+    world.run(300)?;
+    let copy = world.submit(FollowMode::Off);
+    world.run(12)?;
+    let mut expected = vec![(copy, Phase::Completed)];
+    for job in jobs {
+        require(
+            world.job(job).phase == Phase::Following,
+            "jobs_are_admitted",
+        )?;
+        if world.rng.chance(500) {
+            world.cut_over(job);
+            expected.push((job, Phase::CutOver));
+        } else {
+            world.apply(Command::Complete { job, lift: false });
+            expected.push((job, Phase::Completed));
+        }
+    }
+    for _ in 0..200 {
+        world.run(10)?;
+        if expected
+            .iter()
+            .all(|(job, phase)| world.job(*job).phase == *phase)
+        {
+            return Ok(());
+        }
+    }
+    Err("all_jobs_complete")
+}
+
+#[test]
+fn simultaneous_work_stays_within_the_connection_budget() {
+    for seed in 0..SEEDS {
+        assert_eq!(finish_jobs_on_full_servers(seed), Ok(()), "seed {seed}");
+    }
 }

@@ -202,6 +202,8 @@ impl ConnectionBudgets {
                 && refreshed.contains(room.limit)
             {
                 budget.sharing = room.sharing;
+                budget.sharing.lacks_replication_slot = key.1 == MonitoredSide::Source
+                    && used.is_some_and(|used| ledger.lacks_replication_slot(key.0, used));
                 let (_, budgets) = by_limit.entry(room.limit).or_insert((room, Vec::new()));
                 budgets.push(budget);
             }
@@ -279,7 +281,10 @@ impl ConnectionBudgets {
                 budget.sharing,
             ))
         });
-        by_url.collect()
+        // Of several jobs with the same URL, the last one counts.
+        let mut by_url = Vec::from_iter(by_url);
+        by_url.sort_by_key(|(_, sharing)| sharing.lacks_replication_slot);
+        BTreeMap::from_iter(by_url)
     }
 
     /// Returns the number of bulk work units that may use the job's source and its target. Workers

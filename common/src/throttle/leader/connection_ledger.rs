@@ -2,8 +2,9 @@
 //! decides whether another job fits.
 //!
 //! An admitted CDC job has a reservation for its stream in either direction. Any job also needs a
-//! turn while it checks, copies or verifies. A job waits only for other jobs of this cluster or for
-//! a server that refuses it, and one job can always have a turn, so there is no deadlock.
+//! turn while it runs other work. Admission leaves room for two turns: the one with which the last
+//! CDC job was admitted, and a shared one that copies never use. A job that runs nothing loses its
+//! turn, unless it is in a cutover, which never waits after its checks. So there is no deadlock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,9 +28,8 @@ const STREAM_CONNECTIONS: i64 = 2;
 /// and a catalog session. A stream's reservation covers one of them. Once measurements include
 /// them, only the lock monitor stays booked, because it connects intermittently.
 const MONITOR_CONNECTIONS: i64 = 3;
-/// Connections that the streams of a server share for a cutover. Half a connection per stream is
-/// added for catalog queries and for moves between workers.
-const CUTOVER_CONNECTIONS: i64 = 3;
+/// Connections of the turn that the CDC jobs of a server share, for each side that a job has on it.
+const SHARED_TURN_CONNECTIONS: i64 = 3;
 /// Connections that bulk work gives up so that a waiting job fits with one side, or with both.
 const WAITING_JOB_CONNECTIONS: [i64; 3] = [0, 8, 12];
 /// Idle connections that a job leaves in a worker's pool when it starts a task.
@@ -139,6 +139,10 @@ struct Demand {
     streams: i64,
     /// The number of job sides that have a turn.
     turns: i64,
+    /// The size of the shared turn.
+    shared: i64,
+    /// The part of `amount` that belongs to urgent turns.
+    urgent: i64,
 }
 
 impl Demand {
@@ -147,29 +151,43 @@ impl Demand {
             amount: self.amount + other.amount,
             streams: self.streams + other.streams,
             turns: self.turns + other.turns,
+            shared: self.shared.max(other.shared),
+            urgent: self.urgent + other.urgent,
         }
     }
 
-    /// Returns the connections including the reserve that the streams share.
+    /// Returns the connections including the shared turn. Half a connection per stream is added for
+    /// catalog queries and for moves between workers.
     fn connections(self) -> i64 {
-        match self.streams {
-            0 => self.amount,
-            streams => self.amount + CUTOVER_CONNECTIONS + streams / 2,
-        }
+        self.amount + self.shared + self.streams / 2
+    }
+
+    /// Returns the connections if urgent work runs on the shared turn.
+    fn connections_with_sharing(self) -> i64 {
+        self.connections() - self.urgent.min(self.shared)
     }
 }
 
-/// Work of an admitted migration that must not wait for other jobs' copies. One migration per server
-/// and purpose uses the shared reserve for it, and further ones need free connections.
+/// The kinds of turns, in the order in which they are granted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Maintenance {
-    Cutover,
-    /// Completion and table syncs stop the stream, so they also use its connections.
-    Completion,
-    Sync,
-    Reload,
-    /// The verification of a CDC job, which a cutover may require.
-    Verification,
+pub(crate) enum TurnPriority {
+    /// A cutover, completion or table sync, for which an application or a stream waits.
+    Urgent,
+    /// A reload or verification of a CDC job, whose stream continues.
+    Maintenance,
+    Bulk,
+}
+
+impl TurnPriority {
+    pub fn for_job(job: &Job) -> TurnPriority {
+        if job.spec.reload.is_some() || job.verified_cdc_job().is_some() {
+            TurnPriority::Maintenance
+        } else if is_replicating(job) || is_completing(job) || job.spec.reverse.is_some() {
+            TurnPriority::Urgent
+        } else {
+            TurnPriority::Bulk
+        }
+    }
 }
 
 /// The bookings of one limit.
@@ -181,8 +199,26 @@ struct Bookings {
     waiting: usize,
     /// Whether an older CDC job waits for this limit.
     has_queue: bool,
-    /// The admitted migrations that have a turn, by purpose.
-    maintenance: BTreeMap<Maintenance, BTreeSet<JobId>>,
+    /// Whether bulk work must give up its turns to work of a higher priority.
+    must_yield: bool,
+    /// The migrations that have a turn, by priority.
+    holders: BTreeMap<TurnPriority, BTreeSet<JobId>>,
+    /// The number of sides of one-time copies that have no turn, but keep a log reader or a snapshot.
+    suspended: i64,
+}
+
+impl Bookings {
+    /// Returns whether one of the two turns for which admission has left room is free for work of a
+    /// CDC job. Maintenance takes only one, because a verification may wait for a table sync.
+    fn has_reserved_turn(&self, priority: TurnPriority, migration: JobId) -> bool {
+        let urgent = self.holders.get(&TurnPriority::Urgent);
+        // Further turns of the other priorities were granted only beside the shared turn.
+        let taken = self.holders.len() + urgent.map_or(0, |holders| holders.len() - 1);
+        match priority {
+            TurnPriority::Urgent => taken < 2 || urgent.is_some_and(|it| it.contains(&migration)),
+            _ => taken < 2 && !self.holders.contains_key(&priority),
+        }
+    }
 }
 
 /// The room for further bulk work units under one limit.
@@ -215,12 +251,17 @@ impl<'a> ConnectionLedger<'a> {
         };
         for (id, job) in state.jobs() {
             let uses = ledger.uses(id);
-            let turn = runs_work(job) || uses.iter().any(|(_, used)| used.is_working());
+            let is_cutting_over = job.parent().is_none() && state.is_waited_for(id);
+            let turn =
+                is_cutting_over || runs_work(job) || uses.iter().any(|(_, used)| used.is_working());
             let stream = state.holds_reservation(id);
             ledger.book(id, job, Claim { stream, turn });
+            let is_suspended =
+                !turn && job.spec.follow != FollowMode::Live && job.leased_tasks().next().is_some();
             for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
                 let bookings = ledger.bookings.entry(limit).or_default();
                 bookings.migrations.insert(job.parent().unwrap_or(id));
+                bookings.suspended += i64::from(is_suspended);
             }
         }
         ledger
@@ -233,9 +274,9 @@ impl<'a> ConnectionLedger<'a> {
         for (id, job) in state.active_jobs().filter(|(_, job)| wants_to_work(job)) {
             let demands = self.demands(id, job, Claim::ADMISSION);
             let has_slots = has_worker_slot
-                && demands
-                    .iter()
-                    .all(|(limit, (_, it))| !limit.1.is_replication() || self.fits(limit, *it));
+                && demands.iter().all(|(limit, (_, it))| {
+                    !limit.1.is_replication() || self.fits(job, limit, *it)
+                });
             if !self.turns.contains(&id) && (has_slots || !job.awaits_admission()) {
                 for (limit, (_, demand)) in demands {
                     self.bookings.entry(limit).or_default().waiting += demand.turns as usize;
@@ -250,41 +291,41 @@ impl<'a> ConnectionLedger<'a> {
         self.request(id, Claim::ADMISSION)
     }
 
-    /// Books a turn, unless the job has one or needs none. A stream and a cleanup need none.
+    /// Books a turn, unless the job has one or needs none. A stream and a cleanup need none. Call
+    /// this in the order of [`TurnPriority`].
     pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
         let state = self.state;
-        let is_exempt = !self.is_enforced || self.turns.contains(&id) || state.is_waited_for(id);
+        let is_exempt = !self.is_enforced || state.is_waited_for(id);
         let Some(job) = state
             .job(id)
             .filter(|job| job.ending.is_none() && !is_exempt)
         else {
             return Ok(());
         };
-        let Some(purpose) = self.maintenance(id, job) else {
-            return self.request(id, Claim::TURN);
-        };
+        let priority = TurnPriority::for_job(job);
+        if priority == TurnPriority::Bulk {
+            return self.take_bulk_turn(id, job);
+        }
         let is_reloading = job.spec.reload.is_some() && wants_to_work(job);
-        if matches!(purpose, Maintenance::Sync | Maintenance::Reload)
-            && !is_reloading
-            && !awaits_sync(job)
-        {
+        let needs_turn = is_reloading
+            || is_completing(job)
+            || job.verified_cdc_job().is_some()
+            || state.cutover_owner(id).is_some()
+            || awaits_sync(job);
+        if !needs_turn || self.turns.contains(&id) {
             return Ok(());
         }
-        let migration = job.parent().unwrap_or(id);
         for (limit, (side, demand)) in self.demands(id, job, Claim::TURN) {
-            let bookings = self.bookings.get(limit);
-            let is_taken = bookings.is_some_and(|it| {
-                it.maintenance.contains_key(&purpose)
-                    && it
-                        .maintenance
-                        .values()
-                        .all(|users| !users.contains(&migration))
-            });
-            let is_unmeasured =
-                limit.1 == LimitScope::Server && !self.servers.capacities.contains_key(limit);
-            if is_taken && !limit.1.is_replication() && (is_unmeasured || !self.fits(limit, demand))
-            {
-                return Err(self.shortage(side, limit));
+            let bookings = self.bookings.entry(limit).or_default();
+            let needed = bookings.demand.plus(demand).connections_with_sharing();
+            let capacity = self.servers.capacities.get(limit);
+            let fits = limit.1.is_replication()
+                || capacity.is_some_and(|it| needed <= it.confirmed)
+                || bookings.has_reserved_turn(priority, job.parent().unwrap_or(id));
+            if !fits {
+                bookings.must_yield |=
+                    priority == TurnPriority::Urgent || !bookings.holders.contains_key(&priority);
+                return Err(self.shortage(id, side, limit));
             }
         }
         if is_reloading {
@@ -294,14 +335,51 @@ impl<'a> ConnectionLedger<'a> {
         Ok(())
     }
 
-    fn maintenance(&self, id: JobId, job: &Job) -> Option<Maintenance> {
-        match self.state.cutover_owner(id) {
-            Some(_) => Some(Maintenance::Cutover),
-            None if job.verified_cdc_job().is_some() => Some(Maintenance::Verification),
-            None if job.spec.reload.is_some() => Some(Maintenance::Reload),
-            None if job.complete && job.phase >= Phase::Following => Some(Maintenance::Completion),
-            None => (is_replicating(job) || job.parent().is_some()).then_some(Maintenance::Sync),
+    /// Books or keeps the turn of a copy. A job that must yield starts no unit, so its turn ends with
+    /// the running ones.
+    fn take_bulk_turn(&mut self, id: JobId, job: &Job) -> Result<(), ConnectionShortage> {
+        // Other tasks, such as one that opens a snapshot, may wait for a further task of the job.
+        let can_yield =
+            !runs_work(job) || server_sides(job).any(|side| running_bulk_units(job, side) > 0);
+        for (limit, (side, _)) in self.demands(id, job, Claim::TURN) {
+            if can_yield && self.bookings.get(limit).is_some_and(|it| it.must_yield) {
+                return Err(self.shortage(id, side, limit));
+            }
         }
+        if self.turns.contains(&id) {
+            return Ok(());
+        }
+        self.request(id, Claim::TURN)
+    }
+
+    /// Returns whether a job in automatic mode would take a replication slot that CDC jobs have
+    /// reserved or share. It could not return the slot before its copy ends.
+    pub(super) fn lacks_replication_slot(&self, id: JobId, source: &ServerUse) -> bool {
+        let is_undecided = |id: JobId| {
+            self.state.job(id).is_some_and(|job| {
+                job.spec.follow == FollowMode::Auto
+                    && job.plan.is_none()
+                    && needs_slot(job, MonitoredSide::Source, Claim::TURN)
+            })
+        };
+        let is_full = |limit: &LimitKey| {
+            let unbooked = self.servers.uses.iter().filter(|((other, side), used)| {
+                *other <= id
+                    && *side == MonitoredSide::Source
+                    && used.limits.contains(limit)
+                    && !self.turns.contains(other)
+                    && is_undecided(*other)
+            });
+            let wanted = unbooked.count() as i64;
+            let capacity = self.servers.capacities.get(limit);
+            capacity
+                .zip(self.bookings.get(limit))
+                .is_some_and(|(capacity, it)| {
+                    it.demand.streams > 0 && it.demand.amount + wanted >= capacity.total
+                })
+        };
+        let mut limits = source.limits.iter();
+        is_undecided(id) && limits.any(|limit| limit.1.is_replication() && is_full(limit))
     }
 
     /// Takes back the turn of a CDC job that fits but waits for a worker. Its reservation stays
@@ -325,9 +403,9 @@ impl<'a> ConnectionLedger<'a> {
             self.require_measurement(id, side, claim)?;
         }
         for (limit, (side, demand)) in self.demands(id, job, claim) {
-            if waits_for(job, &limit.1) && !self.fits(limit, demand) {
+            if waits_for(job, &limit.1) && !self.fits(job, limit, demand) {
                 self.bookings.entry(limit).or_default().has_queue |= claim.stream;
-                return Err(self.shortage(side, limit));
+                return Err(self.shortage(id, side, limit));
             }
         }
         // An older or admitted job may turn out to use the same limits.
@@ -366,9 +444,11 @@ impl<'a> ConnectionLedger<'a> {
         }
     }
 
-    fn shortage(&self, side: MonitoredSide, limit: &LimitKey) -> ConnectionShortage {
+    fn shortage(&self, id: JobId, side: MonitoredSide, limit: &LimitKey) -> ConnectionShortage {
         let mut uses = self.servers.uses.iter();
-        let working = uses.find(|(_, used)| used.is_working() && used.limits.contains(limit));
+        let working = uses.find(|((other, _), used)| {
+            *other != id && used.is_working() && used.limits.contains(limit)
+        });
         let job = working.and_then(|((id, _), _)| self.state.job(*id));
         let job = job.filter(|_| !limit.1.is_replication());
         ConnectionShortage {
@@ -377,7 +457,7 @@ impl<'a> ConnectionLedger<'a> {
         }
     }
 
-    fn fits(&self, limit: &LimitKey, wanted: Demand) -> bool {
+    fn fits(&self, job: &Job, limit: &LimitKey, wanted: Demand) -> bool {
         let known = self
             .servers
             .capacities
@@ -399,19 +479,25 @@ impl<'a> ConnectionLedger<'a> {
             (true, _) => {
                 needed.amount.max(needed.streams + 1) <= capacity.total || booked.amount == 0
             }
-            (_, 0) => needed.connections() <= capacity.confirmed || booked.turns == 0,
+            // The sessions of suspended copies must not pile up. A lone turn can do without its
+            // lock monitor.
+            (_, 0) if booked.turns == 0 => {
+                bookings.suspended == 0
+                    || job.plan.is_some()
+                    || needed.connections() - 1 <= capacity.total
+            }
             _ => needed.connections() <= capacity.confirmed || booked.amount == 0,
         }
     }
 
     fn book(&mut self, id: JobId, job: &Job, claim: Claim) {
-        let purpose = self.maintenance(id, job).filter(|_| claim.turn);
+        let priority = TurnPriority::for_job(job);
         for (limit, (_, demand)) in self.demands(id, job, claim) {
             let bookings = self.bookings.entry(limit).or_default();
             bookings.demand = bookings.demand.plus(demand);
-            if let Some(purpose) = purpose {
-                let users = bookings.maintenance.entry(purpose).or_default();
-                users.insert(job.parent().unwrap_or(id));
+            if claim.turn {
+                let holders = bookings.holders.entry(priority).or_default();
+                holders.insert(job.parent().unwrap_or(id));
             }
         }
         self.turns.extend(claim.turn.then_some(id));
@@ -429,6 +515,8 @@ impl<'a> ConnectionLedger<'a> {
         job: &Job,
         claim: Claim,
     ) -> BTreeMap<&'a LimitKey, (MonitoredSide, Demand)> {
+        let priority = TurnPriority::for_job(job);
+        let has_stream = job.spec.follow == FollowMode::Live || priority != TurnPriority::Bulk;
         let mut demands = BTreeMap::new();
         for (side, used) in self.uses(id) {
             for limit in &used.limits {
@@ -442,15 +530,16 @@ impl<'a> ConnectionLedger<'a> {
                     // If the limit applies to both sides, only one of them reads the log.
                     demand.amount += STREAM_CONNECTIONS - demand.streams;
                     demand.streams = 1;
+                    demand.shared += SHARED_TURN_CONNECTIONS;
                 }
                 if claim.turn {
-                    let covered = i64::from(job.spec.follow == FollowMode::Live);
-                    let units = i64::from(running_bulk_units(job, side).max(1));
-                    demand.amount += units
-                        + match used.has_measured_monitors {
-                            true => 1,
-                            false => MONITOR_CONNECTIONS - covered,
-                        };
+                    let monitors = match used.has_measured_monitors {
+                        true => 1,
+                        false => MONITOR_CONNECTIONS - i64::from(has_stream),
+                    };
+                    let amount = i64::from(running_bulk_units(job, side).max(1)) + monitors;
+                    demand.amount += amount;
+                    demand.urgent += amount * i64::from(priority == TurnPriority::Urgent);
                     demand.turns += 1;
                 }
             }
@@ -475,11 +564,10 @@ impl<'a> ConnectionLedger<'a> {
             if bookings.migrations.len() > 1 {
                 let free = capacity.total - demand.connections();
                 room.free = free - WAITING_JOB_CONNECTIONS[bookings.waiting.min(2)];
-                let sides = demand.streams + demand.turns + bookings.waiting as i64;
-                room.sharing = ServerSharing {
-                    reserved: u32::try_from(capacity.spare - room.free).unwrap_or(0),
-                    is_crowded: free < IDLE_CONNECTIONS * sides,
-                };
+                let sides =
+                    demand.streams + demand.turns + bookings.suspended + bookings.waiting as i64;
+                room.sharing.reserved = u32::try_from(capacity.spare - room.free).unwrap_or(0);
+                room.sharing.is_crowded = free < IDLE_CONNECTIONS * sides;
             }
             Some(room)
         };
@@ -489,6 +577,10 @@ impl<'a> ConnectionLedger<'a> {
             .filter_map(room)
             .min_by_key(|room| room.free.div_euclid(room.sharers))
     }
+}
+
+fn is_completing(job: &Job) -> bool {
+    job.complete && job.phase >= Phase::Following
 }
 
 /// Returns whether the next task of a job, apart from its stream, belongs to a table sync.

@@ -268,12 +268,19 @@ pub fn wants_to_work(job: &Job) -> bool {
     job.intent == Intent::Run && !job.phase.is_ended() && !is_replicating(job)
 }
 
-/// Returns whether the job runs anything but its continuous stream.
+/// Returns whether the job runs anything but its continuous stream and the tasks that only keep its
+/// change log or snapshot.
 pub fn runs_work(job: &Job) -> bool {
-    let is_stream = |kind: &TaskKind| {
-        is_replicating(job) && matches!(kind, TaskKind::Follow { .. } | TaskKind::RetainLog(_))
+    let is_work = |kind: &TaskKind| match kind {
+        TaskKind::RetainLog(_) => false,
+        TaskKind::Follow { .. } => !is_replicating(job),
+        // A snapshot has no readers while it is being opened.
+        TaskKind::Snapshot(task) if task.connections() == (0, 0) => job
+            .snapshot_capacity()
+            .is_some_and(|readers| readers.is_empty()),
+        _ => true,
     };
-    job.in_flight() > 0 || job.leased_tasks().any(|(_, task)| !is_stream(&task.kind))
+    job.in_flight() > 0 || job.leased_tasks().any(|(_, task)| is_work(&task.kind))
 }
 
 /// Returns the number of running bulk work units that use one side of the job.

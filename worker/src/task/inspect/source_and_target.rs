@@ -19,6 +19,7 @@ use common::schema::{
     TableRef, TableSchema,
 };
 use common::spec::job::{JobPurpose, JobSpec, TargetMode};
+use connector_base::shared::connection::connection_limit;
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, Error, Inspection, Result, Role, TargetTableState};
@@ -441,6 +442,16 @@ impl InspectedPair {
             // Without tables, there are no changes to replay.
             _ if self.tables.is_empty() => None,
             FollowMode::Auto if needs_snapshot => Some(CdcAvailability::OnRequest),
+            FollowMode::Auto
+                if !spec.allow_changing_source
+                    && connection_limit::sharing(&spec.source.url).lacks_replication_slot =>
+            {
+                let what = "the free replication slots of the source are reserved for CDC jobs";
+                let failure = Failure::new(Code::LogUnusable, what);
+                Some(CdcAvailability::Unusable(
+                    failure.fix("raise max_replication_slots and max_wal_senders"),
+                ))
+            }
             _ => Some(match source.followable() {
                 Ok(log) => log.log_facts(&self.tables, spec).await?,
                 Err(error) => CdcAvailability::Unusable(error.failure),

@@ -43,7 +43,8 @@ pub fn set_shared_servers(by_url: &BTreeMap<String, ServerSharing>) {
     shared.clone_from(by_url);
 }
 
-pub(super) fn sharing(url: &str) -> ServerSharing {
+/// Returns the claims of other jobs on the server of an endpoint.
+pub fn sharing(url: &str) -> ServerSharing {
     let shared = SHARED_SERVERS
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
