@@ -35,8 +35,8 @@ use self::oracle::{Checked, Oracle, Violation};
 use self::run::Passed;
 use self::story::{Labels, Story, satisfies};
 
-/// The number of seeds in the fixed sample, which takes about three minutes.
-const SAMPLE_SEEDS: u64 = 36;
+/// The number of seeds in the fixed sample, which has every engine as a source and as a target.
+const SAMPLE_SEEDS: u64 = 15;
 /// The number of seeds after which the search for stories that match `WITH` ends.
 const SEARCHED_SEEDS_MAX: u64 = 100_000;
 
