@@ -225,7 +225,8 @@ impl World {
         let throttles = &mut self.model.view.throttles;
         for (worker, _) in state.workers() {
             let directives = throttles.orders(state, worker).connections;
-            let reports = directives.iter().map(|it| ConnectionReport {
+            let asked = directives.iter().filter(|it| it.measure_interval_ms > 0);
+            let reports = asked.map(|it| ConnectionReport {
                 job: it.job,
                 side: it.side,
                 measurements: now.0,
