@@ -10,6 +10,7 @@ use crate::plan::foreign_keys::CutoverKeys;
 use crate::schema::inventory::Inventory;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{Catalog, TableSchema};
+use crate::spec::group::GroupMember;
 use crate::spec::job::JobSpec;
 
 /// How a plan's work is divided into partitions and tasks.
@@ -20,6 +21,9 @@ use crate::spec::job::JobSpec;
 #[serde(default)]
 #[non_exhaustive]
 pub struct PlanStrategy {
+    /// The group of the job, for code that has only the plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupMember>,
     /// Maximum number of hash slices in which a table is compared. Without it, workers split no
     /// comparison.
     #[serde(skip_serializing_if = "Option::is_none")]

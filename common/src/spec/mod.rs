@@ -3,6 +3,7 @@
 
 pub mod cast;
 pub mod endpoint;
+pub mod group;
 pub mod job;
 pub mod job_file;
 pub mod sequence_tie;

@@ -8,6 +8,7 @@ use super::{Endpoint, JobSpec};
 use crate::base::id::JobUid;
 use crate::cdc::lineage::SourceOrigin;
 use crate::engine::server_url::{ServerUrl, names_same_database, shares_host};
+use crate::spec::group::GroupMember;
 
 /// Further options of a job. The default is not serialized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +36,9 @@ pub struct JobSpecExtension {
     /// For a repair, whether it also creates the keys and indexes that the target lacks.
     #[serde(skip_serializing_if = "Not::not")]
     pub repairs_schema: bool,
+    /// The group of this job, or of the job that it serves.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupMember>,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.
