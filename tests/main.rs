@@ -16,6 +16,7 @@ mod connections;
 mod copy;
 mod cutover;
 mod faults;
+mod groups;
 mod manual;
 mod operations;
 mod preflight;

@@ -1,0 +1,3 @@
+//! Job groups: moving a server, splitting a database into shards, and merging databases.
+
+pub(crate) mod fixture;
