@@ -9,6 +9,7 @@ use test_support::processes::sterna_command::{
 use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Database, Kind};
+use test_support::wait::until;
 
 pub use crate::faults::fixture::server_control::query_strings;
 use crate::faults::fixture::server_pool::TestServer;
@@ -155,10 +156,30 @@ impl RunningGroup {
     }
 
     pub async fn until_in_sync(&self) {
-        let waited = self
-            .run(&["wait", "--for", "in-sync", "--timeout", "240s"])
-            .await;
-        assert_eq!(waited.code, 0, "{waited}\n{}", self.process.err());
+        let is_in_sync =
+            |job: &Value| job["phase"] == "Following" && job["follow"]["in_sync"] == true;
+        self.until("the group to be in sync", |status| {
+            assert_ne!(status["phase"], "Failed", "{status:#}");
+            status["members"]
+                .as_array()
+                .is_some_and(|all| all.iter().all(is_in_sync))
+        })
+        .await;
+    }
+
+    /// Waits until the group's status satisfies `condition`, and returns that status.
+    pub async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        until(what, short_wait(), || async {
+            let output = self.run(&["status", "-o", "json"]).await;
+            let status = output.json();
+            assert!(
+                status["phase"].is_string(),
+                "{output}\n{}",
+                self.process.err()
+            );
+            condition(&status).then_some(status)
+        })
+        .await
     }
 
     /// Runs `cutover` or `reverse`, asserts that it succeeds, and returns its JSON output.
