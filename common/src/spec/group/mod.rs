@@ -1,5 +1,7 @@
 //! Job groups: ordinary jobs that one job file describes and one cutover switches.
 
+pub mod expansion;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -103,6 +105,27 @@ impl GroupMember {
             members,
             kind,
         }
+    }
+
+    /// Returns the name of this member's database, shard or source.
+    pub fn label(&self) -> &str {
+        self.members.get(self.index).map_or("", String::as_str)
+    }
+
+    /// Returns the job name of the member at `index`: `GROUP.MEMBER`. If that is not a valid job name,
+    /// it is shortened, and a hash keeps it distinct.
+    pub fn job_name(&self, index: usize) -> String {
+        let label = self.members.get(index).map_or("", String::as_str);
+        let name = format!("{}.{label}", self.name);
+        let valid = name.replace(
+            |it: char| !it.is_ascii_alphanumeric() && !"-_.".contains(it),
+            "_",
+        );
+        if valid == name && name.len() <= 64 {
+            return name;
+        }
+        let hash = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
+        format!("{valid:.55}-{:08x}", hash as u32)
     }
 
     /// Returns whether this member runs the hooks and owns whatever the group has only once.

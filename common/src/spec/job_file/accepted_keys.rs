@@ -2,12 +2,19 @@
 //! docs/reference/job-file.md and the JSON Schema are generated from the same table.
 
 use crate::schema::StoredForm;
+use crate::spec::group::ShardMethod;
 use crate::spec::job::{DriftMode, DroppedTablePolicy, FollowMode, TargetMode, VerifyMode};
 use crate::spec::transform_rules::Trim;
 
 pub(super) const VERIFY_MODES: [(&str, VerifyMode); 2] =
     [("full", VerifyMode::Full), ("none", VerifyMode::None)];
 pub(super) const ZERO_DATES: [(&str, bool); 2] = [("stop", false), ("-infinity", true)];
+pub(super) const SHARD_METHODS: [(&str, ShardMethod); 4] = [
+    ("hash", ShardMethod::Hash),
+    ("modulo", ShardMethod::Modulo),
+    ("range", ShardMethod::Range),
+    ("list", ShardMethod::List),
+];
 pub(super) const TRIMS: [(&str, Trim); 3] = [
     ("both", Trim::Both),
     ("left", Trim::Left),
@@ -42,7 +49,8 @@ pub(super) enum ValueType {
     Texts(&'static str),
     /// One of the strings that the function returns.
     Choice(fn() -> Vec<&'static str>),
-
+    ShardValue,
+    ShardValues,
     StringMap,
     Thresholds,
     /// A section with this label.
@@ -100,8 +108,14 @@ sections! {
     JOB = "Top-level keys", "In TOML, put plain keys before the first section header." {
         "version": Integer = Int(super::JOB_FILE_VERSION), [], "Version of the file format.";
         "name": Text("string") = Required, [], "Job name: 1 to 64 letters, digits, `-`, `_` or `.`.";
-        "source": Table("section", &SOURCE) = Required, [], "The database or archive to read.";
-        "target": Table("section", &TARGET) = Required, [], "The database or archive to write.";
+        "source": Table("section", &SOURCE) = Required, [],
+            "The database or archive to read. With `sources`, it is optional and has no `url`.";
+        "target": Table("section", &TARGET) = Required, [],
+            "The database or archive to write. With `shards`, it is optional and has no `url`.";
+        "databases": Table("section", &DATABASES) = Unset, ["--all-databases"], "Move a whole server.";
+        "shards": Tables(&MEMBER) = Unset, [], "Split the source into these databases.";
+        "sources": Tables(&MEMBER) = Unset, [], "Merge these databases into the target.";
+        "sharding": Table("section", &SHARDING) = Unset, [], "The assignment of rows to shards.";
         "tables": Table("section", &TABLES) = Unset, [], "Table selection.";
         "verify": Choice(|| names(&VERIFY_MODES)) = Text("full"), ["--verify"],
             "`full` reads back and compares every target row; `none` skips verification.";
@@ -158,6 +172,33 @@ sections! {
              rows first, and `recreate` drops it.";
         "overwrite_active": Boolean = Bool(false), ["--overwrite-active-target"],
             "Allow `truncate` and `recreate` to delete rows written after a cutover, or rows that a filter excludes.";
+    }
+    DATABASES = "`[databases]`",
+        "See [moving a server](../guides/move-a-server.md). The URLs need no database name." {
+        "include": Texts("patterns") = Unset, ["--database"], "Move only the matching databases.";
+        "exclude": Texts("patterns") = Unset, ["--exclude-database"], "Skip the matching databases.";
+    }
+    MEMBER = "`[[shards]]` and `[[sources]]`",
+        "See [shards](../guides/shards.md). `user` and `password` default to those of `[target]` for a\n\
+         shard, and of `[source]` for a source." {
+        "name": Text("string") = Unset, [], "The member's name; its position from 0 if not set.";
+        "url": Text("string") = Required, [], "URL of the database, without a password.";
+        "user": Text("string") = Unset, [], "User name, if the URL has none.";
+        "password": Table("secret", &SECRET) = Unset, [], "Location of the password.";
+        "from": ShardValue = Unset, [], "With `range`, the inclusive lower bound.";
+        "to": ShardValue = Unset, [], "With `range`, the exclusive upper bound.";
+        "values": ShardValues = Unset, [], "With `list`, the shard's key values.";
+        "default": Boolean = Bool(false), [], "With `list`, the shard takes all unlisted values.";
+        "nulls": Boolean = Bool(false), [], "The shard takes the rows whose key is NULL.";
+    }
+    SHARDING = "`[sharding]`",
+        "`shards` require a `method`. `sources` have one only if they are shards." {
+        "method": Choice(|| names(&SHARD_METHODS)) = Unset, [],
+            "`hash` (PostgreSQL's partition hash), `modulo`, `range` or `list`.";
+        "key": Text("string") = Unset, [],
+            "Shard key of the tables that `keys` and `reference` do not match.";
+        "keys": StringMap = Unset, [], "Shard key by table pattern, such as `{ tenants = \"id\" }`.";
+        "reference": Texts("patterns") = Unset, [], "Tables that every member holds in full.";
     }
     TABLES = "`[tables]`", "By default, a job migrates all tables." {
         "include": Texts("patterns") = Unset, ["--table"], "Migrate only the matching tables.";

@@ -11,6 +11,14 @@ pub fn render_json_schema() -> String {
     schema["$schema"] = json!("http://json-schema.org/draft-07/schema#");
     schema["title"] = json!("Sterna job file");
     schema["properties"]["version"]["const"] = json!(super::JOB_FILE_VERSION);
+    // A list of members replaces the URL of its side.
+    let sides = [("source", "sources"), ("target", "shards")].map(|(side, list)| {
+        schema["properties"][side]["required"] = json!([]);
+        let single = json!({ "required": [side], "properties": { side: { "required": ["url"] } } });
+        json!({ "oneOf": [single, { "required": [list] }] })
+    });
+    schema["required"] = json!(["name"]);
+    schema["allOf"] = json!(sides);
     format!("{schema:#}\n")
 }
 
@@ -38,7 +46,8 @@ fn key_schema(key: &Key) -> Value {
         ValueType::Text(_) => text,
         ValueType::Texts(_) => list(text),
         ValueType::Choice(names) => json!({ "enum": names() }),
-
+        ValueType::ShardValue => json!({ "type": ["integer", "string"] }),
+        ValueType::ShardValues => list(json!({ "type": ["integer", "string"] })),
         ValueType::StringMap => json!({ "type": "object", "additionalProperties": text }),
         ValueType::Thresholds => json!({
             "type": ["string", "object"],

@@ -4,6 +4,7 @@
 
 mod accepted_keys;
 mod cutover_section;
+mod group_sections;
 mod json_schema;
 mod notify_section;
 mod reference_page;
@@ -20,6 +21,7 @@ pub use self::throttle_export_and_edit::{
     diff_throttle, flatten_tree, merge_tree, remove_key, throttle_to_tree,
 };
 pub use self::throttle_section::{read_throttle, unknown_throttle_keys};
+use super::group::expansion::GroupSpec;
 use super::job::{
     ConnectionLimits, DriftMode, DroppedTablePolicy, Endpoint, FollowMode, JobSpec, TargetMode,
 };
@@ -83,10 +85,26 @@ pub struct FileProblem {
 }
 
 /// Converts a job file's value tree into a specification, or returns all errors in line order.
+/// A file that describes a group is an error.
 pub fn parse_job_file(root: &ConfigNode) -> Result<JobSpec, Vec<FileProblem>> {
+    match parse_definition(root)? {
+        (spec, None) => Ok(spec),
+        (_, Some(_)) => Err(vec![FileProblem {
+            line: root.line,
+            path: String::new(),
+            message: "the file describes a job group instead of one job".to_owned(),
+        }]),
+    }
+}
+
+/// A job, or the template of a group with that group.
+pub type JobDefinition = (JobSpec, Option<GroupSpec>);
+
+/// Like [`parse_job_file`], for a file that may describe a group.
+pub fn parse_definition(root: &ConfigNode) -> Result<JobDefinition, Vec<FileProblem>> {
     let mut check = JobFileParser::default();
     check.lines.insert(String::new(), root.line);
-    let spec = check.read_job(root);
+    let (spec, group) = check.read_job(root);
     let known = check.problem_paths.clone();
     for problem in spec.problems() {
         // Skip keys already reported as missing or invalid, which now hold placeholder values.
@@ -96,7 +114,7 @@ pub fn parse_job_file(root: &ConfigNode) -> Result<JobSpec, Vec<FileProblem>> {
     }
     check.problems.sort();
     if check.problems.is_empty() {
-        Ok(spec)
+        Ok((spec, group))
     } else {
         Err(check.problems)
     }
@@ -250,7 +268,7 @@ impl JobFileParser {
         found.map(|(_, value)| *value)
     }
 
-    fn read_job(&mut self, root: &ConfigNode) -> JobSpec {
+    fn read_job(&mut self, root: &ConfigNode) -> JobDefinition {
         let fields = self.read_fields(root, "", &accepted_keys::JOB);
         if let Some(node) = fields.get("version")
             && node.value != ConfigValue::Int(JOB_FILE_VERSION)
@@ -265,8 +283,13 @@ impl JobFileParser {
             }
         }
         let name = self.read_string(&fields, "name", true).unwrap_or_default();
-        let (source, _) = self.read_endpoint(&fields, "source", &accepted_keys::SOURCE);
-        let (target, more) = self.read_endpoint(&fields, "target", &accepted_keys::TARGET);
+        let mut group = self.read_group(&fields);
+        let sides = [
+            ("source", &accepted_keys::SOURCE),
+            ("target", &accepted_keys::TARGET),
+        ];
+        let [(source, _), (target, more)] =
+            sides.map(|it| self.read_side(&fields, it, group.as_mut()));
         let mut spec = JobSpec::new(name, source, target);
         if let Some(mode) = self.read_choice(&more, "target.mode", &TargetMode::ALL) {
             spec.target_mode = mode;
@@ -309,7 +332,7 @@ impl JobFileParser {
         *spec.throttle = self.read_throttle_sections(&fields);
         self.read_monitoring(&fields, &mut spec);
         self.read_transformations(&fields, &mut spec);
-        spec
+        (spec, group)
     }
 
     fn read_follow(&mut self, follow: &Fields<'_>, has_target_mode: bool, spec: &mut JobSpec) {

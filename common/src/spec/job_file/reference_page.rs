@@ -28,6 +28,8 @@ fn type_label(value_type: ValueType) -> String {
         ValueType::Text(label) => label.to_owned(),
         ValueType::Texts(label) => format!("list of {label}"),
         ValueType::Choice(_) => "string".to_owned(),
+        ValueType::ShardValue => "integer or string".to_owned(),
+        ValueType::ShardValues => "list of integers or strings".to_owned(),
         ValueType::StringMap => "map of strings".to_owned(),
         ValueType::Thresholds => "thresholds".to_owned(),
         ValueType::Table(label, section) => link(label, section),

@@ -41,7 +41,11 @@ impl JobFileParser {
         spec.infinite_zero_dates =
             self.read_choice(fields, "zero_dates", &accepted_keys::ZERO_DATES) == Some(true);
         if let Some(node) = fields.get("schema_map") {
-            spec.schema_map = self.read_schema_map(node);
+            let expected = [
+                "a table that maps source schemas to target schemas",
+                "a schema name",
+            ];
+            spec.schema_map = self.read_name_map(node, "schema_map", expected);
         }
         self.read_sequence_ties(fields, spec);
         let mut seen = BTreeMap::new();
@@ -83,18 +87,20 @@ impl JobFileParser {
         }
     }
 
-    fn read_schema_map(&mut self, node: &ConfigNode) -> Vec<(String, String)> {
+    /// Reads a table of non-empty strings. The array describes the table and a value, for errors.
+    pub(super) fn read_name_map(
+        &mut self,
+        node: &ConfigNode,
+        path: &str,
+        [table, value]: [&str; 2],
+    ) -> Vec<(String, String)> {
         let ConfigValue::Map(entries) = &node.value else {
-            self.wrong_type(
-                node,
-                "schema_map",
-                "a table that maps source schemas to target schemas",
-            );
+            self.wrong_type(node, path, table);
             return Vec::new();
         };
         let (mut map, mut seen) = (Vec::new(), BTreeSet::new());
         for entry in entries {
-            let path = join_path("schema_map", &entry.key);
+            let path = join_path(path, &entry.key);
             match &entry.node.value {
                 ConfigValue::Text(_) if !seen.insert(&entry.key) => {
                     self.report(entry.line, &path, "is specified twice");
@@ -103,7 +109,7 @@ impl JobFileParser {
                     map.push((entry.key.clone(), to.clone()))
                 }
                 ConfigValue::Text(_) => self.report(entry.line, &path, "is empty"),
-                _ => self.wrong_type(&entry.node, &path, "a schema name"),
+                _ => self.wrong_type(&entry.node, &path, value),
             }
         }
         map
@@ -218,7 +224,7 @@ impl JobFileParser {
         text.unwrap_or_default()
     }
 
-    fn read_optional_name(&mut self, fields: &Fields<'_>, path: &str) -> Option<String> {
+    pub(super) fn read_optional_name(&mut self, fields: &Fields<'_>, path: &str) -> Option<String> {
         let name = self.read_name(fields, path, false);
         (!name.is_empty()).then_some(name)
     }
