@@ -2,7 +2,7 @@
 //!
 //! A CDC job is admitted when connections and a worker slot can be reserved for it. Jobs that need
 //! the same server or workers are admitted oldest first; other jobs pass them. Admission is never
-//! withdrawn.
+//! withdrawn. The members of a group are admitted together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,10 +32,14 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
     waiting.sort_by_key(|(_, job)| serving_order(job));
     let mut queue = BTreeMap::new();
     let (mut connections, mut slots) = (None, None);
+    let mut admitted = BTreeSet::new();
     for (id, job) in waiting {
+        if queue.contains_key(&id) {
+            continue;
+        }
         let connections =
             connections.get_or_insert_with(|| view.throttles.connections.ledger(state));
-        if !job.awaits_admission() {
+        if !job.awaits_admission() || admitted.contains(&id) {
             if let Err(shortage) = connections.take_turn(id) {
                 queue.insert(id, Shortage::Server(shortage));
             }
@@ -43,18 +47,26 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
         }
         let slots = slots.get_or_insert_with(|| SlotReservations::of_admitted_jobs(state, view));
         let is_new = view.now.since(job.submitted_at) < POLICY_REPORT_MS;
+        let mut members = state.members_with(id);
+        members.retain(|id| state.job(*id).is_some_and(Job::awaits_admission));
         // Connections come first, so that a job waits for a slot only if a new worker helps.
-        let shortage = match connections.reserve(id).map_err(Shortage::Server) {
+        let shortage = match connections.reserve(id, &members).map_err(Shortage::Server) {
             Err(shortage) if !shortage.is_undecided() => shortage,
-            _ if !slots.reserve(id) => {
+            _ if !slots.reserve_all(&members) => {
                 connections.return_turn(id);
-                Shortage::WorkerSlot
+                match members.len() {
+                    1 => Shortage::WorkerSlot,
+                    count => Shortage::GroupSlots(count),
+                }
             }
             Err(undecided) => undecided,
             Ok(()) if is_new && !slots.fit_on_any_worker() => Shortage::PolicyReports,
-            Ok(()) => continue,
+            Ok(()) => {
+                admitted.extend(members);
+                continue;
+            }
         };
-        queue.insert(id, shortage);
+        queue.extend(members.into_iter().map(|id| (id, shortage.clone())));
     }
     queue
 }
@@ -112,6 +124,13 @@ impl<'a> SlotReservations<'a> {
     fn fit_on_any_worker(&self) -> bool {
         let reserved: usize = self.workers.values().map(|(_, jobs)| jobs.len()).sum();
         self.workers.values().all(|(slots, _)| reserved <= *slots)
+    }
+
+    /// Matches each job to a slot. A group that does not fit keeps the slots that it found, so that later
+    /// jobs do not pass it, unless it is larger than the cluster.
+    fn reserve_all(&mut self, jobs: &[JobId]) -> bool {
+        let slots: usize = self.workers.values().map(|(slots, _)| slots).sum();
+        jobs.len() <= slots && jobs.iter().all(|job| self.reserve(*job))
     }
 
     /// Matches the job to a slot, if necessary by moving other jobs. Returns whether it succeeded.

@@ -164,7 +164,7 @@ pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
     let mut slots: u32 = started.map(slots_needed).sum();
     let without_slot = queued
         .values()
-        .filter(|it| matches!(it, Shortage::WorkerSlot));
+        .filter(|it| matches!(it, Shortage::WorkerSlot | Shortage::GroupSlots(_)));
     let without_slot = without_slot.count() as u32;
     if without_slot > 0 {
         // Paused and failed jobs run nothing, but their slots are not available for admission.

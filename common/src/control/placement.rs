@@ -56,6 +56,31 @@ impl ClusterView {
                 self.place_job(state, id, job, since.max(job.phase_since));
             }
         }
+        self.exclude_older_workers(state);
+    }
+
+    /// Keeps the jobs of groups away from workers that do not support groups.
+    fn exclude_older_workers(&mut self, state: &State) {
+        let available = Vec::from_iter(available_workers(state, self).map(|(worker, _)| worker));
+        let mut older = available.clone();
+        older.retain(|worker| {
+            !self
+                .report_extensions()
+                .get(worker)
+                .is_some_and(|it| it.supports_groups)
+        });
+        for (id, _) in state
+            .active_jobs()
+            .filter(|(_, job)| job.group().is_some() && !older.is_empty())
+        {
+            self.throttles
+                .excluded
+                .extend(older.iter().map(|worker| (id, *worker)));
+            if !available.iter().any(|worker| self.may_run(*worker, id)) {
+                let wait = "a worker whose version supports job groups".to_owned();
+                self.throttles.placement_waits.insert(id, wait);
+            }
+        }
     }
 
     fn refusal(&self, worker: WorkerId, job: JobId) -> Option<&Refusal> {

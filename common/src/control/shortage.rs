@@ -7,6 +7,8 @@ use crate::throttle::leader::connection_ledger::{ConnectionShortage, ScarceResou
 pub(crate) enum Shortage {
     /// CDC jobs have reserved every slot of the workers that may run the job.
     WorkerSlot,
+    /// The workers lack a slot for each of this many members of a group.
+    GroupSlots(usize),
     /// A server lacks room for a CDC job's reservation, or for any job's checks and bulk work.
     Server(ConnectionShortage),
     /// Whether the job fits depends on which workers may run it, which they have yet to report.
@@ -17,7 +19,7 @@ impl Shortage {
     /// Returns whether the job waits only for the workers' reports.
     pub fn is_undecided(&self) -> bool {
         match self {
-            Shortage::WorkerSlot => false,
+            Shortage::WorkerSlot | Shortage::GroupSlots(_) => false,
             Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,
             Shortage::PolicyReports => true,
         }

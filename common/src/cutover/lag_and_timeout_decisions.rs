@@ -13,11 +13,35 @@ use crate::status::cdc::follow_status;
 /// Returns the cutover commands that are due: block writes, switch the active side, or abort an
 /// attempt.
 pub fn decide_cutovers(state: &State, view: &ClusterView) -> Vec<Command> {
-    let due = |(id, job): (JobId, &Job)| {
-        let cutover = job.cutover.as_deref()?;
-        decide_attempt(state, view, (id, job), cutover)
-    };
-    state.active_jobs().filter_map(due).collect()
+    let jobs = state
+        .active_jobs()
+        .filter(|(_, job)| job.is_cutting_over() && job.leads_cutover());
+    jobs.filter_map(|(id, _)| decide_members(state, view, id))
+        .collect()
+}
+
+/// Returns the command that is due for a job and the other members of its group. Any member can abort
+/// the cutover, but it proceeds only if all are ready.
+fn decide_members(state: &State, view: &ClusterView, primary: JobId) -> Option<Command> {
+    let mut members = state.members_with(primary);
+    // A timeout names the member for which the others wait.
+    members.sort_by_cached_key(|id| {
+        let step = state.job(*id)?.cutover_step()?;
+        Some((step, state.has_finished_step(*id, step)))
+    });
+    let mut due = Vec::new();
+    for id in members {
+        let job = state.job(id)?;
+        let mut command = decide_attempt(state, view, (id, job), job.cutover.as_deref()?);
+        if let Some(Command::AbortCutover { failure, .. }) = &mut command {
+            if job.is_group_member() {
+                failure.what = format!("job {}: {}", job.spec.name, failure.what);
+            }
+            return command;
+        }
+        due.push(command);
+    }
+    due.into_iter().reduce(|first, next| next.and(first))?
 }
 
 fn decide_attempt(

@@ -21,6 +21,9 @@ use crate::spec::job::Endpoint;
 #[serde(default)]
 #[non_exhaustive]
 pub struct ReportExtension {
+    /// False for an older worker, which would run the member of a group as an independent job.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub supports_groups: bool,
     /// The bytes of change log that each job of `logs_to_measure` retains, where known.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retained_logs: Vec<(JobUid, u64)>,

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, Command, Job, Phase, Rejected, State};
+use super::{Applied, Command, Intent, Job, Phase, Rejected, State};
 use crate::base::id::{JobId, JobUid};
 use crate::protocol::context_extension::JobContextExtension;
 use crate::protocol::table_sync::SyncRequest;
@@ -30,6 +30,16 @@ pub enum ExtendedCommand {
     RevokeUser {
         name: String,
     },
+    /// Start a group, or change the members and patterns of an unfinished one. Existing members keep
+    /// their options.
+    SubmitGroup {
+        members: Vec<(JobUid, JobSpec, JobSpecExtension)>,
+    },
+    /// Pause, resume or cancel all unfinished members of a group.
+    SetGroupIntent {
+        name: String,
+        intent: Intent,
+    },
 }
 
 impl From<Command> for ExtendedCommand {
@@ -46,7 +56,11 @@ impl State {
                 uid,
                 spec,
                 extension,
-            } => self.submit_job(uid, *spec, extension),
+            } => self.submit_single_job(uid, *spec, extension),
+            ExtendedCommand::SubmitGroup { members } => self.submit_group(members),
+            ExtendedCommand::SetGroupIntent { name, intent } => {
+                self.set_group_intent(&name, intent)
+            }
             ExtendedCommand::Resync { job, overrides } => self.request_resync_with(job, overrides),
             ExtendedCommand::SyncTables { job, request } => self.request_sync(job, request),
             ExtendedCommand::RevokeUser { name } => {

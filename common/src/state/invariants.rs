@@ -30,11 +30,39 @@ impl State {
         }
         for (id, job) in self.jobs() {
             self.check_owners(id, job, &mut found);
+            self.check_group(id, job, &mut found);
             check_transactions(id, job, &mut found);
             check_counts(id, job, &mut found);
             check_phase(id, job, &mut found);
         }
         found
+    }
+
+    /// Checks `whole_group`: no member is missing, and each has the active side of the primary and is
+    /// in the same part of a cutover.
+    fn check_group(&self, id: JobId, job: &Job, found: &mut Vec<Violation>) {
+        let Some(group) = job.group().filter(|_| job.is_group_member()) else {
+            return;
+        };
+        let members = self.members_with(id);
+        let position = |job: &Job| {
+            let attempt = job
+                .cutover
+                .as_deref()
+                .filter(|it| it.step.is_before_commit());
+            (job.authority, attempt.map(|it| (it.round, it.stopped_at)))
+        };
+        if members.len() != group.members.len() || members.get(group.index) != Some(&id) {
+            found.push(violation(
+                "whole_group",
+                format!("{id} is misnumbered among {members:?}"),
+            ));
+        } else if position(job) != position(&self.jobs[&members[0]]) {
+            found.push(violation(
+                "whole_group",
+                format!("{id} does not switch with its primary"),
+            ));
+        }
     }
 
     /// Checks `single_owner`: every lease holder is a registered worker, and an ended job has no

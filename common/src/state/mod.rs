@@ -11,6 +11,7 @@ mod copy;
 mod cutover;
 mod event;
 mod extension;
+mod group;
 mod invariants;
 mod job;
 mod restore;
@@ -106,6 +107,7 @@ impl State {
             .into_iter()
             .map(|command| {
                 self.apply_extended(command).inspect(|_| {
+                    self.advance_groups();
                     self.step_snapshots();
                     self.interrupt_cdc_for_syncs();
                     self.settle_unverified_tables();
@@ -119,13 +121,15 @@ impl State {
     #[rustfmt::skip]
     fn apply(&mut self, command: Command) -> Result<Applied, Rejected> {
         match command {
-            Command::SubmitJob { uid, spec } => self.submit_job(uid, *spec, Default::default()),
+            Command::SubmitJob { uid, spec } => {
+                self.submit_single_job(uid, *spec, Default::default())
+            }
             Command::AmendJob { job, spec, before } => self.amend(job, *spec, before.as_deref()),
             Command::NoteThrottled { job, reasons } => self.record_throttling(job, reasons),
             Command::RecordNotified { job, event, at } => self.record_notified(job, event, at),
             Command::SetIntent { job, intent } => self.request_intent(job, intent),
             Command::Operator(request) => self.apply_operator_request(request),
-            Command::Complete { job, lift } => self.request_completion(job, lift),
+            Command::Complete { job, lift } => self.complete_members(job, lift),
             Command::CutOver { job, to, dry_run } => self.start_cutover(job, to, dry_run, None),
             Command::Switch(request) => self.start_switch(request),
             Command::StoppedByHand { job } => self.confirm_manual_stop(job),
@@ -194,7 +198,9 @@ impl State {
             OperatorRequest::RevokeCertificate { serial } => {
                 self.credentials.revoked_serials.insert(serial);
             }
-            OperatorRequest::DeleteJob { name, force } => self.delete_job(&name, force)?,
+            OperatorRequest::DeleteJob { name, force } => {
+                return self.delete_job_or_group(&name, force);
+            }
         }
         Ok(Applied::Done)
     }

@@ -47,6 +47,11 @@ impl QueueStatus {
                 "start another worker, or complete or cancel a running, paused or failed CDC job"
                     .to_owned(),
             ),
+            Shortage::GroupSlots(members) => (
+                AwaitedResource::WorkerSlot,
+                format!("the group needs {members} unreserved worker slots, one for each member"),
+                "start another worker, or raise --slots".to_owned(),
+            ),
             Shortage::Server(shortage) => {
                 let resource = match shortage.resource {
                     ScarceResource::Unmeasured => AwaitedResource::Unknown,

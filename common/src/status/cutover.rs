@@ -130,7 +130,7 @@ fn attempt_status(
         estimated_stop_ms: view.and_then(|view| estimate_downtime_ms(state, view, id)),
         stopped_ms: cutover.stood_ms,
         failure: cutover.failure.clone(),
-        tried_again: retried_failure(job, cutover),
+        tried_again: retried_failure(state, id, job, cutover),
         by_hand: job.by_hand(),
         reverse: reverse_status(state, id, job, view),
         last: last.map(|last| Box::new(attempt_status(state, id, (job, last), view))),
@@ -139,7 +139,12 @@ fn attempt_status(
 
 /// Returns the error of the cutover step that is being retried. Adds a remedy if the new active
 /// side may be permanently unavailable.
-fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
+fn retried_failure(
+    state: &State,
+    id: JobId,
+    job: &Job,
+    cutover: &CutoverAttempt,
+) -> Option<Failure> {
     if !job.is_cutting_over() && !job.complete {
         return None;
     }
@@ -159,10 +164,13 @@ fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
         failure = failure.fix(format!(
             "sterna {verb} -j {}: switches back to the {back}, but only if the hooks work in that \
              direction",
-            job.spec.name
+            job.command_name()
         ));
     }
     if job.lacks_new_side() {
+        if let Some(what) = state.describe_partial_opening(id) {
+            return Some(failure.fix(what));
+        }
         failure.what = format!(
             "{}; the {to} is the active side, but no write to it is known: unless it received \
              one, the {back} still has every row",
@@ -171,7 +179,7 @@ fn retried_failure(job: &Job, cutover: &CutoverAttempt) -> Option<Failure> {
         failure = failure.fix(format!(
             "sterna {verb} -j {}: if the {to} is permanently lost, this switches applications \
              back to the {back}",
-            job.spec.name
+            job.command_name()
         ));
     }
     Some(failure)
@@ -258,8 +266,9 @@ fn reverse_warnings(job: &Job, reverse: &Job, is_stopped: bool) -> Vec<String> {
     let retained = retained.filter(|_| retains).map(|what| {
         format!(
             "the {active} {}, which can fill its disk; run `sterna resume -j {name}` or `sterna \
-             complete -j {name}`",
-            what.replace("UID", &reverse.uid.0)
+             complete -j {}`",
+            what.replace("UID", &reverse.uid.0),
+            job.command_name()
         )
     });
     let failed = reverse.not_reloaded.iter().map(|(table, why)| {

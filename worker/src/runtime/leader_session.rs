@@ -382,6 +382,7 @@ impl LeaderSession {
 
     fn report_extension(&self) -> ReportExtension {
         let mut extension = ReportExtension::default();
+        extension.supports_groups = true;
         extension.retained_logs = self.parts.shared.retained_logs.sizes();
         extension.server_capacities = self.parts.shared.connection_monitor.capacities();
         extension.table_counts = self.parts.runner.table_counts();

@@ -166,6 +166,7 @@ impl State {
         let mut reload = Job::new(uid, spec, now);
         reload.extension.overrides.allow_mass_delete =
             adopts && job.extension.overrides.allow_mass_delete;
+        reload.extension.group = job.group().cloned();
         reload.begin_phase();
         self.next_job = number;
         self.jobs.insert(JobId(number), reload);

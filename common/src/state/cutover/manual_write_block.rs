@@ -10,6 +10,11 @@ impl State {
     /// Records the user's confirmation that only Sterna still writes to the source. It may arrive
     /// before the cutover needs it.
     pub(crate) fn confirm_manual_stop(&mut self, id: JobId) -> Result<Applied, Rejected> {
+        let members = self.members_with(id);
+        self.for_all_members(&members, State::record_manual_stop)
+    }
+
+    fn record_manual_stop(&mut self, id: JobId) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         let by_hand = job.uses_manual_stop();
         let Some(cutover) = job.cutover.as_deref_mut().filter(|_| by_hand) else {
@@ -47,7 +52,7 @@ impl Job {
 
     /// Returns the manual action that the user must take now, if any.
     pub fn by_hand(&self) -> Option<String> {
-        let name = &self.spec.name;
+        let name = self.command_name();
         let cutover = self.cutover.as_deref()?;
         if self.waits_for_hand() {
             let what = format!(

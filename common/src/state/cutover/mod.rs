@@ -12,6 +12,7 @@
 
 pub(super) mod attempt;
 mod emergency_failback;
+mod lockstep;
 mod manual_write_block;
 mod reverse_replication;
 mod rollback_and_cleanup;
@@ -27,7 +28,7 @@ use super::{
 };
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
-use crate::base::limits::LATE_WRITE_CHECK_VALID_MS;
+use crate::base::limits::{LATE_WRITE_CHECK_VALID_MS, SWITCHING_MEMBERS_MIN};
 use crate::base::remedy::Remedy;
 use crate::cutover::{Side, reverse_replication_plan};
 use crate::plan::preflight_result::{Check, CheckOutcome};
@@ -45,34 +46,19 @@ impl State {
         self.start_cutover(request.job, request.to, request.dry_run, Some(progress))
     }
 
-    /// Starts a cutover attempt, or with `dry_run` only its checks.
-    pub(super) fn start_cutover(
+    /// Starts the attempt of one job. It replaces an attempt that is still in progress.
+    fn start_attempt(
         &mut self,
         id: JobId,
+        round: u32,
         to: Side,
         dry_run: bool,
         switch: Option<SwitchProgress>,
     ) -> Result<Applied, Rejected> {
         let job = self.job_mut(id)?;
         let before = job.cutover.as_deref();
-        let replaces_attempt = switch.is_some() && !dry_run && job.has_failing_hook();
-        if let Some(active) = before.filter(|cutover| !cutover.step.is_over()) {
-            if (active.to, active.dry_run) == (to, dry_run) {
-                // A retry of the same request, whose response was lost.
-                return Ok(Applied::Done);
-            }
-            if !dry_run && job.lacks_new_side() {
-                self.emergency_failback(id);
-                return Ok(Applied::Done);
-            }
-            if !replaces_attempt {
-                return Err(already_in_progress(active, dry_run));
-            }
-        }
-        // A dry run does not use up an attempt number, and the last real attempt stays visible in
-        // the status.
-        let counted = |before: &CutoverAttempt| before.round + u32::from(!before.dry_run);
-        let round = before.map_or(1, counted);
+        let replaces_attempt = job.is_cutting_over();
+        // During a dry run, the last real attempt stays visible in the status.
         let last = match before {
             Some(before) if before.dry_run => before.last.clone(),
             before => before.map(|before| Box::new(before.clone())),
@@ -161,42 +147,91 @@ impl State {
     /// caught up.
     pub(super) fn stop_writes(&mut self, id: JobId, round: u32) -> Result<Applied, Rejected> {
         let now = self.now;
-        self.cutover_at(id, round, CutoverStep::Nearing)?;
-        if let Some(failure) = self.schema_change_during_cutover(id) {
-            self.roll_back_cutover(id, failure);
+        let members = self.members_at(id, round, CutoverStep::Nearing)?;
+        if self.roll_back_if_changed(&members) {
             return Ok(Applied::Done);
         }
-        self.cutover_at(id, round, CutoverStep::Nearing)?.stopped_at = Some(now);
-        self.begin_step(id, CutoverStep::Holding);
+        for member in members {
+            self.cutover_at(member, round, CutoverStep::Nearing)?
+                .stopped_at = Some(now);
+            self.begin_step(member, CutoverStep::Holding);
+        }
         self.advance_cutover(id);
         Ok(Applied::Done)
     }
 
-    /// Makes the new side the active side. This is **the commit point** of a cutover attempt.
+    /// Makes the new side the active side of the job and of all other members of its group. This is
+    /// **the commit point** of a cutover attempt.
     pub(super) fn switch_active_side(
         &mut self,
         id: JobId,
         round: u32,
     ) -> Result<Applied, Rejected> {
         let now = self.now;
-        let cutover = self.cutover_at(id, round, CutoverStep::Ready)?;
-        let (to, settled) = (cutover.to, cutover.settled.clone());
+        let members = self.members_at(id, round, CutoverStep::Ready)?;
+        let stopped_at = self.cutover_at(id, round, CutoverStep::Ready)?.stopped_at;
+        let downtime_ms = stopped_at.map_or(0, |at| now.since(at));
+        if self.roll_back_if_changed(&members) {
+            return Ok(Applied::Done);
+        }
+        if downtime_ms > self.jobs[&id].spec.cutover.max_write_stop_ms {
+            self.roll_back_members(id, &downtime_exceeded(downtime_ms));
+            return Ok(Applied::Done);
+        }
+        // The members of a group may have to take turns in scanning their logs.
+        let valid_ms =
+            LATE_WRITE_CHECK_VALID_MS * members.len().div_ceil(SWITCHING_MEMBERS_MIN) as u64;
+        let outdated = Vec::from_iter(members.iter().copied().filter(|member| {
+            let job = &self.jobs[member];
+            job.needs_late_write_check()
+                && job
+                    .cutover
+                    .iter()
+                    .any(|it| now.since(it.step_since) > valid_ms)
+        }));
+        if outdated.is_empty() {
+            for member in members {
+                self.commit_attempt(member);
+            }
+        }
+        for member in outdated {
+            self.begin_step(member, CutoverStep::Looking);
+        }
+        Ok(Applied::Done)
+    }
+
+    /// Returns the jobs that switch together, or rejects the command unless all are at this step.
+    fn members_at(
+        &mut self,
+        id: JobId,
+        round: u32,
+        step: CutoverStep,
+    ) -> Result<Vec<JobId>, Rejected> {
+        let members = self.members_with(id);
+        for member in &members {
+            self.cutover_at(*member, round, step)?;
+        }
+        Ok(members)
+    }
+
+    /// Rolls the cutover back, and returns true, if the tables of any member have changed.
+    fn roll_back_if_changed(&mut self, members: &[JobId]) -> bool {
+        for id in members {
+            if let Some(failure) = self.schema_change_during_cutover(*id) {
+                self.roll_back_cutover(*id, failure);
+                return true;
+            }
+        }
+        false
+    }
+
+    fn commit_attempt(&mut self, id: JobId) {
+        let job = self.existing_job(id);
+        let Some(cutover) = job.cutover.as_deref() else {
+            return;
+        };
+        let (round, to, settled) = (cutover.round, cutover.to, cutover.settled.clone());
         let (stream, reverse) = (cutover.stream, cutover.reverse);
-        let downtime_ms = cutover.stopped_at.map_or(0, |at| now.since(at));
-        let ready_ms = now.since(cutover.step_since);
-        if let Some(failure) = self.schema_change_during_cutover(id) {
-            self.roll_back_cutover(id, failure);
-            return Ok(Applied::Done);
-        }
-        let job = self.job_mut(id)?;
-        if downtime_ms > job.spec.cutover.max_write_stop_ms {
-            self.roll_back_cutover(id, downtime_exceeded(downtime_ms));
-            return Ok(Applied::Done);
-        }
-        if job.needs_late_write_check() && ready_ms > LATE_WRITE_CHECK_VALID_MS {
-            self.begin_step(id, CutoverStep::Looking);
-            return Ok(Applied::Done);
-        }
         job.authority = to;
         job.stream = reverse;
         self.log(
@@ -211,7 +246,6 @@ impl State {
         }
         self.begin_step(id, CutoverStep::Opening);
         self.switch_replication_direction(id, stream, reverse, settled);
-        Ok(Applied::Done)
     }
 
     /// Returns a failure if tables were created, dropped or altered since the attempt began,
@@ -288,7 +322,7 @@ impl State {
         let Some(job) = self.jobs.get(&id) else {
             return Ok(());
         };
-        let name = &job.spec.name;
+        let name = job.command_name();
         if let Some(reverse) = &job.spec.reverse {
             let over = |main: &Job| matches!(main.phase, Phase::Completed | Phase::Cancelled);
             if intent == Intent::Cancel && self.jobs.get(&reverse.of).is_none_or(over) {

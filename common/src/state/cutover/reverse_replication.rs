@@ -116,6 +116,7 @@ impl State {
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
+        stream.extension.group = job.group().cloned();
         stream.waits = true;
         stream.begin_phase();
         self.next_job = number;

@@ -22,7 +22,10 @@ impl State {
         round: Option<u32>,
         failure: Failure,
     ) -> Result<Applied, Rejected> {
-        let job = self.job_mut(id)?;
+        // The members of a group finish a rollback at different times.
+        let mut members = self.members_with(id);
+        members.retain(|id| self.job(*id).is_some_and(Job::is_cutting_over));
+        let job = self.job_mut(members.first().copied().unwrap_or(id))?;
         let active = { job.cutover.as_deref() }.filter(|cutover| !cutover.step.is_over());
         let Some(cutover) = active else {
             return Err(wrong_state("no cutover of the job is in progress"));
@@ -31,11 +34,13 @@ impl State {
             return Err(wrong_state("that cutover attempt has already ended"));
         }
         match cutover.step {
-            step if step.is_before_commit() => self.roll_back_cutover(id, failure),
+            step if step.is_before_commit() => self.roll_back_members(id, &failure),
             CutoverStep::Undoing | CutoverStep::Resuming | CutoverStep::Disarming
                 if round.is_none() =>
             {
-                self.abandon_stuck_rollback(id);
+                for id in members {
+                    self.abandon_stuck_rollback(id);
+                }
             }
             CutoverStep::Undoing | CutoverStep::Resuming | CutoverStep::Disarming => {}
             _ => {
@@ -95,20 +100,31 @@ impl State {
         self.advance_cutover(id);
     }
 
-    /// Starts the rollback of a cutover, after which the old side accepts writes and is replicated
-    /// again.
-    pub(super) fn roll_back_cutover(&mut self, id: JobId, mut failure: Failure) {
+    /// Returns whether the job's attempt may have created triggers or events on the new side.
+    pub(super) fn may_have_active_objects(&self, id: JobId) -> bool {
+        self.schema_job(id)
+            .is_some_and(|no| self.jobs[&no].may_have_created_triggers())
+    }
+
+    /// Starts the rollback of one job's attempt, after which the old side accepts writes and is
+    /// replicated again. With `shares_triggers`, another member may have to drop triggers first.
+    pub(super) fn roll_back_attempt(
+        &mut self,
+        id: JobId,
+        mut failure: Failure,
+        shares_triggers: bool,
+    ) {
         // Replication must not resume until the copied triggers and events are dropped.
         let schema_job = self.schema_job(id);
-        let acts_at_target =
-            schema_job.is_some_and(|no| self.jobs[&no].may_have_created_triggers());
+        let drops_objects = self.may_have_active_objects(id);
+        let acts_at_target = drops_objects || shares_triggers;
         // Objects created for the aborted attempt must be created and refreshed again later.
         if let Some(stream) = schema_job {
             self.existing_job(stream).reset_object_tasks();
         }
         let job = self.existing_job(id);
         let mut once_more = job.orphaned_hook_actions();
-        once_more.extend(acts_at_target.then_some((CutoverOperation::TakeBack, Millis(0))));
+        once_more.extend(drops_objects.then_some((CutoverOperation::TakeBack, Millis(0))));
         job.drop_step_tasks();
         let Some(cutover) = job.cutover.as_deref_mut() else {
             return;
@@ -116,7 +132,9 @@ impl State {
         let (round, stream, reverse) = (cutover.round, cutover.stream, cutover.reverse.take());
         once_more.append(&mut cutover.once_more);
         let next = match (cutover.step, cutover.stopped_at) {
-            (CutoverStep::Checking | CutoverStep::Defining, _) if once_more.is_empty() => {
+            (CutoverStep::Checking | CutoverStep::Defining, _)
+                if once_more.is_empty() && !acts_at_target =>
+            {
                 CutoverStep::Undone
             }
             (_, Some(_)) => CutoverStep::Undoing,
@@ -326,7 +344,12 @@ impl Job {
                 }
                 _ => continue,
             };
-            if let Some(hook) = self.spec.cutover.hook(hook) {
+            if let Some(hook) = self
+                .spec
+                .cutover
+                .hook(hook)
+                .filter(|_| self.leads_cutover())
+            {
                 repeats.push((act, task.assigned_at.plus(hook.timeout_ms)));
             }
         }

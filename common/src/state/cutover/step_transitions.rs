@@ -34,7 +34,7 @@ impl State {
         }
         self.finish_arming(id);
         while let Some(next) = self.next_step(id) {
-            if self.add_follow_up_tasks(id) {
+            if self.add_follow_up_tasks(id) || self.waits_at_barrier(id) {
                 return;
             }
             self.begin_step(id, next);
@@ -103,7 +103,7 @@ impl State {
     }
 
     /// Returns the current attempt if all tasks of its current step are done.
-    fn idle_attempt(&self, id: JobId) -> Option<&CutoverAttempt> {
+    pub(super) fn idle_attempt(&self, id: JobId) -> Option<&CutoverAttempt> {
         let job = self.jobs.get(&id)?;
         let cutover = job.cutover.as_deref()?;
         // After the commit point, the cutover does not wait for the old replication job to end.
@@ -113,13 +113,16 @@ impl State {
         (!job.has_open_step() && !stream.is_some_and(Job::has_open_step)).then_some(cutover)
     }
 
-    fn next_step(&self, id: JobId) -> Option<CutoverStep> {
+    pub(super) fn next_step(&self, id: JobId) -> Option<CutoverStep> {
         let (job, cutover) = (self.jobs.get(&id)?, self.idle_attempt(id)?);
         match cutover.step {
             CutoverStep::Checking if cutover.dry_run => Some(CutoverStep::Done),
             CutoverStep::Checking => Some(CutoverStep::Defining),
             CutoverStep::Defining => Some(CutoverStep::Arming),
-            CutoverStep::Arming => self.is_reverse_ready(id).then_some(CutoverStep::Nearing),
+            CutoverStep::Arming => {
+                let is_armed = cutover.switch.as_ref().is_none_or(|it| it.is_armed);
+                (is_armed && self.is_reverse_ready(id)).then_some(CutoverStep::Nearing)
+            }
             CutoverStep::Holding => Some(CutoverStep::Closing),
             CutoverStep::Closing => Some(CutoverStep::Draining),
             CutoverStep::Draining => Some(CutoverStep::Proving),
@@ -226,7 +229,9 @@ impl State {
     /// objects and accounts that both depend on.
     fn finish_arming(&mut self, id: JobId) {
         let attempt = self.idle_attempt(id);
-        let Some(attempt) = attempt.filter(|attempt| attempt.step == CutoverStep::Arming) else {
+        let Some(attempt) = attempt
+            .filter(|attempt| attempt.step == CutoverStep::Arming && self.is_group_armed(id))
+        else {
             return;
         };
         let needs_reverse = self.jobs[&id].needs_reverse(attempt);
@@ -239,7 +244,7 @@ impl State {
             return;
         };
         switch.is_armed = true;
-        if job.spec.cutover.probe.is_some() {
+        if job.spec.cutover.probe.is_some() && job.leads_cutover() {
             job.add_cutover_task(CutoverOperation::Probe);
         }
         if needs_reverse {
@@ -453,17 +458,16 @@ impl Job {
     /// Returns whether clients may have been paused in this attempt. It checks the tasks, because
     /// the options may have changed since.
     pub(super) fn has_paused_clients(&self) -> bool {
+        self.has_hook_task(HookKind::Hold)
+    }
+
+    /// Returns whether the current attempt has added a task that calls this hook.
+    pub(super) fn has_hook_task(&self, kind: HookKind) -> bool {
         let round = self.cutover.as_deref().map(|cutover| cutover.round);
         self.tasks.iter().any(|task| match &task.kind {
             TaskKind::Cutover(step) => {
-                let hook = matches!(
-                    step.act,
-                    CutoverOperation::Hook {
-                        hook: HookKind::Hold,
-                        ..
-                    }
-                );
-                hook && Some(step.round) == round
+                matches!(step.act, CutoverOperation::Hook { hook, .. } if hook == kind)
+                    && Some(step.round) == round
             }
             _ => false,
         })
@@ -471,7 +475,7 @@ impl Job {
 
     /// Adds a task that calls the hook, if it is configured.
     pub(super) fn add_hook(&mut self, hook: HookKind, authority: Side) {
-        if self.spec.cutover.hook(hook).is_some() {
+        if self.spec.cutover.hook(hook).is_some() && self.leads_cutover() {
             self.add_cutover_task(CutoverOperation::Hook { hook, authority });
         }
     }

@@ -37,7 +37,7 @@ impl State {
         let Some(max_ms) = job.spec.cutover.max_proof_age_ms else {
             return Check::passed(name, both, "no verification is required (max_proof_age)");
         };
-        let fix = format!("sterna verify -j {}", job.spec.name);
+        let fix = format!("sterna verify -j {}", job.command_name());
         let failed =
             |found: String| Check::failed(name, both, Code::CutoverRefused, found).fix(fix.clone());
         let Some(verification) = self.last_full_verification(id) else {
@@ -216,11 +216,19 @@ impl Job {
             && same
     }
 
-    /// Returns the size in bytes and the number of each replicated table, largest first.
+    /// Returns the size in bytes and the number of each replicated table, largest first. The members of
+    /// a group share one write stop, so their sizes are multiplied by their number.
     fn table_sizes(&self) -> Vec<(u64, u32)> {
         let tables = self.plan.iter().flat_map(|plan| &plan.tables);
         let totals = (0u32..).zip(tables.zip(&self.totals));
-        let size = |table: &TablePlan, bytes: u64| table.source.bytes_estimate.max(bytes);
+        let members = self.group().map_or(1, |it| it.members.len() as u64);
+        let size = |table: &TablePlan, bytes: u64| {
+            table
+                .source
+                .bytes_estimate
+                .max(bytes)
+                .saturating_mul(members)
+        };
         let sizes = totals.map(|(no, (table, totals))| (size(table, totals.bytes), no));
         let is_replicated = |(_, no): &(u64, u32)| !self.skips_table(TableNo(*no));
         let mut sizes: Vec<(u64, u32)> = sizes.filter(is_replicated).collect();

@@ -3,6 +3,8 @@
 //! Only [`ENDED_JOBS_MAX`] of them are kept in full. A completed migration leaves a summary, one per job name, that
 //! never expires: without it, `sterna apply` would run an unchanged file again and could drop a target in use.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::base::error_code::{Code, Failure};
@@ -107,6 +109,30 @@ impl State {
         Ok(())
     }
 
+    /// Returns about `count` of the candidates, oldest first. The members of a group are evicted
+    /// together, and the verification that a member's cutover needs is kept.
+    fn choose_evicted(&self, candidates: &[JobId], count: usize) -> BTreeSet<JobId> {
+        let is_needed = |job: &Job| {
+            let stream = self
+                .active_jobs()
+                .find(|(_, it)| it.group().is_some() && job.verified_cdc_job() == Some(&it.uid));
+            let last =
+                stream.and_then(|(id, it)| self.last_full_verification(it.parent().unwrap_or(id)));
+            last.is_some_and(|last| last.uid == job.uid)
+        };
+        let mut evicted = BTreeSet::new();
+        for id in candidates {
+            if evicted.len() >= count {
+                break;
+            }
+            let members = self.members_with(*id);
+            if members.iter().all(|it| candidates.contains(it)) && !is_needed(&self.jobs[id]) {
+                evicted.extend(members);
+            }
+        }
+        evicted
+    }
+
     /// Evicts the oldest completed and cancelled jobs, the last run of each migration last. Failed jobs stay,
     /// because they can be resumed.
     pub(super) fn evict_ended_jobs(&mut self) {
@@ -124,7 +150,8 @@ impl State {
             .map(|(id, job)| (is_last_run(*id, job), *id))
             .collect();
         candidates.sort_unstable();
-        for (_, id) in candidates.into_iter().take(excess) {
+        let candidates = Vec::from_iter(candidates.into_iter().map(|(_, id)| id));
+        for id in self.choose_evicted(&candidates, excess) {
             let job = self.jobs.remove(&id).expect("the job was just listed");
             let spec = &job.spec;
             if !spec.purpose.is_migration() || spec.reload.is_some() || spec.reverse.is_some() {

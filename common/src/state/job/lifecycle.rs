@@ -132,6 +132,7 @@ impl State {
             return Ok(Applied::Done);
         }
         self.refresh_verification_coverage(id, no);
+        self.admit_members(id);
         let job = self.job_mut(id)?;
         let task = &mut job.tasks[no.0 as usize];
         task.epoch = task.epoch.next();
@@ -274,6 +275,9 @@ impl State {
         job.start_log_retention();
         if to.is_ended() {
             job.ended_at = Some(now);
+            if let Some(membership) = &mut job.membership {
+                membership.is_admitted = false;
+            }
         }
         let parent = job.spec.reload.as_ref().map(|reload| reload.of);
         let main = job.spec.reverse.as_ref().map(|reverse| reverse.of);

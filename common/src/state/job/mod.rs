@@ -103,6 +103,8 @@ pub struct Job {
     pub spec: JobSpec,
     #[serde(default, skip_serializing_if = "JobSpecExtension::is_default")]
     pub(crate) extension: JobSpecExtension,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) membership: Option<Membership>,
     /// The job file's limits, while `sterna set` overrides them in `spec`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub declared_throttle: Option<Box<ThrottleSettings>>,
@@ -261,6 +263,15 @@ pub struct Job {
     pub(crate) index: JobIndex,
 }
 
+/// The state that only the members of a group have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Membership {
+    /// Identifies one run of the group by the first job that was submitted for it.
+    pub run: JobId,
+    /// Whether the job has been admitted with its group, which may precede its own inspection.
+    pub is_admitted: bool,
+}
+
 /// In-memory indexes derived from a job. They are rebuilt after a Raft snapshot is loaded.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct JobIndex {
@@ -366,6 +377,7 @@ impl Job {
             uid,
             spec,
             extension: JobSpecExtension::default(),
+            membership: None,
             declared_throttle: None,
             revision: 0,
             phase: Phase::Checking,

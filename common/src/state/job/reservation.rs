@@ -1,7 +1,7 @@
 //! Derives from the replicated state which CDC jobs are admitted.
 //!
 //! The assignment of a job's inspection is its admission, so a queued job has no plan, retains no
-//! log and has not changed its target.
+//! log and has not changed its target. The first inspection in a group admits all its members.
 
 use crate::base::id::{JobId, JobUid, Millis, TaskNo, WorkerId};
 use crate::cdc::FollowMode;
@@ -17,7 +17,7 @@ impl State {
     pub(crate) fn holds_reservation(&self, id: JobId) -> bool {
         let job = self.job(id).filter(|job| job.needs_reservation());
         job.is_some_and(|job| match job.phase {
-            Phase::Checking => job.has_started_inspection(),
+            Phase::Checking => job.is_admitted(),
             Phase::Failed => job.plan.is_some(),
             phase => !phase.is_ended(),
         })
@@ -32,7 +32,7 @@ impl State {
 impl Job {
     /// Returns whether the job must be admitted before it can run anything.
     pub(crate) fn awaits_admission(&self) -> bool {
-        self.phase == Phase::Checking && self.needs_reservation() && !self.has_started_inspection()
+        self.phase == Phase::Checking && self.needs_reservation() && !self.is_admitted()
     }
 
     /// Returns whether the job has waiting work and is not paused.
@@ -69,8 +69,10 @@ impl Job {
             && self.parent().is_none()
     }
 
-    fn has_started_inspection(&self) -> bool {
-        self.live_tasks()
-            .any(|task| matches!(task.kind, TaskKind::Inspect { .. }) && task.epoch > Epoch(0))
+    fn is_admitted(&self) -> bool {
+        self.membership.is_some_and(|it| it.is_admitted)
+            || self
+                .live_tasks()
+                .any(|task| matches!(task.kind, TaskKind::Inspect { .. }) && task.epoch > Epoch(0))
     }
 }

@@ -5,6 +5,7 @@
 //! turn while it runs other work. Admission leaves room for two turns: the one with which the last
 //! CDC job was admitted, and a shared one that copies never use. A job that runs nothing loses its
 //! turn, unless it is in a cutover, which never waits after its checks. So there is no deadlock.
+//! The members of a group that is switching wait only for each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,10 +15,11 @@ use super::server_limits::{
     running_bulk_units, runs_work, server_sides, wants_to_work,
 };
 use crate::base::id::JobId;
+use crate::base::limits::SWITCHING_MEMBERS_MIN;
 use crate::cdc::FollowMode;
 use crate::protocol::server_capacity::{LimitScope, ServerSharing};
 use crate::protocol::task::TaskKind;
-use crate::state::{Job, Phase, State};
+use crate::state::{CutoverStep, Job, Phase, State};
 use crate::throttle::MonitoredSide;
 use crate::throttle::work_assignment_limits::{ThrottleClass, throttle_class};
 
@@ -30,6 +32,8 @@ const STREAM_CONNECTIONS: i64 = 2;
 const MONITOR_CONNECTIONS: i64 = 3;
 /// Connections of the turn that the CDC jobs of a server share, for each side that a job has on it.
 const SHARED_TURN_CONNECTIONS: i64 = 3;
+/// Connections of a group's member while it runs the tasks of a cutover step.
+const SWITCHING_CONNECTIONS: i64 = 4;
 /// Connections that bulk work gives up so that a waiting job fits with one side, or with both.
 const WAITING_JOB_CONNECTIONS: [i64; 3] = [0, 8, 12];
 /// Idle connections that a job leaves in a worker's pool when it starts a task.
@@ -54,6 +58,8 @@ pub(crate) struct ConnectionShortage {
     scope: LimitScope,
     /// The name of a job that has a turn under the limit.
     working_job: Option<String>,
+    /// The amount that a group lacks.
+    missing: Option<i64>,
 }
 
 impl ConnectionShortage {
@@ -68,6 +74,7 @@ impl ConnectionShortage {
             side,
             resource,
             scope,
+            missing: None,
             working_job: None,
         }
     }
@@ -77,6 +84,7 @@ impl ConnectionShortage {
             side,
             resource: ScarceResource::Unmeasured,
             scope: LimitScope::Server,
+            missing: None,
             working_job: None,
         }
     }
@@ -94,7 +102,10 @@ impl ConnectionShortage {
                 "max_replication_slots and max_wal_senders".to_owned()
             }
         };
-        format!("raise {limit} on the {side}, or complete or cancel another job on that server")
+        let by = self
+            .missing
+            .map_or(String::new(), |it| format!(" by at least {it}"));
+        format!("raise {limit} on the {side}{by}, or complete or cancel another job on that server")
     }
 }
 
@@ -124,6 +135,10 @@ impl Claim {
     const ADMISSION: Claim = Claim {
         stream: true,
         turn: true,
+    };
+    const STREAM: Claim = Claim {
+        stream: true,
+        turn: false,
     };
     const TURN: Claim = Claim {
         stream: false,
@@ -238,6 +253,8 @@ pub(crate) struct ConnectionLedger<'a> {
     is_enforced: bool,
     bookings: BTreeMap<&'a LimitKey, Bookings>,
     turns: BTreeSet<JobId>,
+    /// For each run of a group, the members that run tasks of its cutover.
+    switching: BTreeMap<JobId, BTreeSet<JobId>>,
 }
 
 impl<'a> ConnectionLedger<'a> {
@@ -248,6 +265,7 @@ impl<'a> ConnectionLedger<'a> {
             is_enforced: is_measurable && has_several_migrations(state),
             bookings: BTreeMap::new(),
             turns: BTreeSet::new(),
+            switching: BTreeMap::new(),
         };
         for (id, job) in state.jobs() {
             let uses = ledger.uses(id);
@@ -256,6 +274,9 @@ impl<'a> ConnectionLedger<'a> {
                 is_cutting_over || runs_work(job) || uses.iter().any(|(_, used)| used.is_working());
             let stream = state.holds_reservation(id);
             ledger.book(id, job, Claim { stream, turn });
+            if let Some((run, member)) = switching_member(state, id).filter(|_| runs_work(job)) {
+                ledger.switching.entry(run).or_default().insert(member);
+            }
             let is_suspended =
                 !turn && job.spec.follow != FollowMode::Live && job.leased_tasks().next().is_some();
             for limit in uses.into_iter().flat_map(|(_, used)| &used.limits) {
@@ -286,15 +307,104 @@ impl<'a> ConnectionLedger<'a> {
     }
 
     /// Books the reservation and the first turn of a CDC job. If the job does not fit under a limit,
-    /// no later CDC job does.
-    pub fn reserve(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
-        self.request(id, Claim::ADMISSION)
+    /// no later CDC job does. `members` are the jobs that are admitted together, including `id`.
+    pub fn reserve(&mut self, id: JobId, members: &[JobId]) -> Result<(), ConnectionShortage> {
+        let state = self.state;
+        let others = members.iter().filter(|it| **it != id && self.is_enforced);
+        let others = Vec::from_iter(others.filter_map(|id| Some((*id, state.job(*id)?))));
+        if let Some(job) = state.job(id).filter(|_| !others.is_empty()) {
+            self.require_group_room((id, job), &others)?;
+        }
+        self.request(id, Claim::ADMISSION)?;
+        for (id, job) in others {
+            self.book(id, job, Claim::STREAM);
+        }
+        Ok(())
+    }
+
+    /// Fails unless the reservations of a group and one turn fit. Unlike a single job, a group also waits
+    /// for connections if it is alone. Its checks report too few replication slots.
+    fn require_group_room(
+        &mut self,
+        (id, job): (JobId, &Job),
+        others: &[(JobId, &Job)],
+    ) -> Result<(), ConnectionShortage> {
+        let mut wanted = self.demands(id, job, Claim::ADMISSION);
+        for (id, job) in others {
+            for side in server_sides(job) {
+                self.require_measurement(*id, side, Claim::STREAM)?;
+            }
+            for (limit, (side, demand)) in self.demands(*id, job, Claim::STREAM) {
+                let (_, sum) = wanted.entry(limit).or_insert((side, Demand::default()));
+                *sum = sum.plus(demand);
+            }
+        }
+        for (limit, (side, demand)) in wanted {
+            let booked = self.bookings.entry(limit).or_default().demand;
+            let capacity = self.servers.capacities.get(limit);
+            let missing = capacity
+                .map(|it| booked.plus(demand).connections() - it.confirmed)
+                .filter(|missing| *missing > 0 && !limit.1.is_replication());
+            if missing.is_some() || !self.fits(job, limit, demand) {
+                self.bookings.entry(limit).or_default().has_queue |= booked.amount > 0;
+                return Err(ConnectionShortage {
+                    missing,
+                    ..self.shortage(id, side, limit)
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets as many members of a group run cutover tasks as fit beside the streams.
+    fn take_switching_turn(
+        &mut self,
+        id: JobId,
+        run: JobId,
+        member: JobId,
+    ) -> Result<(), ConnectionShortage> {
+        let working = self.switching.entry(run).or_default().clone();
+        let uses = self.uses(member);
+        let limits = uses
+            .iter()
+            .flat_map(|(side, used)| used.limits.iter().map(move |it| (*side, it)));
+        for (side, limit) in
+            limits.filter(|(_, it)| !it.1.is_replication() && !working.contains(&member))
+        {
+            let Some((capacity, bookings)) = self
+                .servers
+                .capacities
+                .get(limit)
+                .zip(self.bookings.get(limit))
+            else {
+                continue;
+            };
+            let sharers = working.intersection(&bookings.migrations).count();
+            let sides = bookings.demand.shared / SHARED_TURN_CONNECTIONS;
+            let free = capacity.total - (bookings.demand.amount - bookings.demand.urgent);
+            if sharers >= SWITCHING_MEMBERS_MIN
+                && (sharers as i64 + 1) * sides * SWITCHING_CONNECTIONS > free
+            {
+                return Err(self.shortage(id, side, limit));
+            }
+        }
+        self.switching.entry(run).or_default().insert(member);
+        Ok(())
     }
 
     /// Books a turn, unless the job has one or needs none. A stream and a cleanup need none. Call
     /// this in the order of [`TurnPriority`].
     pub fn take_turn(&mut self, id: JobId) -> Result<(), ConnectionShortage> {
         let state = self.state;
+        if let Some((run, member)) = switching_member(state, id).filter(|_| self.is_enforced)
+            && (self.switching.contains_key(&run)
+                || state
+                    .members_with(member)
+                    .iter()
+                    .any(|it| self.turns.contains(it)))
+        {
+            return self.take_switching_turn(id, run, member);
+        }
         let is_exempt = !self.is_enforced || state.is_waited_for(id);
         let Some(job) = state
             .job(id)
@@ -577,6 +687,17 @@ impl<'a> ConnectionLedger<'a> {
             .filter_map(room)
             .min_by_key(|room| room.free.div_euclid(room.sharers))
     }
+}
+
+/// Returns the run of a group and its member, if the job works for that member in a cutover step that
+/// takes turns. Blocking and enabling writes, and calling hooks, never wait.
+fn switching_member(state: &State, id: JobId) -> Option<(JobId, JobId)> {
+    let member = state.cutover_owner(id)?;
+    let job = state.job(member)?;
+    let step = job.cutover_step()?;
+    let takes_turns =
+        step <= CutoverStep::Arming || (CutoverStep::Draining..CutoverStep::Ready).contains(&step);
+    Some((job.group_run().filter(|_| takes_turns)?, member))
 }
 
 fn is_completing(job: &Job) -> bool {

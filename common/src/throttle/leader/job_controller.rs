@@ -50,6 +50,8 @@ pub struct ThrottleController {
     last_probe_at: Option<Millis>,
     shares: RateShares,
     rate: RateLimit,
+    /// The job's share of `rate`, in millionths, if that is the limit of its group.
+    pub group_share: Option<u32>,
     /// Time at which a worker last reported waiting for the rate limit.
     rate_limited_at: Option<Millis>,
     /// Number of running work units that are throttled as bulk work.
@@ -91,6 +93,7 @@ impl ThrottleController {
             last_probe_at: None,
             shares: RateShares::default(),
             rate: RateLimit::default(),
+            group_share: None,
             rate_limited_at: None,
             bulk_units: 0,
             limits: SchedulingLimits::default(),
@@ -349,6 +352,24 @@ impl ThrottleController {
                 .is_some_and(|at| now.since(at) < REPORT_EXPIRY_MS)
     }
 
+    /// Returns whether the job could use a higher rate limit.
+    pub fn wants_rate(&self, now: Millis) -> bool {
+        self.bulk_units > 0 || self.is_rate_limited(now)
+    }
+
+    /// Returns the rate that the job's workers share. Rounding must not stop the member of a group.
+    fn own_rate(&self) -> RateLimit {
+        let Some(share) = self.group_share else {
+            return self.rate;
+        };
+        let part = self.rate.part(share);
+        let at_least_one = |rate: u64| rate.max(self.allowed_workers.len() as u64);
+        RateLimit {
+            rows: part.rows.map(at_least_one),
+            bytes: part.bytes.map(at_least_one),
+        }
+    }
+
     fn distribute_rate(&mut self, inputs: &ThrottleInputs<'_>, jobs: &[(JobId, &Job)]) {
         if self.rate.is_free() {
             self.shares.clear();
@@ -391,8 +412,9 @@ impl ThrottleController {
             .plan_stats
             .as_ref()
             .map_or(100, |shape| shape.row_bytes);
-        let rows = self.rate.rows.map(|rows| rows.saturating_mul(row_bytes));
-        let bytes = rows.into_iter().chain(self.rate.bytes).min();
+        let rate = self.own_rate();
+        let rows = rate.rows.map(|rows| rows.saturating_mul(row_bytes));
+        let bytes = rows.into_iter().chain(rate.bytes).min();
         let by_rate =
             bytes.map(|bytes| (bytes / MIN_STREAM_BYTES_PER_SEC).clamp(1, u64::from(u32::MAX)));
         self.limits.streams = by_load.min(by_rate.map_or(u32::MAX, |streams| streams as u32));
@@ -408,7 +430,7 @@ impl ThrottleController {
         }
         let (no, share) = part.unwrap_or((0, 0));
         let rate = match part {
-            Some(_) => self.rate.part(share),
+            Some(_) => self.own_rate().part(share),
             None => RateLimit::default(),
         };
         Some(WorkerAllowance {

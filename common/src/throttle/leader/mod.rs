@@ -7,6 +7,7 @@ mod auto_throttle;
 mod connection_budget;
 pub(crate) mod connection_ledger;
 mod duty_cycle;
+mod group_rates;
 mod impact_detection;
 mod inputs;
 mod job_controller;
@@ -163,6 +164,14 @@ impl ClusterThrottle {
                 .iter()
                 .any(|(id, job)| self.connections.needs_latency_probe(*id, job));
             control.decide(&inputs, group);
+        }
+        let jobs = self
+            .controllers
+            .iter()
+            .map(|(id, it)| (*id, it.wants_rate(now)));
+        let shares = group_rates::group_shares(state, jobs);
+        for (id, control) in &mut self.controllers {
+            control.group_share = shares.get(id).copied();
         }
     }
 
