@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use common::access::hash_token;
 use common::base::error_code::{Code, Failure};
 use common::base::limits::{CONNECT_DEADLINE_MS, MESSAGE_BYTES_MAX};
 use common::plan::objects::omission_script::OmissionScript;
@@ -371,8 +372,18 @@ impl ClusterClient {
         if job.verify.is_none() {
             return Ok(Vec::new());
         }
-        let extension: JobSpecExtension = self.get_spec(&job.job).await?;
-        Ok(extension.shared_tables)
+        Ok(self.spec_extension(&job.job).await?.shared_tables)
+    }
+
+    /// Returns the job's place in its group and, for a verification, its shared tables.
+    pub async fn spec_extension(&self, name: &str) -> Result<JobSpecExtension> {
+        self.get_spec(name).await
+    }
+
+    /// Returns the job names of a group's members, or none if `name` is a job.
+    pub async fn member_names(&self, name: &str) -> Result<Vec<String>> {
+        let (_, extension) = Box::pin(self.extended_status(name)).await?;
+        Ok(extension.members.into_iter().map(|it| it.job).collect())
     }
 
     async fn get_spec<T: DeserializeOwned>(&self, name: &str) -> Result<T> {
@@ -438,6 +449,25 @@ impl ClusterClient {
             uid: uid.to_owned(),
         };
         let submit = async |channel: Link| jobs_stub(channel).submit_job(request.clone()).await;
+        self.try_each(&submit).await.map(drop)
+    }
+
+    /// Submits all members of a group, or none. Their uids derive from `uid` and their names.
+    pub async fn submit_group(
+        &self,
+        members: &[(JobSpec, JobSpecExtension)],
+        uid: &str,
+    ) -> Result<()> {
+        let group = members.first().and_then(|(_, it)| it.group.as_ref());
+        let member = |(spec, extension): &(JobSpec, JobSpecExtension)| v1::SubmitJobRequest {
+            spec: proto::to_extended_json(spec, extension),
+            uid: member_uid(uid, &spec.name),
+        };
+        let request = v1::SubmitGroupRequest {
+            group: group.map(|it| it.name.clone()).unwrap_or_default(),
+            members: members.iter().map(member).collect(),
+        };
+        let submit = async |channel: Link| jobs_stub(channel).submit_group(request.clone()).await;
         self.try_each(&submit).await.map(drop)
     }
 
@@ -613,6 +643,12 @@ pub fn poll_interval(status: &JobStatus, usual: Duration) -> Duration {
 /// Generates a unique job uid of 32 hexadecimal digits.
 pub fn new_uid() -> String {
     uuid::Uuid::now_v7().simple().to_string()
+}
+
+/// Derives a member's uid. It keeps the timestamp at the start of the group's uid.
+pub fn member_uid(group_uid: &str, job: &str) -> String {
+    let hash = hash_token(&format!("{group_uid}/{job}"));
+    format!("{group_uid:.12}{hash:.20}")
 }
 
 /// Converts a gRPC error from the coordinator at `address` to a user-facing failure.

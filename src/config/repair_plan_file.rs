@@ -1,10 +1,12 @@
 //! The repair plan file, which `sterna verify --plan` writes and `sterna repair --plan` reads.
+//! The file of a job group is a list with one plan per member.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use common::base::error_code::{Code, Failure};
-use common::spec::job::JobSpec;
+use common::spec::group::GroupMember;
+use common::spec::job::{JobSpec, JobSpecExtension};
 use common::status::{API_VERSION, VerifyStatus};
 use common::verify::{DifferenceKind, RowDifference, TableRange};
 use serde::{Deserialize, Serialize};
@@ -27,6 +29,8 @@ pub struct RepairPlan {
     /// The coordinators that ran the verification, unless it ran in its own process.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cluster: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<GroupMember>,
     pub ranges: Vec<PlannedRange>,
 }
 
@@ -60,58 +64,83 @@ impl RepairPlan {
         };
         self.ranges.iter().filter_map(request).collect()
     }
+
+    /// Builds the plan for the differences that a verification found.
+    pub fn new(
+        spec: &JobSpec,
+        extension: JobSpecExtension,
+        verify: &VerifyStatus,
+        cluster: Vec<String>,
+    ) -> RepairPlan {
+        let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
+            range: found.range.clone(),
+            counts: serde_json::json!(found.counts),
+            listed: found.listed.clone(),
+        };
+        RepairPlan {
+            api_version: API_VERSION.to_owned(),
+            kind: KIND.to_owned(),
+            // A plan is passed around for review, so it must not contain the webhook's URL.
+            spec: JobSpec {
+                notify: None,
+                ..spec.clone()
+            },
+            shared_tables: extension.shared_tables,
+            group: extension.group,
+            cluster,
+            ranges: verify.differing.iter().map(range).collect(),
+        }
+    }
 }
 
-/// Atomically writes a repair plan for the differences that a verification found.
-pub fn write(
-    path: &Path,
-    spec: &JobSpec,
-    verify: &VerifyStatus,
-    shared_tables: &[String],
-    cluster: Vec<String>,
-) -> Result<()> {
-    let range = |found: &common::status::DifferingRangeStatus| PlannedRange {
-        range: found.range.clone(),
-        counts: serde_json::json!(found.counts),
-        listed: found.listed.clone(),
+/// Atomically writes the plan of a job, or the plans of a group's members.
+pub fn write(path: &Path, plans: &[RepairPlan]) -> Result<()> {
+    let text = match plans {
+        [plan] if plan.group.is_none() => serde_json::to_string_pretty(plan),
+        _ => serde_json::to_string_pretty(plans),
     };
-    let plan = RepairPlan {
-        api_version: API_VERSION.to_owned(),
-        kind: KIND.to_owned(),
-        // A plan is passed around for review, so it must not contain the webhook's URL.
-        spec: JobSpec {
-            notify: None,
-            ..spec.clone()
-        },
-        shared_tables: shared_tables.to_vec(),
-        cluster,
-        ranges: verify.differing.iter().map(range).collect(),
-    };
-    let text = serde_json::to_string_pretty(&plan)
-        .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
+    let text = text.map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     html::write_atomically(path, &format!("{text}\n"))
 }
 
-/// Reads and validates a repair plan.
-pub fn read(path: &Path) -> Result<RepairPlan> {
+/// Reads and validates the plans in a file.
+pub fn read(path: &Path) -> Result<Vec<RepairPlan>> {
     let wrong = |what: String| {
         let what = format!("{}: {what}", path.display());
         Failure::new(Code::RepairPlan, what)
     };
     let text = std::fs::read_to_string(path).map_err(|error| wrong(error.to_string()))?;
-    let plan: RepairPlan =
-        serde_json::from_slice(text.as_bytes()).map_err(|error| wrong(error.to_string()))?;
-    if plan.kind != KIND || plan.api_version != API_VERSION {
-        let found = format!("{} {}", plan.kind, plan.api_version);
-        return Err(wrong(format!(
-            "the file's kind and version are {found:?}; expected {KIND} {API_VERSION}"
-        )));
+    let plans: serde_json::Result<Vec<RepairPlan>> = if text.trim_start().starts_with('[') {
+        serde_json::from_slice(text.as_bytes())
+    } else {
+        serde_json::from_slice(text.as_bytes()).map(|plan| vec![plan])
+    };
+    let plans = plans.map_err(|error| wrong(error.to_string()))?;
+    if plans.is_empty() {
+        return Err(wrong("the file has no plan".to_owned()));
     }
-    let problems = plan.spec.problems();
-    match problems.first() {
-        Some(problem) => Err(wrong(format!("spec.{}: {}", problem.path, problem.message))),
-        None => Ok(plan),
+    for plan in &plans {
+        if plan.kind != KIND || plan.api_version != API_VERSION {
+            let found = format!("{} {}", plan.kind, plan.api_version);
+            return Err(wrong(format!(
+                "the file's kind and version are {found:?}; expected {KIND} {API_VERSION}"
+            )));
+        }
+        if let Some(problem) = plan.spec.problems().first() {
+            return Err(wrong(format!("spec.{}: {}", problem.path, problem.message)));
+        }
+        if plan
+            .group
+            .as_ref()
+            .map_or(plans.len() > 1, |it| it.index >= it.members.len())
+        {
+            return Err(wrong(format!(
+                "the plan of {} names no member of a group",
+                plan.spec.name
+            )));
+        }
     }
+    Ok(plans)
 }
 
 #[cfg(test)]
@@ -124,7 +153,7 @@ mod tests {
         let path = dir.path().join("plan.json");
         let error = read(&path).expect_err("not there");
         assert_eq!(error.code, Code::RepairPlan);
-        for text in ["", "{}", "[1]", r#"{"kind": "other"}"#] {
+        for text in ["", "{}", "[]", "[1]", r#"{"kind": "other"}"#] {
             std::fs::write(&path, text).expect("writable");
             let error = read(&path).expect_err(text);
             assert_eq!(error.code, Code::RepairPlan);

@@ -26,9 +26,10 @@ pub fn io_failure(code: Code, what: impl std::fmt::Display, error: &std::io::Err
 /// Prints `failure` on stderr and, with `-o json`, also as JSON on stdout.
 pub fn report_failure(failure: &Failure, exit: u8, output: OutputFormat, color: bool) {
     print_to_stderr(failure, color);
-    if output == OutputFormat::Json {
+    let json = failure_to_json(failure, exit);
+    if output == OutputFormat::Json && !super::try_capture(&json) {
         let mut stdout = std::io::stdout().lock();
-        let _ = writeln!(stdout, "{}", failure_to_json(failure, exit));
+        let _ = writeln!(stdout, "{json}");
     }
 }
 

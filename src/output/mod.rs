@@ -5,6 +5,7 @@ pub(crate) mod cdc_status;
 pub(crate) mod cluster_address_in_hints;
 pub(crate) mod confirmation;
 pub(crate) mod error;
+pub(crate) mod group;
 pub(crate) mod html;
 pub(crate) mod migration_report;
 pub(crate) mod note_merging;
@@ -12,6 +13,7 @@ pub(crate) mod omission_file;
 pub(crate) mod progress;
 pub(crate) mod verify_report;
 
+use std::cell::RefCell;
 use std::io::{IsTerminal, Write as _};
 use std::time::Duration;
 
@@ -84,8 +86,28 @@ pub fn print_note(quiet: bool, text: &str) {
     }
 }
 
+tokio::task_local! {
+    static CAPTURED_JSON: RefCell<Value>;
+}
+
+/// Runs `command`, and returns the JSON document that it would have printed, or null.
+pub async fn capture_json<T>(command: impl Future<Output = T>) -> (T, Value) {
+    let capturing = async { (command.await, CAPTURED_JSON.with(|json| json.take())) };
+    CAPTURED_JSON.scope(RefCell::default(), capturing).await
+}
+
+/// Passes `value` to [`capture_json`]. Returns false outside that function.
+fn try_capture(value: &impl Serialize) -> bool {
+    CAPTURED_JSON
+        .try_with(|json| json.replace(serde_json::json!(value)))
+        .is_ok()
+}
+
 /// Prints `value` as indented JSON.
 pub fn print_json(value: &impl Serialize) -> Result<()> {
+    if try_capture(value) {
+        return Ok(());
+    }
     let text = serde_json::to_string_pretty(value)
         .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
     print_raw(&text)

@@ -57,6 +57,7 @@ pub const PERMISSIONS: &[(&str, Option<Role>)] = &[
     ("/sterna.v1.Admin/ReloadTables", Some(Role::Operate)),
     ("/sterna.v1.Admin/ResyncJob", Some(Role::Operate)),
     ("/sterna.v1.Jobs/SubmitJob", Some(Role::Operate)),
+    ("/sterna.v1.Jobs/SubmitGroup", Some(Role::Operate)),
     ("/sterna.v1.Jobs/ResyncJob", Some(Role::Operate)),
     ("/sterna.v1.Jobs/SyncTables", Some(Role::Operate)),
     ("/sterna.v1.Admin/CutOver", Some(Role::Operate)),

@@ -11,6 +11,7 @@ pub mod completion;
 mod cutover;
 mod event_json;
 mod failure_json;
+mod group;
 mod observed;
 pub mod progress;
 mod resync;
@@ -36,6 +37,7 @@ pub use self::cutover::{
 };
 pub use self::event_json::{event_details, event_to_json, event_unit};
 pub use self::failure_json::failure_to_json;
+pub use self::group::{group_status, merge_replication, merge_statuses};
 pub use self::resync::ResyncProgress;
 pub use self::retained_log::{logs_to_measure, retained_log_bytes};
 pub use self::stall::{Stall, stall, unfinished_cutover};

@@ -46,6 +46,12 @@ pub struct JobStatusExtension {
     /// The applied row changes of all CDC tasks since the job started or last switched sides.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub total_changes: Option<u64>,
+    /// The group of this job, or of the job that it serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub group: Option<String>,
+    /// For a group, its members without their tables, objects and notes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<JobStatus>,
 }
 
 /// The JSON form of a [`TableState`](crate::state::TableState).
@@ -175,6 +181,7 @@ impl JobStatusExtension {
                 .job(id)
                 .map_or_else(Vec::new, |job| step_progress(id, job, Some(view))),
             queued: queue_status(state, id, view),
+            group: state.job(id).and_then(Job::group).map(|it| it.name.clone()),
             retained_log_bytes: super::retained_log_bytes(state, view, id),
             overcommitted: overcommit_status(state, id),
             ..self

@@ -23,6 +23,7 @@ use tonic::transport::Channel;
 use tonic::{Code as Grpc, Request, Response, Status};
 
 use super::event_stream::{EventReader, History};
+use super::group_requests::{self, jobs_named, unfinished_members};
 use super::leader_forwarding::{LeaderRouter, routed};
 use super::request_validation::{self, PEER_TEXT_BYTES_MAX, invalid_request};
 use crate::fault_injection;
@@ -33,14 +34,14 @@ use crate::shared_context::{
 use crate::webhooks::admission;
 
 /// How long a reload request waits for the inspection of the source. Clients time out after 10 s.
-const INSPECTION_WAIT: Duration = Duration::from_secs(5);
+pub(super) const INSPECTION_WAIT: Duration = Duration::from_secs(5);
 
 pub(super) type Reply = Result<Response<v1::JsonReply>, Status>;
 pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::JsonReply, Status>> + Send>>;
 
 /// Implements `sterna.v1.Admin`.
 pub(crate) struct AdminService {
-    shared: CoordinatorContext,
+    pub(super) shared: CoordinatorContext,
     router: LeaderRouter,
 }
 
@@ -171,14 +172,11 @@ impl AdminService {
         request: v1::SubmitJobRequest,
         extension: JobSpecExtension,
     ) -> Reply {
-        let spec = self.admit_spec(&request.spec)?;
-        request_validation::admit_submission(&spec)?;
-        let uid = JobUid::parse(&request.uid).ok_or_else(|| {
-            invalid_request(
-                Code::Usage,
-                "the job uid must consist of 32 hexadecimal digits".to_owned(),
-            )
-        })?;
+        let (uid, spec) = self.admit_job(&request)?;
+        if extension.group.is_some() && spec.purpose.is_migration() {
+            let what = "the members of a group must be submitted together";
+            return Err(invalid_request(Code::Usage, what.to_owned()));
+        }
         let submit = if extension.is_default() {
             Command::SubmitJob { uid, spec }.into()
         } else {
@@ -203,6 +201,21 @@ impl AdminService {
         }
     }
 
+    pub(super) fn admit_job(
+        &self,
+        request: &v1::SubmitJobRequest,
+    ) -> Result<(JobUid, Box<JobSpec>), Status> {
+        let spec = self.admit_spec(&request.spec)?;
+        request_validation::admit_submission(&spec)?;
+        let uid = JobUid::parse(&request.uid).ok_or_else(|| {
+            invalid_request(
+                Code::Usage,
+                "the job uid must consist of 32 hexadecimal digits".to_owned(),
+            )
+        })?;
+        Ok((uid, spec))
+    }
+
     async fn amend(&self, request: v1::AmendJobRequest) -> Reply {
         let spec = self.admit_spec(&request.spec)?;
         let before = if request.before.is_empty() || *request.before == *b"null" {
@@ -211,6 +224,11 @@ impl AdminService {
             Some(request_validation::decode_spec("before", &request.before)?)
         };
         self.shared.confirm_leadership().await?;
+        if self.is_group(&request.job) {
+            return self
+                .amend_group(&request.job, &spec, before.as_deref())
+                .await;
+        }
         let job = self.find_job(&request.job)?;
         let amend = Command::AmendJob { job, spec, before };
         self.shared.propose(amend).await?;
@@ -235,14 +253,27 @@ impl AdminService {
             }
         };
         self.shared.confirm_leadership().await?;
-        let job = self.find_job(&request.job)?;
-        self.shared.propose(command(job)).await?;
-        self.job_status_reply(job)
+        let job = self.find_job_or_primary(&request.job)?;
+        let command: ExtendedCommand = match command(job) {
+            Command::SetIntent { intent, .. } if self.is_group(&request.job) => {
+                ExtendedCommand::SetGroupIntent {
+                    group: request.job.clone(),
+                    intent,
+                }
+            }
+            complete @ Command::Complete { .. } => {
+                self.refuse_member(&request.job, job, "complete")?;
+                complete.into()
+            }
+            other => other.into(),
+        };
+        self.shared.propose(command).await?;
+        self.job_or_group_reply(&request.job, job)
     }
 
     async fn handle_cutover(&self, request: v1::CutOverRequest) -> Reply {
         self.shared.confirm_leadership().await?;
-        let job = self.find_job(&request.job)?;
+        let job = self.find_job_or_primary(&request.job)?;
         let engine = |state: &State| Some(state.job(job)?.plan.as_ref()?.source.engine);
         if let Some(engine) = self.shared.consensus.with_state(engine)
             && !engine.facts().is_cut_over
@@ -271,18 +302,32 @@ impl AdminService {
                 return Err(invalid_request(Code::Usage, what));
             }
         };
+        if let Command::Switch(switch) = &command {
+            self.refuse_member(&request.job, job, switch.to.switch_command())?;
+        }
         self.shared.propose(command).await?;
-        self.job_status_reply(job)
+        self.job_or_group_reply(&request.job, job)
+    }
+
+    fn job_or_group_reply(&self, name: &str, job: JobId) -> Reply {
+        if self.is_group(name) {
+            self.group_reply(name)
+        } else {
+            self.job_status_reply(job)
+        }
     }
 
     async fn reload(&self, request: v1::ReloadTablesRequest) -> Reply {
         self.shared.confirm_leadership().await?;
-        let job = self.find_job(&request.job)?;
+        let job = self.find_job_or_primary(&request.job)?;
         let read = |state: &State| state.job(job).map(|job| job.spec.clone());
         let spec = self.shared.consensus.with_state(read);
         let spec = spec.ok_or_else(|| no_such_job(&request.job))?;
         let tables = request.tables.clone();
         request_validation::admit_reload(spec, &tables)?;
+        if self.is_group(&request.job) {
+            return self.reload_group(&request.job, &tables).await;
+        }
         self.shared.propose(Command::Reload { job, tables }).await?;
         let find = |state: &State| state.reload_of_unknown_tables(job, &request.tables);
         if let Some(reload) = self.shared.consensus.with_state(find) {
@@ -298,7 +343,7 @@ impl AdminService {
     }
 
     /// Waits until the job has a plan or has ended, and returns its failure.
-    async fn await_inspection(&self, id: JobId) -> Option<Failure> {
+    pub(super) async fn await_inspection(&self, id: JobId) -> Option<Failure> {
         let mut applied = self.shared.consensus.applied();
         loop {
             let (is_over, failure) = self.shared.consensus.with_state(|state| {
@@ -317,6 +362,11 @@ impl AdminService {
 
     async fn resync(&self, request: v1::ResyncJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
+        if self.is_group(&request.job) {
+            return self
+                .propose_to_members(&request.job, |job, _| Some(Command::Resync { job }.into()))
+                .await;
+        }
         let job = self.find_job(&request.job)?;
         self.shared.propose(Command::Resync { job }).await?;
         self.job_status_reply(job)
@@ -324,6 +374,9 @@ impl AdminService {
 
     pub(super) async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
+        if self.is_group(&request.job) {
+            return self.group_reply(&request.job);
+        }
         let retired = |state: &State| {
             let job = state.retired_job(&request.job)?;
             Some(json_reply(&status::retired_job_status(state, job)))
@@ -357,12 +410,16 @@ impl AdminService {
             if let Some(retired) = state.retired_job(&request.job) {
                 return Some(json_reply(&retired.spec.redacted()));
             }
-            let job = state.job(find_job_id(state, &request.job)?)?;
+            let member = unfinished_members(state, &request.job)
+                .first()
+                .map(|(id, _)| *id);
+            let job = state.job(member.or_else(|| find_job_id(state, &request.job))?)?;
             let status = status::SpecStatus {
                 spec: job.spec.redacted(),
                 declared_throttle: job.declared_throttle.clone(),
             };
             let mut extension = JobSpecExtension::default();
+            extension.group = job.group().cloned();
             if let Some(plan) = job
                 .plan
                 .as_ref()
@@ -392,10 +449,8 @@ impl AdminService {
     async fn show_jobs(&self, _: v1::Empty) -> Reply {
         self.shared.confirm_leadership().await?;
         let list = |state: &State| {
-            let queue = self
-                .shared
-                .with_view(|view| status::queue_statuses(state, view));
-            status::jobs_status(state).with_queue(queue)
+            self.shared
+                .with_view(|view| group_requests::list_jobs(state, view))
         };
         Ok(json_reply(&self.shared.consensus.with_state(list)))
     }
@@ -568,14 +623,18 @@ impl AdminService {
     }
 
     fn stream_events(&self, request: v1::EventsRequest) -> Result<Response<EventStream>, Status> {
-        let job = match request.job.as_str() {
-            "" => None,
-            name => Some(self.find_job(name)?),
+        let jobs = match request.job.as_str() {
+            "" => Vec::new(),
+            name if self.is_group(name) => self
+                .shared
+                .consensus
+                .with_state(|state| jobs_named(state, name)),
+            name => vec![self.find_job(name)?],
         };
         let reader = EventReader::new(
             self.shared.clone(),
             request.after,
-            History::Events(job),
+            History::Events(jobs),
             request.follow,
         );
         Ok(Response::new(Box::pin(reader.into_stream())))

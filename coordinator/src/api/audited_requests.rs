@@ -7,6 +7,7 @@ use common::state::State;
 use proto::v1;
 use serde::Deserialize;
 
+use super::group_requests::unfinished_members;
 use super::request_validation::admit_spec;
 
 const TEXT_CHARS_MAX: usize = 256;
@@ -34,6 +35,7 @@ macro_rules! summaries {
 summaries! {
     SetIntentRequest(it) => Some(&it.job), it.intent;
     ReloadTablesRequest(it) => Some(&it.job), it.tables.join(",");
+    SubmitGroupRequest(it) => Some(&it.group), format!("{} members", it.members.len());
     ResyncJobRequest(it) => Some(&it.job), "";
     JobRequest(it) => Some(&it.job), String::from_utf8_lossy(&it.options);
     CutOverRequest(it) => Some(&it.job), format!("{} {}{}", it.action, it.to, if it.without_reverse { " without_reverse" } else { "" }).trim_end();
@@ -62,7 +64,10 @@ impl AuditedRequest for v1::SubmitJobRequest {
 
 impl AuditedRequest for v1::AmendJobRequest {
     fn summary(&self, state: &State) -> (Option<String>, String) {
-        let specs = state.job_named(&self.job).zip(admit_spec(&self.spec).ok());
+        let member = unfinished_members(state, &self.job).into_iter().next();
+        let specs = member
+            .or(state.job_named(&self.job))
+            .zip(admit_spec(&self.spec).ok());
         let changes = specs.map(|((_, job), spec)| describe_changes(&job.spec, &spec));
         (
             Some(truncated(&self.job)),

@@ -18,9 +18,10 @@ use crate::shared_context::CoordinatorContext;
 /// Maximum number of events read while holding the state lock.
 const BATCH_SIZE: usize = 256;
 
-/// The history to stream, optionally of one job only.
+/// The history to stream, optionally of one job or group only.
 pub(crate) enum History {
-    Events(Option<JobId>),
+    /// An empty list selects all events.
+    Events(Vec<JobId>),
     Audit(Option<String>),
 }
 
@@ -84,18 +85,24 @@ impl EventReader {
         self.shared
             .consensus
             .with_state(|state: &State| match &self.history {
-                History::Events(job) => {
+                History::Events(jobs) => {
                     for event in state.events_after(after).take(BATCH_SIZE) {
                         read = event.seq;
-                        if job.is_none() || event.job == *job {
+                        if jobs.is_empty() || event.job.is_some_and(|job| jobs.contains(&job)) {
                             lines.push_back(proto::to_json(&event_to_json(state, event)));
                         }
                     }
                 }
                 History::Audit(job) => {
+                    let members = state.group_members(job.as_deref().unwrap_or_default());
+                    let is_member =
+                        |name: &String| members.iter().any(|(_, it)| it.spec.name == *name);
                     for record in state.audit_records_after(after).take(BATCH_SIZE) {
                         read = record.seq;
-                        if job.is_none() || record.call.job == *job {
+                        if job.is_none()
+                            || record.call.job == *job
+                            || record.call.job.as_ref().is_some_and(is_member)
+                        {
                             lines.push_back(proto::to_json(&record.to_json()));
                         }
                     }

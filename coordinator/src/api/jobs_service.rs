@@ -1,9 +1,8 @@
 //! The gRPC calls for job options that the admin API would ignore.
 
 use common::base::error_code::Code;
-use common::base::id::JobUid;
 use common::base::limits::MESSAGE_BYTES_MAX;
-use common::spec::job::{JobSpec, JobSpecExtension};
+use common::spec::job::JobSpec;
 use common::state::ExtendedCommand;
 use proto::v1;
 use proto::v1::jobs_client::JobsClient;
@@ -13,7 +12,9 @@ use tonic::{Request, Status};
 
 use super::admin_service::{AdminService, Reply, json_reply};
 use super::leader_forwarding::{LeaderRouter, routed};
-use super::request_validation::{REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
+use super::request_validation::{
+    REPAIR_SPEC_BYTES_MAX, admit_extension, check_size, invalid_request,
+};
 use crate::shared_context::{CoordinatorContext, rejection_status};
 
 /// Implements `sterna.v1.Jobs`.
@@ -33,6 +34,10 @@ fn leader_client(channel: Channel) -> JobsClient<Channel> {
 impl v1::jobs_server::Jobs for JobsService {
     async fn submit_job(&self, request: Request<v1::SubmitJobRequest>) -> Reply {
         routed!(audited self, request, submit, submit_job)
+    }
+
+    async fn submit_group(&self, request: Request<v1::SubmitGroupRequest>) -> Reply {
+        routed!(audited self, request, submit_members, submit_group)
     }
 
     async fn resync_job(&self, request: Request<v1::JobRequest>) -> Reply {
@@ -62,23 +67,25 @@ impl JobsService {
     }
 
     async fn submit(&self, request: v1::SubmitJobRequest) -> Reply {
-        let extension: JobSpecExtension = decode("spec", &request.spec)?;
-        // Workers use the uid in SQL statements.
-        if extension
-            .opposite_job
-            .iter()
-            .chain(&extension.streaming_job)
-            .any(|uid| JobUid::parse(&uid.0).is_none())
-        {
-            let what = "a job uid must consist of 32 hexadecimal digits";
-            return Err(invalid_request(Code::Usage, what.to_owned()));
-        }
+        let extension = admit_extension(&request.spec)?;
         self.admin.submit_with(request, extension).await
+    }
+
+    async fn submit_members(&self, request: v1::SubmitGroupRequest) -> Reply {
+        self.admin.submit_members(request).await
     }
 
     async fn resync(&self, request: v1::JobRequest) -> Reply {
         let overrides = decode("options", &request.options)?;
         self.shared.confirm_leadership().await?;
+        if self.admin.is_group(&request.job) {
+            return self
+                .admin
+                .propose_to_members(&request.job, |job, _| {
+                    Some(ExtendedCommand::Resync { job, overrides })
+                })
+                .await;
+        }
         let job = self.admin.find_job(&request.job)?;
         self.shared
             .propose(ExtendedCommand::Resync { job, overrides })

@@ -4,6 +4,7 @@
 pub(crate) mod admin_service;
 mod audited_requests;
 mod event_stream;
+pub(crate) mod group_requests;
 pub(crate) mod http_monitoring;
 pub(crate) mod jobs_service;
 mod leader_forwarding;

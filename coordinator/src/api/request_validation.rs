@@ -6,7 +6,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use common::base::error_code::{Code, Failure};
-use common::spec::job::{JobPurpose, JobSpec};
+use common::base::id::JobUid;
+use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
 use common::state::{ExtendedCommand, State};
 use common::transform::expression;
 use tonic::{Code as Grpc, Status};
@@ -59,6 +60,29 @@ pub fn admit_spec(json: &[u8]) -> Result<Box<JobSpec>, Status> {
         }
     }
     Ok(spec)
+}
+
+/// Decodes and validates the further options of a submitted job.
+pub(super) fn admit_extension(json: &[u8]) -> Result<JobSpecExtension, Status> {
+    let extension: JobSpecExtension = proto::from_json("spec", json)
+        .map_err(|error| invalid_request(Code::Usage, error.to_string()))?;
+    // Workers use the uid in SQL statements.
+    let mut uids = extension
+        .opposite_job
+        .iter()
+        .chain(&extension.streaming_job);
+    let what = if uids.any(|uid| JobUid::parse(&uid.0).is_none()) {
+        "a job uid must consist of 32 hexadecimal digits"
+    } else if extension
+        .group
+        .iter()
+        .any(|it| it.index >= it.members.len())
+    {
+        "the job's group has no member at its index"
+    } else {
+        return Ok(extension);
+    };
+    Err(invalid_request(Code::Usage, what.to_owned()))
 }
 
 /// Rejects a new migration that claims earlier source failovers. A verification or repair inherits

@@ -7,7 +7,7 @@ use common::base::shell_quoting::shell_word;
 use common::cutover::Side;
 use common::cutover::reverse_replication_plan::verification_spec;
 use common::protocol::table_sync::SyncRequest;
-use common::spec::job::{JobSpec, exact_pattern};
+use common::spec::job::{JobSpec, JobSpecExtension, exact_pattern};
 use common::spec::job_file::{
     ConfigEntry, ConfigNode, ConfigValue, FileProblem, merge_tree, read_throttle, remove_key,
     throttle_to_tree,
@@ -20,6 +20,7 @@ use common::verify::TableRange;
 use proto::v1;
 use proto::v1::admin_server::Admin;
 use proto::v1::jobs_server::Jobs;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
@@ -222,7 +223,11 @@ impl Dashboard {
         self.admin.cut_over(request).await.map(drop)
     }
 
-    async fn read_spec(&self, caller: &Caller, job: &str) -> Result<JobSpec, Status> {
+    async fn read_spec<T: DeserializeOwned>(
+        &self,
+        caller: &Caller,
+        job: &str,
+    ) -> Result<T, Status> {
         let request = request_as(
             caller,
             v1::GetJobRequest {
@@ -250,13 +255,24 @@ impl Dashboard {
         Err(refusal(Failure::new(Code::WrongState, what)))
     }
 
-    /// Submits the job that `sterna verify -j` would, unless it is running.
+    /// Submits the jobs that `sterna verify -j` would, unless they are running.
     async fn verify(&self, caller: &Caller, job: &str) -> Result<(), Status> {
-        let migration: Box<JobSummary> = self.read(caller, Query::Job(job.to_owned())).await?;
+        let summary: Box<JobSummary> = self.read(caller, Query::Job(job.to_owned())).await?;
+        if summary.members.is_empty() {
+            return self.verify_job(caller, &summary).await;
+        }
+        for member in &summary.members {
+            self.verify_job(caller, member).await?;
+        }
+        Ok(())
+    }
+
+    async fn verify_job(&self, caller: &Caller, migration: &JobSummary) -> Result<(), Status> {
+        let job = migration.status.job.as_str();
         let reverse = reverse_job_name(&migration.status).map_err(refusal)?;
         let name = reverse.unwrap_or(job);
         let stream: Box<JobSummary> = self.read(caller, Query::Job(name.to_owned())).await?;
-        let mut spec = self.read_spec(caller, name).await?;
+        let mut spec: JobSpec = self.read_spec(caller, name).await?;
         if !spec.purpose.is_migration() {
             return Err(invalid_request(
                 Code::Usage,
@@ -278,15 +294,16 @@ impl Dashboard {
             .jobs
             .iter()
             .any(|it| it.job == spec.name && !it.phase.is_ended());
-        if is_running && self.read_spec(caller, &spec.name).await? == spec {
+        if is_running && self.read_spec::<JobSpec>(caller, &spec.name).await? == spec {
             return Ok(());
         }
         spec.name = verify_job_name(job, last + 1);
+        let extension: JobSpecExtension = self.read_spec(caller, name).await?;
         let request = v1::SubmitJobRequest {
-            spec: proto::to_json(&spec),
+            spec: proto::to_extended_json(&spec, &extension),
             uid: uuid::Uuid::now_v7().simple().to_string(),
         };
-        self.admin
+        self.jobs
             .submit_job(request_as(caller, request))
             .await
             .map(drop)
@@ -312,7 +329,10 @@ impl Dashboard {
         job: &str,
         limits: Vec<(&str, &str)>,
     ) -> Result<(), Status> {
-        let (known, job) = (self.read_spec(caller, job).await?, job.to_owned());
+        let (known, job) = (
+            self.read_spec::<JobSpec>(caller, job).await?,
+            job.to_owned(),
+        );
         let mut tree = throttle_to_tree(&known.throttle);
         for (key, value) in limits {
             let path = ["throttle", "max_rate", key].map(str::to_owned);

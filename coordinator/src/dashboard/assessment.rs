@@ -74,18 +74,22 @@ impl Assessment {
 pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment {
     let cutover = job.status.cutover.as_deref();
     let cutover = cutover.filter(|it| !it.step.is_over() && !it.dry_run);
+    let group = Commands {
+        job: job.group().unwrap_or(commands.job),
+        ..commands
+    };
     ended(job, commands)
-        .or_else(|| cutover.map(|cutover| switching(job, cutover, commands)))
+        .or_else(|| cutover.map(|cutover| switching(job, cutover, group)))
         .or_else(|| stopped(job, commands))
         .or_else(|| delayed(job, has_eta))
-        .or_else(|| unready_to_switch(job, commands))
+        .or_else(|| unready_to_switch(job, group))
         .or_else(|| {
             warning(
                 job.details.overcommitted.as_ref()?.to_string(),
                 "Start another worker.",
             )
         })
-        .unwrap_or_else(|| running(job, commands))
+        .unwrap_or_else(|| running(job, group))
 }
 
 /// Returns false if the job's state was restored from a snapshot that the databases have outrun.

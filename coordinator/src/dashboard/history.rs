@@ -104,6 +104,22 @@ impl History {
         }
     }
 
+    /// Returns the total rates and the highest lag of the members of a group.
+    pub fn group_points(&self, members: &[JobId], range: Range) -> Vec<Point> {
+        let add = |a: Option<f64>, b: Option<f64>| a.into_iter().chain(b).reduce(|a, b| a + b);
+        let mut points = Vec::from_iter(members.iter().flat_map(|id| self.points(*id, range)));
+        points.sort_by_key(|point| point.at_ms);
+        points.dedup_by(|point, total| {
+            if point.at_ms == total.at_ms {
+                total.rows_per_second = add(total.rows_per_second, point.rows_per_second);
+                total.changes_per_second = add(total.changes_per_second, point.changes_per_second);
+                total.lag_ms = total.lag_ms.max(point.lag_ms);
+            }
+            point.at_ms == total.at_ms
+        });
+        points
+    }
+
     pub fn forecast(&self, summary: &JobSummary) -> Forecast {
         let JobSummary {
             status, progress, ..

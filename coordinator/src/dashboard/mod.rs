@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response};
 use common::access::{Caller, Role, hash_token};
+use common::state::Phase;
 use proto::v1;
 use proto::v1::operator_server::Operator;
 use serde::de::DeserializeOwned;
@@ -33,6 +34,7 @@ use self::queries::{JobSummary, Query, Samples};
 use self::resources::JobResource;
 use crate::AccessConfig;
 use crate::api::admin_service::AdminService;
+use crate::api::group_requests::jobs_named;
 use crate::api::jobs_service::JobsService;
 use crate::api::operator_service::OperatorService;
 use crate::shared_context::{CoordinatorContext, no_such_job};
@@ -108,16 +110,40 @@ impl Dashboard {
     }
 
     fn history_points(&self, job: &str, range: Range) -> Result<Vec<Point>, Status> {
-        let id = self.shared.consensus.with_state(|state| {
-            let retired = || state.retired_job(job).map(|retired| retired.id);
-            state.job_named(job).map(|(id, _)| id).or_else(retired)
-        });
-        let id = id.ok_or_else(|| no_such_job(job))?;
-        Ok(self.history().points(id, range))
+        let ids = self
+            .shared
+            .consensus
+            .with_state(|state| match state.retired_job(job) {
+                Some(retired) => vec![retired.id],
+                None => jobs_named(state, job),
+            });
+        match ids[..] {
+            [] => Err(no_such_job(job)),
+            [id] => Ok(self.history().points(id, range)),
+            _ => Ok(self.history().group_points(&ids, range)),
+        }
     }
 
-    fn job_resource(&self, summary: JobSummary) -> JobResource {
-        let forecast = self.history().forecast(&summary);
+    fn job_resource(&self, mut summary: JobSummary) -> JobResource {
+        let members = Vec::from_iter(
+            std::mem::take(&mut summary.members)
+                .into_iter()
+                .map(|it| self.job_resource(it)),
+        );
+        let mut forecast = self.history().forecast(&summary);
+        if !members.is_empty() {
+            let rates = members.iter().filter_map(|it| it.forecast.rows_per_second);
+            forecast.rows_per_second = rates.reduce(|sum, rate| sum + rate);
+            // The end is unknown while a member's copy has no estimate.
+            let is_known = members
+                .iter()
+                .all(|it| it.forecast.eta_ms.is_some() || it.summary.status.phase > Phase::Copying);
+            forecast.eta_ms = members
+                .iter()
+                .filter_map(|it| it.forecast.eta_ms)
+                .max()
+                .filter(|_| is_known);
+        }
         let commands = Commands {
             address: &self.address,
             job: &summary.status.job,
@@ -126,6 +152,7 @@ impl Dashboard {
             assessment: assess(&summary, forecast.eta_ms.is_some(), commands),
             forecast,
             summary,
+            members,
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The size of an answer does not grow with the number of tables, partitions or events.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::id::{JobId, Millis};
 use common::control::cluster_observations::ClusterView;
@@ -25,6 +25,7 @@ use super::paging::{PageFilter, page_rows};
 use super::partition_map::{PartitionMap, partition_map};
 use super::plan::{column_page, inventory_page};
 use super::table_list::{comparisons, is_replicating, known_differences, table_page};
+use crate::api::group_requests::{jobs_named, owning_group};
 use crate::shared_context::{CoordinatorContext, no_such_job};
 
 /// The job list has every active or failed job and this many of the newest ended ones.
@@ -50,21 +51,28 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
     shared.consensus.with_state(|state| {
         shared.with_view(|view| {
             let find = |name: &str| state.job_named(name).ok_or_else(|| no_such_job(name));
+            let group = |name: &str| status::group_status(state, name, view).map(|(it, _)| it);
+            let has_no_plan = |name: &str| {
+                state.retired_job(name).is_some() || !state.group_members(name).is_empty()
+            };
             let status = |name: &str| match state.retired_job(name) {
                 Some(retired) => Ok(status::retired_job_status(state, retired)),
                 None => find(name).map(|(id, job)| status::job_status(state, id, job, Some(view))),
             };
-            let retained = |name: &str| match state.retired_job(name) {
-                Some(_) => Ok(None),
-                None => find(name).map(|(_, job)| Some(job)),
+            let retained = |name: &str| match has_no_plan(name) {
+                true => Ok(None),
+                false => find(name).map(|(_, job)| Some(job)),
             };
             Ok(match query {
                 Query::Samples => proto::to_json(&samples(state, view)),
                 Query::PolicyErrors => proto::to_json(&policy_errors(state, view)),
                 Query::Jobs => proto::to_json(&job_list(state, view)),
-                Query::Job(name) => proto::to_json(&summarize(state, view, status(name)?)),
+                Query::Job(name) => match summarize_group(state, view, name) {
+                    Some(summary) => proto::to_json(&summary),
+                    None => proto::to_json(&summarize(state, view, status(name)?)),
+                },
                 Query::Tables(name, filter) => {
-                    let status = status(name)?;
+                    let status = group(name).map_or_else(|| status(name), Ok)?;
                     let states = JobStatusExtension::from_view(state, status.id, view);
                     let mut page = table_page(state, &status, &states, filter);
                     page.context.is_unreported = replication(state, view, status.id)
@@ -77,7 +85,7 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
                 Query::Inventory(name, filter) => {
                     proto::to_json(&inventory_page(retained(name)?, filter))
                 }
-                Query::Partitions(name) if state.retired_job(name).is_some() => {
+                Query::Partitions(name) if has_no_plan(name) => {
                     proto::to_json(&PartitionMap::default())
                 }
                 Query::Partitions(name) => proto::to_json(&partition_map(state, find(name)?.1)),
@@ -189,6 +197,9 @@ pub struct JobSummary {
     /// The further keys of the status that only the leader knows.
     #[serde(default)]
     pub details: Box<JobStatusExtension>,
+    /// For a group, its members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<JobSummary>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -221,6 +232,14 @@ fn last_verification(state: &State, parent: &JobStatus) -> Option<Verification> 
 }
 
 impl JobSummary {
+    /// Returns the group that this job belongs to, which alone can be switched and completed.
+    pub fn group(&self) -> Option<&str> {
+        self.details
+            .group
+            .as_deref()
+            .filter(|group| *group != self.status.job)
+    }
+
     /// Returns the index builds or the verification on which the job's phase waits.
     pub fn current_step(&self) -> Option<&StepProgress> {
         let kind = match self.status.phase {
@@ -294,6 +313,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     });
     JobSummary {
         omissions,
+        members: Vec::new(),
         differences_found_by: known_differences(state, &status).map(|(job, _)| job),
         is_replicating: is_replicating(state, &status),
         completion_effect,
@@ -314,7 +334,54 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     }
 }
 
+fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobSummary> {
+    let (merged, extension) = status::group_status(state, name, view)?;
+    let summarize_member = |(id, job): (JobId, &Job)| {
+        summarize(state, view, status::job_status(state, id, job, Some(view)))
+    };
+    let members = Vec::from_iter(state.group_members(name).into_iter().map(summarize_member));
+    let progress = || members.iter().map(|it| it.progress);
+    let mut group = summarize(state, view, merged);
+    let total = &mut group.progress;
+    total.rows = progress().map(|it| it.rows).sum();
+    total.rows_estimated = progress().map(|it| it.rows_estimated).sum();
+    total.tables = progress().map(|it| it.tables).sum();
+    total.tables_verified = progress().map(|it| it.tables_verified).sum();
+    let is_copied = |it: &JobSummary| {
+        it.progress.percent == 100
+            || (Phase::Indexing..=Phase::Completed).contains(&it.status.phase)
+    };
+    total.percent = match members.iter().all(is_copied) {
+        true => 100,
+        false => (total.rows * 100 / total.rows_estimated.max(1)).min(99),
+    };
+    let streams = members
+        .iter()
+        .filter_map(|it| Some((it.status.job.as_str(), it.replication.as_ref()?)));
+    group.replication = status::merge_replication(&Vec::from_iter(streams), members.len());
+    group.lag_check = members
+        .iter()
+        .filter_map(|it| it.lag_check.clone())
+        .max_by_key(|it| it.grade);
+    group.differences_found_by = members
+        .iter()
+        .find_map(|it| it.differences_found_by.clone());
+    group.omissions = extension.inventory.describe_omissions();
+    group.is_replicating = members.iter().all(|it| it.is_replicating);
+    let verifications: Option<Vec<Verification>> =
+        members.iter().map(|it| it.verification.clone()).collect();
+    group.verification = verifications
+        .into_iter()
+        .flatten()
+        .max_by_key(|it| (it.has_differences, it.exit_code != Some(0), it.is_partial));
+    group.sync = None;
+    group.details.steps.clear();
+    group.members = members;
+    Some(group)
+}
+
 /// Returns the newest job of each name: the active and failed jobs, then the others, newest first.
+/// A group replaces its jobs.
 fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
     let is_newest = |(id, job): &(JobId, &Job)| {
         { state.job_named(&job.spec.name) }.is_some_and(|(newest, _)| newest == *id)
@@ -322,11 +389,17 @@ fn job_list(state: &State, view: &ClusterView) -> Vec<JobSummary> {
     let mut jobs: Vec<_> = state.jobs().filter(is_newest).collect();
     let is_over = |job: &Job| matches!(job.phase, Phase::Completed | Phase::Cancelled);
     jobs.sort_by_key(|(id, job)| (is_over(job), Reverse(*id)));
+    let mut groups = BTreeSet::new();
+    jobs.retain(|&(_, job)| owning_group(job).is_none_or(|name| groups.insert(name)));
     let active = jobs.partition_point(|(_, job)| !is_over(job));
     let shown = jobs.into_iter().take(active + ENDED_JOBS_MAX);
-    shown
-        .map(|(id, job)| summarize(state, view, status::job_status(state, id, job, Some(view))))
-        .collect()
+    let summaries = shown.map(|(id, job)| {
+        let group = owning_group(job).and_then(|name| summarize_group(state, view, name));
+        group.unwrap_or_else(|| {
+            summarize(state, view, status::job_status(state, id, job, Some(view)))
+        })
+    });
+    summaries.collect()
 }
 
 /// Selects a page of events.
@@ -366,13 +439,14 @@ fn is_routine(event: &Event) -> bool {
 }
 
 fn event_page(state: &State, filter: &EventFilter) -> Result<EventPage, Status> {
-    let job = match filter.job.as_str() {
-        "" => None,
-        name => Some(state.job_named(name).ok_or_else(|| no_such_job(name))?.0),
-    };
+    let jobs = jobs_named(state, &filter.job);
+    if jobs.is_empty() && !filter.job.is_empty() {
+        return Err(no_such_job(&filter.job));
+    }
     let found: Vec<&Event> = { state.events_after(0) }
         .take_while(|event| filter.before == 0 || event.seq < filter.before)
-        .filter(|event| (job.is_none() || event.job == job) && (filter.all || !is_routine(event)))
+        .filter(|event| jobs.is_empty() || event.job.is_some_and(|job| jobs.contains(&job)))
+        .filter(|event| filter.all || !is_routine(event))
         .collect();
     let (older, page) = found.split_at(found.len().saturating_sub(page_rows(filter.limit)));
     let events = page.iter().rev();

@@ -105,6 +105,8 @@ pub struct JobResource {
     pub forecast: Forecast,
     #[serde(flatten)]
     pub summary: JobSummary,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<JobResource>,
 }
 
 /// `None` means unknown, because there is no leader.

@@ -70,7 +70,14 @@ impl ConditionMonitor {
             };
             for &event in &notify.events {
                 let sent_at = job.notified.get(&event).copied();
-                let due = match (observe(event, state, (id, job), view), sent_at) {
+                let (name, condition) =
+                    observe_group(event, state, job, view).unwrap_or_else(|| {
+                        (
+                            job.spec.name.as_str(),
+                            observe(event, state, (id, job), view),
+                        )
+                    });
+                let due = match (condition, sent_at) {
                     (Condition::Occurred(at, text), _) if sent_at < Some(at) => Some((at, text)),
                     (Condition::Present(text), None) => Some((view.now, text)),
                     (Condition::Absent, Some(_)) => {
@@ -85,7 +92,7 @@ impl ConditionMonitor {
                 };
                 let notification = due.map(|(at, text)| Notification {
                     url: notify.url.clone(),
-                    body: Body::new(event, job, at, &text),
+                    body: Body::new(event, name, job, at, &text),
                 });
                 actions.push(Action {
                     job: id,
@@ -99,8 +106,7 @@ impl ConditionMonitor {
 }
 
 impl Body {
-    fn new(event: NotifyEvent, job: &Job, at_ms: Millis, text: &str) -> Body {
-        let name = &job.spec.name;
+    fn new(event: NotifyEvent, name: &str, job: &Job, at_ms: Millis, text: &str) -> Body {
         let failure = job
             .failure
             .as_ref()
@@ -108,7 +114,7 @@ impl Body {
         Body {
             api_version: API_VERSION,
             event,
-            job: name.clone(),
+            job: name.to_owned(),
             uid: job.uid.to_string(),
             phase: job.phase,
             at_ms,
@@ -125,6 +131,47 @@ fn quiet_period_ms(event: NotifyEvent, job: &Job) -> u64 {
         NotifyEvent::Stalled => 0,
         _ => job.spec.stall_after_ms,
     }
+}
+
+/// Returns the group's name and condition if the event concerns the whole group of `job`: catching up,
+/// and a switch that stalls or finds differences. Only the primary sends such an event.
+fn observe_group<'a>(
+    event: NotifyEvent,
+    state: &State,
+    job: &'a Job,
+    view: &ClusterView,
+) -> Option<(&'a str, Condition)> {
+    let is_running =
+        job.spec.purpose.is_migration() && job.spec.reload.is_none() && !job.phase.is_ended();
+    let group = job.group().filter(|_| is_running)?;
+    let is_shared = match event {
+        NotifyEvent::CaughtUp | NotifyEvent::Differences => true,
+        NotifyEvent::Stalled => job.cutover.iter().any(|it| !it.step.is_over()),
+        NotifyEvent::Failed | NotifyEvent::LowHeadroom => false,
+    };
+    if !is_shared || !group.is_primary() {
+        return is_shared.then_some((group.name.as_str(), Condition::Unknown));
+    }
+    let members = state.group_members(&group.name).into_iter();
+    let peers = members.filter_map(|member| match job.spec.reverse {
+        Some(_) => state.stream_of(member.0),
+        None => Some(member),
+    });
+    // A member that has ended sends its own events.
+    let conditions = peers.map(|peer| match peer.1.phase.is_ended() {
+        true => Condition::Unknown,
+        false => observe(event, state, peer, view),
+    });
+    let rank = |condition: &Condition| match condition {
+        Condition::Absent => 0,
+        Condition::Unknown => 1,
+        Condition::Present(_) | Condition::Occurred(..) => 2,
+    };
+    let condition = match event {
+        NotifyEvent::CaughtUp => conditions.min_by_key(rank),
+        _ => conditions.max_by_key(rank),
+    };
+    Some((group.name.as_str(), condition?))
 }
 
 fn observe(

@@ -1,4 +1,4 @@
-//! `sterna jobs`: lists all jobs of the cluster, newest last.
+//! `sterna jobs`: lists all jobs of the cluster, newest last. A group takes one line.
 
 use common::status::QueueStatus;
 use serde_json::Value;
@@ -16,7 +16,11 @@ pub async fn run(client: &ClusterClient, global: &GlobalArgs) -> Result<u8> {
         output::print_json(&answer)?;
         return Ok(0);
     }
-    let jobs = answer["jobs"].as_array().cloned().unwrap_or_default();
+    let list = |key: &str| answer[key].as_array().cloned().unwrap_or_default();
+    let mut jobs = list("jobs");
+    jobs.retain(|job| job["group"].is_null());
+    jobs.extend(list("groups"));
+    jobs.sort_by_key(|job| job["id"].as_u64());
     if jobs.is_empty() {
         output::print_note(global.quiet, "no jobs; next: sterna apply -f job.toml");
         return Ok(0);

@@ -4,6 +4,7 @@ pub(super) mod apply_job_file;
 pub(super) mod complete;
 pub(super) mod cutover_and_reverse;
 pub(super) mod delete;
+pub(super) mod group;
 pub(super) mod list_jobs;
 pub(super) mod pause_resume_cancel;
 pub(super) mod reload_tables;

@@ -13,13 +13,27 @@ pub async fn run(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    if args.rewrite.dry_run {
-        return Box::pin(resync_dry_run::run_on_cluster(
-            args, client, global, signals,
-        ))
-        .await;
-    }
     let job = &args.job.job;
+    if args.rewrite.dry_run {
+        let members = client.member_names(job).await?;
+        if members.is_empty() {
+            return Box::pin(resync_dry_run::run_on_cluster(
+                job, args, client, global, signals,
+            ))
+            .await;
+        }
+        let dry_run = async |at: usize| {
+            Box::pin(resync_dry_run::run_on_cluster(
+                &members[at],
+                args,
+                client,
+                global,
+                signals.clone(),
+            ))
+            .await
+        };
+        return super::group::for_each_member(job, &members, global, dry_run).await;
+    }
     let answer = client
         .resync(job, args.rewrite.overrides(args.trust_source))
         .await?;

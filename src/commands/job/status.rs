@@ -1,5 +1,6 @@
-//! `sterna status`: prints the phase, progress, replication state and errors of one job.
+//! `sterna status`: prints the phase, progress, replication state and errors of one job or group.
 
+use std::path::Path;
 use std::time::Duration;
 
 use common::base::count_formatting::format_seconds;
@@ -22,8 +23,7 @@ pub async fn run(
     mut signals: Signals,
 ) -> Result<u8> {
     if let Some(path) = &args.not_migrated {
-        omission_file::write(path, &client.omissions(&args.job.job).await?)?;
-        output::print_note(global.quiet, &omission_file::describe(path));
+        Box::pin(write_omissions(&args.job.job, path, client, global)).await?;
     }
     loop {
         let (status, states) = client.extended_status(&args.job.job).await?;
@@ -41,10 +41,42 @@ pub async fn run(
     }
 }
 
+/// Writes one file for a job, or one for each member of a group.
+async fn write_omissions(
+    name: &str,
+    path: &Path,
+    client: &ClusterClient,
+    global: &GlobalArgs,
+) -> Result<()> {
+    let members = client.member_names(name).await?;
+    let mut files = Vec::from_iter(
+        members
+            .iter()
+            .map(|job| (job.as_str(), super::group::member_path(path, job))),
+    );
+    if files.is_empty() {
+        files.push((name, path.to_owned()));
+    }
+    for (job, path) in files {
+        omission_file::write(&path, &client.omissions(job).await?)?;
+        output::print_note(global.quiet, &omission_file::describe(&path));
+    }
+    Ok(())
+}
+
+fn title_line(status: &JobStatus, states: &JobStatusExtension) -> String {
+    let (name, id) = (&status.job, status.id);
+    match (&states.group, states.members.len() as u64) {
+        (None, _) => format!("job         {name}  ({id})"),
+        (Some(group), 0) => format!("job         {name}  ({id})  in group {group}"),
+        (Some(_), count) => format!("group       {name}  ({})", output::plural(count, "member")),
+    }
+}
+
 /// Renders a job's status as text.
 fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     let mut lines = vec![
-        format!("job         {}  ({})", status.job, status.id),
+        title_line(status, states),
         format!("phase       {}", describe_phase(status, states)),
         format!("source      {}", status.source),
         format!("target      {}", status.target),
@@ -92,7 +124,10 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
     for note in note_merging::merge_similar(status.notes.iter().map(String::as_str)) {
         lines.push(format!("note        {note}"));
     }
-    if !status.tables.is_empty() {
+    if !states.members.is_empty() {
+        lines.push(String::new());
+        lines.push(output::group::render_members(&states.members));
+    } else if !status.tables.is_empty() {
         lines.push(String::new());
         lines.push(match &status.verify {
             Some(verify) => verify_report::render_tables(status, verify),
@@ -103,7 +138,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         lines.push(String::new());
         lines.push(error::render_text(failure, false));
     }
-    if let Some(next) = next_step_hint(status) {
+    if let Some(next) = next_step_hint(status, states.group.as_deref()) {
         lines.push(format!("\nnext: {next}"));
     }
     lines.join("\n")
@@ -165,7 +200,7 @@ fn describe_phase(status: &JobStatus, states: &JobStatusExtension) -> String {
     if states.queued.is_some() {
         text.push_str("  (queued)");
     }
-    if status.verified && status.tables.is_empty() {
+    if status.verified && status.tables.is_empty() && states.members.is_empty() {
         // The inventory of a job is not retained longer than its tables.
         text.push_str("  copied rows verified");
     } else if status.verified {
@@ -244,8 +279,9 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
 }
 
-fn next_step_hint(status: &JobStatus) -> Option<String> {
+fn next_step_hint(status: &JobStatus, group: Option<&str>) -> Option<String> {
     let job = &status.job;
+    let switched = group.unwrap_or(job);
     match status.phase {
         // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
@@ -259,7 +295,7 @@ fn next_step_hint(status: &JobStatus) -> Option<String> {
             Some(format!("sterna events -j {job} -f"))
         }
         Phase::Following => Some(format!(
-            "sterna cutover -j {job} --dry-run   or   sterna complete -j {job}"
+            "sterna cutover -j {switched} --dry-run   or   sterna complete -j {switched}"
         )),
         Phase::CutOver => Some(format!("sterna cutover status -j {job}")),
         _ => Some(format!("sterna wait -j {job}")),

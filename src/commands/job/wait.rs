@@ -54,6 +54,10 @@ pub async fn wait_for_phase(
     match global.output {
         OutputFormat::Json => output::print_json(&states.beside(status.clone()))?,
         OutputFormat::Table if unverified => {
+            let status = match states.members.iter().find(|it| it.exit_code != 0) {
+                Some(member) => Box::pin(client.job_status(&member.job)).await?,
+                None => status,
+            };
             return Err(crate::output::migration_report::unverified_append(&status));
         }
         OutputFormat::Table => {

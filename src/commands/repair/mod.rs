@@ -14,6 +14,7 @@ use connector_base::shared::connection::secrets::Secrets;
 
 use self::owner::Owner;
 use crate::cli::{GlobalArgs, OutputFormat, RepairArgs};
+use crate::commands::job::group::for_each_member;
 use crate::config::endpoint_url;
 use crate::config::repair_plan_file::{self, RepairPlan};
 use crate::embedded::{self, RunOptions, RunOutcome};
@@ -38,17 +39,51 @@ struct Report {
     lacks_keys: bool,
 }
 
-pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
-    let plan = repair_plan_file::read(&args.plan)?;
-    if plan.ranges.is_empty() && !args.schema {
+pub async fn run(args: RepairArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
+    let all = repair_plan_file::read(&args.plan)?;
+    let plans = Vec::from_iter(
+        all.iter()
+            .filter(|plan| args.schema || !plan.ranges.is_empty()),
+    );
+    let Some(first) = plans.first() else {
         output::print_note(
             global.quiet,
             "the repair plan lists no differences: nothing to do",
         );
         return Ok(0);
-    }
+    };
+    // The other members of a stopped `sterna clone` also run during one member's repair.
+    let secrets = resolve_passwords(&all)?;
+    let Some(group) = &first.group else {
+        return Box::pin(repair(first, secrets, &args, global, signals)).await;
+    };
+    let members = plans.iter().filter_map(|plan| plan.group.as_ref());
+    let names = Vec::from_iter(members.map(|it| it.job_name(it.index)));
+    for_each_member(&group.name, &names, global, async |at: usize| {
+        let mut args = args.clone();
+        args.state_dir = args.state_dir.map(|dir| dir.join(&names[at]));
+        Box::pin(repair(
+            plans[at],
+            secrets.clone(),
+            &args,
+            global,
+            signals.clone(),
+        ))
+        .await
+    })
+    .await
+}
+
+async fn repair(
+    plan: &RepairPlan,
+    secrets: Secrets,
+    args: &RepairArgs,
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<u8> {
     let mut extension = JobSpecExtension::default();
     extension.shared_tables.clone_from(&plan.shared_tables);
+    extension.group.clone_from(&plan.group);
     extension.repairs_schema = args.schema;
     let verified = match &plan.spec.purpose {
         JobPurpose::Verify(options) if options.rows_only && args.schema => {
@@ -59,8 +94,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         _ => None,
     };
     let cluster = global.or_cluster(&plan.cluster);
-    let mut spec = repair_spec(&plan, &args);
-    let secrets = resolve_passwords(&spec)?;
+    let mut spec = repair_spec(plan, args);
     let mut owner = Box::pin(owner::find(&spec, &verified.unwrap_or_default(), cluster)).await?;
     let mut synced = None;
     if let Some(owner) = owner
@@ -73,19 +107,19 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         {
             // Afterwards, the repair job only counts the remaining differences.
             options.dry_run = true;
-            let request = owner.request(&plan, options, &args);
+            let request = owner.request(plan, options, args);
             let message = format!(
                 "job {} performs the repair; the changes of all its tables wait meanwhile",
                 owner.status.job
             );
             output::print_note(global.quiet, &message);
             let outcome = tokio::select! {
-                outcome = Box::pin(owner.sync(&spec, &request, &args, &secrets)) => outcome?,
+                outcome = Box::pin(owner.sync(&spec, &request, args, &secrets)) => outcome?,
                 stop = signals.wait_for_stop() => return Ok(embedded::report_stopped(stop, &message, None, global)),
             };
             if !owner.is_streaming() && selects_all_rows(&request) {
                 // A comparison without CDC would count the source's later writes.
-                return report_result(&Report::default().with_sync(outcome), &args, global);
+                return report_result(&Report::default().with_sync(outcome), args, global);
             }
             synced = Some(outcome);
         }
@@ -98,7 +132,7 @@ pub async fn run(args: RepairArgs, global: &GlobalArgs, mut signals: Signals) ->
         secrets,
         synced,
         &postponed.unwrap_or_default(),
-        &args,
+        args,
         global,
         signals,
     ))
@@ -213,9 +247,12 @@ fn repair_spec(plan: &RepairPlan, args: &RepairArgs) -> JobSpec {
 
 /// Looks up the passwords again, because a repair plan does not store those that were given to
 /// `sterna verify`.
-fn resolve_passwords(spec: &JobSpec) -> Result<Secrets> {
+fn resolve_passwords(plans: &[RepairPlan]) -> Result<Secrets> {
     let mut secrets = Secrets::default();
-    for end in [&spec.source, &spec.target] {
+    for end in plans
+        .iter()
+        .flat_map(|it| [&it.spec.source, &it.spec.target])
+    {
         let Some(SecretRef::Session(role)) = &end.password else {
             continue;
         };

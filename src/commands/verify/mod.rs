@@ -6,13 +6,16 @@ pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
 use common::schema::inventory::Inventory;
-use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
 use common::status::JobStatus;
 use common::status::verification_job::to_verify_spec;
 use common::verify::VerifyOptions;
+use connector_base::shared::connection::secrets::Secrets;
 
 use crate::cli::{GlobalArgs, OutputFormat, TargetModeArg, VerifyArgs};
-use crate::config::{job_builder, repair_plan_file};
+use crate::commands::job::group::{for_each_member, member_path};
+use crate::config::job_group;
+use crate::config::repair_plan_file::{self, RepairPlan};
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output::error::{self, Result};
 use crate::output::verify_report::{self, VerifyReport};
@@ -25,18 +28,52 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
     for path in [&args.plan, &args.html].into_iter().flatten() {
         html::check_writable(path)?;
     }
-    if args.of.is_some() {
-        return on_cluster::run(&args, global, signals).await;
+    let mut reporter = Reporter {
+        args: &args,
+        global,
+        member: None,
+        plans: Vec::new(),
+    };
+    if let Some(name) = &args.of {
+        return Box::pin(on_cluster::run(name, &mut reporter, signals)).await;
     }
-    let (spec, secrets) = job_builder::build_spec(&args.job)?;
-    let spec = to_verify_spec(spec, verify_options(&args));
+    let (jobs, secrets) = Box::pin(job_group::build_jobs(&args.job)).await?;
+    let Some(group) = &jobs[0].1.group else {
+        return Box::pin(run_embedded(&jobs[0], secrets, &mut reporter, signals)).await;
+    };
+    let names = Vec::from_iter(jobs.iter().map(|(spec, _)| spec.name.clone()));
+    for_each_member(&group.name, &names, global, async |at: usize| {
+        reporter.member = Some(names[at].clone());
+        Box::pin(run_embedded(
+            &jobs[at],
+            secrets.clone(),
+            &mut reporter,
+            signals.clone(),
+        ))
+        .await
+    })
+    .await
+}
+
+async fn run_embedded(
+    (spec, extension): &(JobSpec, JobSpecExtension),
+    secrets: Secrets,
+    reporter: &mut Reporter<'_>,
+    signals: Signals,
+) -> Result<u8> {
+    let (args, global) = (reporter.args, reporter.global);
+    let spec = to_verify_spec(spec.clone(), verify_options(args));
     validate_spec(&spec)?;
+    let mut state_dir = args.state_dir.clone();
+    if let Some(dir) = &mut state_dir {
+        dir.extend(&reporter.member);
+    }
     let options = RunOptions {
         spec: &spec,
         secrets,
         workers: args.job.workers,
         slots: args.job.slots,
-        state_dir: args.state_dir.as_deref(),
+        state_dir: state_dir.as_deref(),
         is_named: false,
         progress: args.progress,
         complete: false,
@@ -45,7 +82,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         resync: false,
         overrides: Default::default(),
         preview: None,
-        repair: None,
+        repair: Some(extension),
         not_migrated: None,
         dashboard_port: None,
     };
@@ -56,14 +93,14 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         }
         RunOutcome::Done(ended) => {
             embedded::require_completed(&ended.status)?;
-            let exit = report_result(
-                &ended.status,
-                &ended.states.inventory,
-                &spec,
-                &ended.shared_tables,
-                &args,
-                global,
-            )?;
+            let mut extension = extension.clone();
+            extension.shared_tables.clone_from(&ended.shared_tables);
+            let exit = reporter.report(Comparison {
+                status: &ended.status,
+                inventory: &ended.states.inventory,
+                spec: &spec,
+                extension,
+            })?;
             ended.mark_reported();
             Ok(exit)
         }
@@ -135,33 +172,60 @@ fn reject_copy_options(args: &VerifyArgs) -> Result<()> {
     Err(Failure::new(Code::Usage, what).fix("remove these options"))
 }
 
-/// Writes and prints the reports of a completed verification, and returns the exit status.
-fn report_result(
-    status: &JobStatus,
-    inventory: &Inventory,
-    spec: &JobSpec,
-    shared_tables: &[String],
-    args: &VerifyArgs,
-    global: &GlobalArgs,
-) -> Result<u8> {
-    let mut report = VerifyReport::from_status(status, args.plan.as_deref())?;
-    report.inventory.clone_from(inventory);
-    if let Some(path) = &args.plan {
-        let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
-        repair_plan_file::write(path, spec, report.verify, shared_tables, cluster)?;
+/// A completed verification job.
+struct Comparison<'a> {
+    status: &'a JobStatus,
+    inventory: &'a Inventory,
+    spec: &'a JobSpec,
+    extension: JobSpecExtension,
+}
+
+/// Reports the verification of a job, or of each member of a group.
+struct Reporter<'a> {
+    args: &'a VerifyArgs,
+    global: &'a GlobalArgs,
+    /// The member that is being verified, if the command names a group.
+    member: Option<String>,
+    /// The repair plans so far, which share one file.
+    plans: Vec<RepairPlan>,
+}
+
+impl Reporter<'_> {
+    /// Writes and prints the reports, and returns the exit status.
+    fn report(&mut self, found: Comparison<'_>) -> Result<u8> {
+        let (args, global) = (self.args, self.global);
+        let mut report = VerifyReport::from_status(found.status, args.plan.as_deref())?;
+        report.inventory.clone_from(found.inventory);
+        if let Some(path) = &args.plan {
+            let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
+            self.plans.push(RepairPlan::new(
+                found.spec,
+                found.extension,
+                report.verify,
+                cluster,
+            ));
+            repair_plan_file::write(path, &self.plans)?;
+        }
+        if let Some(mut path) = args.html.clone() {
+            if let Some(member) = &self.member {
+                path = member_path(&path, member);
+                output::print_note(global.quiet, &format!("report: {}", path.display()));
+            }
+            html::write_atomically(&path, &verify_report::render_html(&report))?;
+        }
+        match global.output {
+            OutputFormat::Json => output::print_json(&verify_report::render_json(&report))?,
+            OutputFormat::Table if self.member.is_some() && report.exit_code() == 0 => {
+                output::print_line(&verify_report::render_outcome(&report))?
+            }
+            OutputFormat::Table => output::print_line(&verify_report::render_text(&report))?,
+        }
+        if let Some(failure) = report.failure() {
+            // Print to stderr only, because the report on stdout already contains the result.
+            error::print_to_stderr(&failure, crate::logging::use_color(global));
+        }
+        Ok(report.exit_code())
     }
-    if let Some(path) = &args.html {
-        html::write_atomically(path, &verify_report::render_html(&report))?;
-    }
-    match global.output {
-        OutputFormat::Json => output::print_json(&verify_report::render_json(&report))?,
-        OutputFormat::Table => output::print_line(&verify_report::render_text(&report))?,
-    }
-    if let Some(failure) = report.failure() {
-        // Print to stderr only, because the report on stdout already contains the result.
-        error::print_to_stderr(&failure, crate::logging::use_color(global));
-    }
-    Ok(report.exit_code())
 }
 
 #[cfg(test)]
@@ -171,6 +235,7 @@ mod tests {
 
     use super::*;
     use crate::cli::{Cli, Command};
+    use crate::config::job_builder;
 
     fn args(words: &str) -> std::result::Result<VerifyArgs, String> {
         let words = ["sterna", "verify"].into_iter().chain(words.split(' '));

@@ -12,9 +12,10 @@ use common::status::verification_job::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{report_result, validate_spec, verify_options};
+use super::{Comparison, Reporter, validate_spec, verify_options};
 use crate::cli::{GlobalArgs, VerifyArgs};
 use crate::cluster_client::{ClusterClient, new_uid, poll_interval};
+use crate::commands::job::group::for_each_member;
 use crate::config::job_builder;
 use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
@@ -24,29 +25,46 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Number of job names to try, in case other clients submit verifications concurrently.
 const NAME_ATTEMPTS: usize = 8;
 
-pub async fn run(args: &VerifyArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
+/// Verifies the job `name`, or each member of the group `name`.
+pub(super) async fn run(name: &str, reporter: &mut Reporter<'_>, signals: Signals) -> Result<u8> {
+    let global = reporter.global;
     let client = ClusterClient::for_cluster(global)?;
+    let members = client.member_names(name).await?;
+    if members.is_empty() {
+        return Box::pin(verify_job(&client, name, reporter, signals)).await;
+    }
+    for_each_member(name, &members, global, async |at: usize| {
+        reporter.member = Some(members[at].clone());
+        Box::pin(verify_job(&client, &members[at], reporter, signals.clone())).await
+    })
+    .await
+}
+
+async fn verify_job(
+    client: &ClusterClient,
+    name: &str,
+    reporter: &mut Reporter<'_>,
+    mut signals: Signals,
+) -> Result<u8> {
+    let (args, global) = (reporter.args, reporter.global);
     let mut progress = ProgressDisplay::new(args.progress, global);
-    let name = args.of.as_deref().unwrap_or_default();
     let mut submitted = None;
     let end = tokio::select! {
-        end = submit_and_wait(&client, name, args, &mut progress, &mut submitted) => Ok(end?),
+        end = submit_and_wait(client, name, args, &mut progress, &mut submitted) => Ok(end?),
         stop = signals.wait_for_stop() => Err(stop),
     };
     progress.finish();
     match end {
         Ok((status, spec)) => {
             crate::embedded::require_completed(&status)?;
-            let shared_tables = client.shared_tables(&status).await?;
+            let extension = client.spec_extension(&status.job).await?;
             let (_, states) = Box::pin(client.extended_status(&status.job)).await?;
-            report_result(
-                &status,
-                &states.inventory,
-                &spec,
-                &shared_tables,
-                args,
-                global,
-            )
+            reporter.report(Comparison {
+                status: &status,
+                inventory: &states.inventory,
+                spec: &spec,
+                extension,
+            })
         }
         Err(stop) => Ok(report_detached(
             submitted.as_deref().unwrap_or(name),
@@ -79,14 +97,9 @@ async fn submit_and_wait(
             job_builder::apply_options(&args.job, &mut spec);
             let derived = derive_verify_spec(&job, &stream, spec, verify_options(args))?;
             validate_spec(&derived)?;
-            submit_or_attach(
-                client,
-                &job.job,
-                derived,
-                &JobSpecExtension::default(),
-                progress,
-            )
-            .await?
+            let mut extension = JobSpecExtension::default();
+            extension.group = client.spec_extension(&stream.job).await?.group;
+            submit_or_attach(client, &job.job, derived, &extension, progress).await?
         }
     };
     *submitted = Some(spec.name.clone());
@@ -107,7 +120,7 @@ pub(super) async fn submit_or_attach(
     let last = last_number(parent, &names);
     let running = |name: &str| jobs.iter().any(|j| j.job == name && !j.phase.is_ended());
     let latest = verify_job_name(parent, last);
-    if last > 0 && extension.is_default() && running(&latest) {
+    if last > 0 && extension.preview.is_none() && running(&latest) {
         let existing = client.spec(&latest).await?;
         spec.name = latest;
         if existing == spec {

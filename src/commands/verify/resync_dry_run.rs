@@ -23,16 +23,17 @@ const WAIT_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 /// Runs `sterna resync --dry-run`.
 pub async fn run_on_cluster(
+    job: &str,
     args: &ResyncArgs,
     client: &ClusterClient,
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<u8> {
-    let job = &args.job.job;
     let (spec, preview) = client.resync_preview(job).await?;
     let mut extension = JobSpecExtension::default();
     extension.overrides = args.rewrite.overrides(args.trust_source);
     extension.preview = Some(preview);
+    extension.group = client.spec_extension(job).await?.group;
     let mut progress = ProgressDisplay::new(ProgressMode::Auto, global);
     let spec =
         on_cluster::submit_or_attach(client, job, comparison_spec(spec), &extension, &progress)

@@ -18,7 +18,7 @@ use common::verify::{DifferenceCounts, RowDifference};
 pub use self::html_page::render_html;
 pub use self::json::render_json;
 pub use self::progress::{percent_compared, progress_fields, rows_compared};
-pub use self::text::{render_tables, render_text, status_lines};
+pub use self::text::{render_outcome, render_tables, render_text, status_lines};
 use super::error::Result;
 use super::plural;
 use crate::config::endpoint_url;

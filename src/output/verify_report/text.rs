@@ -25,6 +25,12 @@ pub fn render_text(report: &VerifyReport<'_>) -> String {
         lines.extend(render_row_differences(report));
     }
     lines.push(String::new());
+    lines.push(render_outcome(report));
+    lines.join("\n")
+}
+
+/// Renders the totals, the notes and the outcome.
+pub fn render_outcome(report: &VerifyReport<'_>) -> String {
     let (at_source, at_target) = report.row_counts();
     let time = report.elapsed();
     let mut sum = format!(
@@ -38,7 +44,7 @@ pub fn render_text(report: &VerifyReport<'_>) -> String {
         let rate = at_source.max(at_target) as f64 / time.as_secs_f64();
         sum.push_str(&format!(" ({} rows/s)", output::format_compact(rate)));
     }
-    lines.push(sum);
+    let mut lines = vec![sum];
     if report.verify.sampled {
         lines.push("sampled   some key ranges were not compared and may differ".to_owned());
     }

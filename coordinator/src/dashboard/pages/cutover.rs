@@ -7,7 +7,10 @@ use common::state::{CutoverStep, Phase};
 use common::status::{CutoverStatus, JobStatus};
 use maud::{Markup, html};
 
-use super::job::{assessment_card, complete_button, lag_tile, verification_tile, verify_button};
+use super::job::{
+    assessment_card, complete_button, group_link, lag_tile, member_list, verification_tile,
+    verify_button,
+};
 use super::widgets::{
     ActionButton, Tone, Viewer, badge, button_row, failure_card, table, tile, time,
 };
@@ -43,6 +46,7 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
     });
     let reverse_failure = latest.and_then(|it| it.reverse.as_ref()?.failure.as_ref());
     html! {
+        (group_link(&page.job.summary))
         (assessment_card(&page.job, button_row(&buttons(&page.job, active, commands), viewer)))
         @if let Some(attempt) = attempt.filter(|it| !it.step.is_over()) { (steps(status, attempt)) }
         .sides {
@@ -60,6 +64,7 @@ pub fn render(page: &CutoverResource, viewer: Viewer) -> Markup {
         }
         @if !page.checklist.is_empty() { (checklist(page, latest.filter(|it| it.to != active))) }
         @if let Some(attempt) = attempt.filter(|it| it.step.is_over()) { (steps(status, attempt)) }
+        (member_list(&page.job))
     }
 }
 
@@ -80,7 +85,7 @@ fn buttons(job: &JobResource, active: Side, commands: Commands) -> Vec<ActionBut
             return buttons;
         }
     }
-    if matches!(status.phase, Phase::Following | Phase::CutOver) {
+    if matches!(status.phase, Phase::Following | Phase::CutOver) && job.summary.group().is_none() {
         let (to, confirm) = (active.other(), String::new());
         buttons.extend(verify_button(&job.summary, commands));
         let effect = "The checks run on both databases. Applications are not affected.";

@@ -45,6 +45,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
         @if let Some(parent) = &job.summary.parent {
             p { "The job " a href=(job_path(parent)) { (parent) } " started and controls this job." }
         }
+        (group_link(&job.summary))
         (assessment_card(job, button_row(&buttons, viewer)))
         @if let Some(failure) = &status.failure { (failure_card("Error", failure)) }
         @if let Some(failure) = sync.and_then(|it| it.failure.as_ref()) {
@@ -63,6 +64,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
             (verification_tile(&job.summary))
             (recovery_tiles(status))
         }
+        (member_list(job))
         @for step in &job.summary.details.steps { (step_card(step)) }
         @if !job.summary.omissions.is_empty() {
             details.card open {
@@ -76,6 +78,32 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
                 summary { (plural(status.notes.len() as u64, "note")) }
                 ul { @for note in &status.notes { li { (note) } } }
             }
+        }
+    }
+}
+
+pub fn group_link(job: &JobSummary) -> Markup {
+    html! {
+        @if let Some(group) = job.group() {
+            p { "This job belongs to the group " a href=(job_path(group)) { (group) } ", which is switched and completed as a whole." }
+        }
+    }
+}
+
+pub fn member_list(job: &JobResource) -> Markup {
+    let headers = [
+        "Job",
+        "Health",
+        "Phase",
+        "Progress",
+        "#Time left",
+        "#Lag",
+        "Situation",
+    ];
+    let rows = html! { @for member in &job.members { (super::jobs::row(member)) } };
+    html! {
+        @if !job.members.is_empty() {
+            section.card.members { h2 { "Members" } (table("Member list", &headers, rows)) }
         }
     }
 }
@@ -150,7 +178,7 @@ fn resync_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
 
 pub fn complete_button(job: &JobSummary, commands: Commands) -> Option<ActionButton> {
     let status = &job.status;
-    if status.follow.as_ref()?.completing || is_switching(&job.status) {
+    if status.follow.as_ref()?.completing || is_switching(&job.status) || job.group().is_some() {
         return None;
     }
     let removed = job.completion_effect.as_deref().unwrap_or_default();

@@ -75,7 +75,7 @@ fn header(label: &str, order: JobOrder, filter: &JobFilter) -> Markup {
     }
 }
 
-fn row(job: &JobResource) -> Markup {
+pub fn row(job: &JobResource) -> Markup {
     let (status, assessment) = (&job.summary.status, &job.assessment);
     let has_end =
         !status.phase.is_ended() && !matches!(status.phase, Phase::Following | Phase::CutOver);
@@ -93,6 +93,7 @@ fn row(job: &JobResource) -> Markup {
         tr {
             th.name scope="row" {
                 a href=(job_path(&status.job)) title={ (status.source) " → " (status.target) } { (status.job) }
+                @if !job.members.is_empty() { .muted.small { "group of " (job.members.len()) } }
             }
             td { (health_badge(assessment.health)) }
             td { (status.phase) }

@@ -108,7 +108,7 @@ fn job_header(job: &str, current: &str) -> Markup {
             h1 { (job) }
             nav.tabs aria-label="Job" {
                 @for (name, path) in tabs {
-                    a href=(path) aria-current=[(name == current).then_some("page")] { (name) }
+                    a.single[name == "Plan"] href=(path) aria-current=[(name == current).then_some("page")] { (name) }
                 }
             }
         }
@@ -138,7 +138,7 @@ fn job_page(job: &str) -> Html<String> {
             }
         }
         (searchable_list("Tables", job, "tables"))
-        section.card {
+        section.card.single {
             h2 { "Partitions" }
             div data-source={ (api) "/partitions" } {}
         }
@@ -150,7 +150,7 @@ fn job_page(job: &str) -> Html<String> {
 fn searchable_list(title: &str, job: &str, resource: &str) -> Markup {
     let filter = format!("{resource}-filter");
     html! {
-        section.card {
+        section.card.single {
             .heading {
                 h2 { (title) }
                 form id=(filter) role="search" aria-label=(title) {

@@ -1,0 +1,253 @@
+//! The admin requests that name a job group.
+//!
+//! Submission, intents and cutovers are one command for the whole group. The other requests become one
+//! command per member, and a member's refusal does not hold back the others.
+
+use std::collections::BTreeSet;
+
+use common::base::error_code::{Code, Failure};
+use common::base::id::{JobId, JobUid};
+use common::control::cluster_observations::ClusterView;
+use common::spec::job::{JobSpec, JobSpecExtension};
+use common::state::{Command, ExtendedCommand, Job, Phase, State};
+use common::status;
+use proto::v1;
+use serde_json::{Value, json};
+use tonic::{Code as Grpc, Status};
+
+use super::admin_service::{AdminService, INSPECTION_WAIT, Reply, json_reply};
+use super::request_validation::{self, REPAIR_SPEC_BYTES_MAX, check_size, invalid_request};
+use crate::shared_context::no_such_job;
+
+impl AdminService {
+    pub(super) async fn submit_members(&self, request: v1::SubmitGroupRequest) -> Reply {
+        check_size(
+            request.members.iter().map(|it| it.spec.len()).sum(),
+            REPAIR_SPEC_BYTES_MAX,
+        )?;
+        let mut members: Vec<(JobUid, JobSpec, JobSpecExtension)> = Vec::new();
+        for member in &request.members {
+            let extension = request_validation::admit_extension(&member.spec)?;
+            let (uid, spec) = self.admit_job(member)?;
+            if extension
+                .group
+                .as_ref()
+                .is_none_or(|it| it.name != request.group)
+            {
+                let what = format!(
+                    "job {} is not a member of group {}",
+                    spec.name, request.group
+                );
+                return Err(invalid_request(Code::Usage, what));
+            }
+            members.push((uid, *spec, extension));
+        }
+        self.shared
+            .propose(ExtendedCommand::SubmitGroup { members })
+            .await?;
+        self.group_reply(&request.group)
+    }
+
+    pub(super) fn is_group(&self, name: &str) -> bool {
+        self.shared
+            .consensus
+            .with_state(|state| !state.group_members(name).is_empty())
+    }
+
+    pub(super) fn group_reply(&self, name: &str) -> Reply {
+        let read = |state: &State| {
+            self.shared
+                .with_view(|view| status::group_status(state, name, view))
+        };
+        let found = self.shared.consensus.with_state(read);
+        let (status, extension) = found.ok_or_else(|| no_such_job(name))?;
+        Ok(json_reply(&extension.beside(status)))
+    }
+
+    /// Finds the job that receives a command which acts on a whole group.
+    pub(super) fn find_job_or_primary(&self, name: &str) -> Result<JobId, Status> {
+        let primary = |state: &State| state.group_members(name).first().map(|(id, _)| *id);
+        self.shared
+            .consensus
+            .with_state(primary)
+            .map_or_else(|| self.find_job(name), Ok)
+    }
+
+    /// Fails if the request names the member `id`, although `command` would act on its whole group.
+    pub(super) fn refuse_member(&self, name: &str, id: JobId, command: &str) -> Result<(), Status> {
+        let group = self
+            .shared
+            .consensus
+            .with_state(|state| Some(owning_group(state.job(id)?)?.to_owned()));
+        let Some(group) = group.filter(|group| group != name) else {
+            return Ok(());
+        };
+        let what = format!(
+            "job {name} belongs to group {group}, and `sterna {command}` acts on the whole group"
+        );
+        let failure =
+            Failure::new(Code::WrongState, what).fix(format!("sterna {command} -j {group}"));
+        Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure))
+    }
+
+    /// Proposes the `command` of each unfinished member, and reports the first refusal.
+    pub(super) async fn propose_to_members(
+        &self,
+        group: &str,
+        command: impl Fn(JobId, &Job) -> Option<ExtendedCommand>,
+    ) -> Reply {
+        let commands = self.shared.consensus.with_state(|state| {
+            // A client sees the first member's options, so they change last, and a retry reaches all.
+            let members = unfinished_members(state, group).into_iter().rev();
+            Vec::from_iter(
+                members.filter_map(|(id, job)| Some((job.spec.name.clone(), command(id, job)?))),
+            )
+        });
+        let (total, mut accepted, mut refusal) = (commands.len(), 0, None);
+        for (name, command) in commands {
+            match self.shared.propose(command).await {
+                Ok(_) => accepted += 1,
+                Err(status) => match proto::failure_from_status(&status) {
+                    Some(failure) if failure.code != Code::NoLeader => {
+                        refusal = Some((name, failure))
+                    }
+                    _ => return Err(status),
+                },
+            }
+        }
+        let Some((name, mut failure)) = refusal else {
+            return self.group_reply(group);
+        };
+        failure.what = format!(
+            "[{name}] {}\n{accepted} of {total} members accepted the request",
+            failure.what
+        );
+        Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure))
+    }
+
+    /// Gives every member the throttling settings of `spec`.
+    pub(super) async fn amend_group(
+        &self,
+        group: &str,
+        spec: &JobSpec,
+        before: Option<&JobSpec>,
+    ) -> Reply {
+        let is_outdated = self.shared.consensus.with_state(|state| {
+            let shown = unfinished_members(state, group).into_iter().next();
+            before
+                .zip(shown)
+                .is_some_and(|(before, (_, job))| before.throttle != job.spec.throttle)
+        });
+        if is_outdated {
+            let what = format!("the settings of group {group} were changed meanwhile");
+            return Err(invalid_request(Code::WrongState, what));
+        }
+        self.propose_to_members(group, |id, job| {
+            let amended = JobSpec {
+                throttle: spec.throttle.clone(),
+                ..job.spec.clone()
+            };
+            let before = before.map(|_| Box::new(job.spec.clone()));
+            Some(
+                Command::AmendJob {
+                    job: id,
+                    spec: Box::new(amended),
+                    before,
+                }
+                .into(),
+            )
+        })
+        .await
+    }
+
+    /// Reloads each table in the members that have it. All members look for an unknown table.
+    pub(super) async fn reload_group(&self, group: &str, patterns: &[String]) -> Reply {
+        let has = |job: &Job, pattern: &String| {
+            !job.planned_tables_matching(std::slice::from_ref(pattern))
+                .is_empty()
+        };
+        let mut unknown = patterns.to_vec();
+        self.shared.consensus.with_state(|state| {
+            let members = state.group_members(group);
+            unknown.retain(|pattern| !members.iter().any(|(_, job)| has(job, pattern)));
+        });
+        let reply = self
+            .propose_to_members(group, |id, job| {
+                let mut tables = patterns.to_vec();
+                tables.retain(|it| has(job, it) || unknown.contains(it));
+                (!tables.is_empty()).then(|| Command::Reload { job: id, tables }.into())
+            })
+            .await?;
+        let reloads: Option<Vec<JobId>> = self.shared.consensus.with_state(|state| {
+            let members = unfinished_members(state, group).into_iter();
+            members
+                .map(|(id, _)| state.reload_of_unknown_tables(id, patterns))
+                .collect()
+        });
+        let (deadline, mut refusal) = (tokio::time::Instant::now() + INSPECTION_WAIT, None);
+        for reload in reloads.unwrap_or_default() {
+            match tokio::time::timeout_at(deadline, self.await_inspection(reload)).await {
+                Ok(Some(failure)) if failure.code == Code::NoTableMatches => {
+                    refusal = Some(failure)
+                }
+                _ => return Ok(reply),
+            }
+        }
+        refusal.map_or(Ok(reply), |failure| {
+            Err(proto::failure_to_status(Grpc::NotFound, &failure))
+        })
+    }
+}
+
+/// Returns the members that have not completed or been cancelled, or else all members.
+pub(super) fn unfinished_members<'a>(state: &'a State, group: &str) -> Vec<(JobId, &'a Job)> {
+    let mut members = state.group_members(group);
+    let is_unfinished =
+        |(_, job): &(JobId, &Job)| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    if members.iter().any(is_unfinished) {
+        members.retain(is_unfinished);
+    }
+    members
+}
+
+/// Returns the group of a member, or of a member's reverse replication or table reload.
+pub(crate) fn owning_group(job: &Job) -> Option<&str> {
+    let group = job.group().filter(|_| job.spec.purpose.is_migration())?;
+    Some(&group.name)
+}
+
+/// Returns the members of the group `name`, or else the job of that name.
+pub(crate) fn jobs_named(state: &State, name: &str) -> Vec<JobId> {
+    let mut jobs = state.group_members(name);
+    if jobs.is_empty() {
+        jobs.extend(state.job_named(name));
+    }
+    jobs.into_iter().map(|(id, _)| id).collect()
+}
+
+/// Returns the response of `sterna jobs`. Groups are listed in `groups`, and their jobs name them.
+pub(super) fn list_jobs(state: &State, view: &ClusterView) -> Value {
+    let mut list =
+        json!(status::jobs_status(state).with_queue(status::queue_statuses(state, view)));
+    let (mut names, mut groups) = (BTreeSet::new(), Vec::new());
+    for (at, (_, job)) in state.jobs().enumerate() {
+        let Some(name) = owning_group(job) else {
+            continue;
+        };
+        list["jobs"][at]["group"] = name.into();
+        if names.insert(name)
+            && let Some((it, extension)) = status::group_status(state, name, view)
+        {
+            let members = Vec::from_iter(extension.members.iter().map(|it| &it.job));
+            groups.push(json!({
+                "job": name, "id": it.id, "members": members, "phase": it.phase, "intent": it.intent,
+                "source": it.source, "target": it.target, "partitions": it.partitions,
+                "rows_copied": it.rows_copied, "queued": extension.queued, "exit_code": it.exit_code,
+            }));
+        }
+    }
+    if !groups.is_empty() {
+        list["groups"] = groups.into();
+    }
+    list
+}
