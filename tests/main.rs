@@ -22,7 +22,6 @@ mod operations;
 mod preflight;
 mod scale;
 mod schema;
-mod support_selftest;
 mod transform;
 mod types;
 mod verify;

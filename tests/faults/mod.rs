@@ -12,6 +12,7 @@ mod matrix;
 mod matrix_summary;
 mod points;
 mod stale_create_task;
+mod support_selftest;
 
 use test_support::processes::fault_hold::FaultHold;
 
