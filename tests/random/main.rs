@@ -4,6 +4,7 @@
 //!
 //! - `SEEDS=1000` runs that many seeds, starting at `FROM` (default 1). `SEED=7` runs one.
 //! - `FROM=100000` selects stories that mix repair, resync, reload, failover and cutover.
+//! - `FROM=200000` selects stories of job groups.
 //! - `WITH='from-postgres repair|resync !rules'` counts only seeds whose labels match.
 //! - `KNOWN=1` also draws stories that trigger known bugs.
 //! - `STORY` replays outlines or saved `story.json` files, separated by semicolons.
@@ -292,6 +293,23 @@ fn conversions_and_own_objects_hold_through_a_failback() {
     }
 }
 
+fn assert_stories_pass(stories: Vec<(String, Story)>) {
+    let failures = run_all(stories, |name, story| {
+        let violation = run_one(name, story).err()?;
+        Some(format!("{name}: {violation:?}"))
+    });
+    let failures = Vec::from_iter(failures.into_iter().flatten());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn group_stories_satisfy_the_oracles() {
+    let count = env_number("STERNA_TEST_STORIES").map_or(2, |all| all / 8);
+    let seeds = generate::GROUP_SEEDS.take(count as usize);
+    let named = |seed| (format!("seed{seed}"), generate::story(seed, KNOWN_BUGS));
+    assert_stories_pass(seeds.map(named).collect());
+}
+
 /// Stories that showed a bug which is now fixed.
 #[test]
 fn fixed_bugs_stay_fixed() {
@@ -328,10 +346,5 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow truncate add-column",
     ];
     let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
-    let failures = run_all(stories.into(), |name, story| {
-        let violation = run_one(name, story).err()?;
-        Some(format!("{name}: {violation:?}"))
-    });
-    let failures = Vec::from_iter(failures.into_iter().flatten());
-    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_stories_pass(stories.into());
 }

@@ -83,6 +83,20 @@ pub enum Setup {
     /// A `switch` hook that accepts the check call.
     CheckedHook,
 
+    // Job groups.
+    /// The job is a server's group that selects only the application's database.
+    OneDatabaseGroup,
+    /// This and the next two have their own application: see `oracle::tenants`.
+    WholeServer,
+    Split,
+    Merge,
+    /// Without one of these methods, tenants are placed by modulo.
+    ByHash,
+    ByRange,
+    ByList,
+    /// Without this, a group has two databases or shards.
+    FourMembers,
+
     // The source's schema.
     KeylessTable,
     /// A table that the change log does not cover, such as an unlogged or MyISAM table.
@@ -220,6 +234,10 @@ impl Story {
 
     pub fn has_rules(&self) -> bool {
         self.has_any(&[Setup::RowFilter, Setup::RenameRule, Setup::MaskRule])
+    }
+
+    pub fn has_several_databases(&self) -> bool {
+        self.has_any(&[Setup::WholeServer, Setup::Split, Setup::Merge])
     }
 
     pub fn keeps_target_tables(&self) -> bool {

@@ -6,7 +6,7 @@
 use crate::story::Deployment::{
     AddColumn, AddIndex, AddTable, DropColumn, RenameTable, WidenColumn,
 };
-use crate::story::{Event, Labels, Setup, Story, satisfies};
+use crate::story::{Event, Labels, Setup, Story, label, satisfies};
 
 /// Each set-up, its chance in percent, and its requirement. They are drawn in this order.
 #[rustfmt::skip]
@@ -65,6 +65,23 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::CheckedHook, 40, "cutover"),
 ];
 
+/// Like [`SETUPS`], but drawn first, and only by the group seeds.
+#[rustfmt::skip]
+pub const GROUP_SETUPS: &[(Setup, u64, &str)] = &[
+    (Setup::Split, 40, "from-postgres|!serial-key to-postgres|!serial-key"),
+    (Setup::Merge, 30, "!split !serial-key !add-column !add-table !reload !resync"),
+    (Setup::WholeServer, 50, "!split !merge"),
+    (Setup::OneDatabaseGroup, 100, "!split !merge !whole-server !adopt"),
+    (Setup::ByHash, 30, "split|merge"),
+    (Setup::ByRange, 35, "split|merge !by-hash"),
+    (Setup::ByList, 50, "split|merge !by-hash !by-range"),
+    (Setup::FourMembers, 30, "split|merge|whole-server"),
+];
+
+/// The other features that a story with several databases can have.
+const GROUP_FEATURES: &str = "follow apply small-partitions spool keyless-table serial-key cascade \
+    add-column add-table pause kill verify reload resync cutover failback";
+
 /// A plain copy of SQLite needs a source without writes, and `append` rules out reloads.
 const DDL: &str = "!copy|!from-sqlite !append";
 /// Only the final verification finds changes that bypass the binlog or WAL.
@@ -113,11 +130,24 @@ pub fn are_supported(story: &Story, labels: &Labels) -> bool {
     let setups = SETUPS
         .iter()
         .chain(LATE_SETUPS)
+        .chain(GROUP_SETUPS)
         .filter(|row| story.has(row.0));
     let events = EVENTS.iter().filter(|row| story.has_event(row.0));
     let mut requirements = setups.map(|row| row.2).chain(events.map(|row| row.2));
     requirements.all(|requirement| satisfies(labels, requirement))
         && !(has_unlogged_data(story) && satisfies(labels, NEEDS_LOGGED_DATA))
+        && (!story.has_several_databases()
+            || story
+                .features(story.events())
+                .iter()
+                .all(|it| is_group_feature(it)))
+}
+
+fn is_group_feature(feature: &str) -> bool {
+    feature.starts_with("from-")
+        || feature.starts_with("to-")
+        || GROUP_FEATURES.split_whitespace().any(|it| it == feature)
+        || GROUP_SETUPS.iter().any(|row| label(row.0) == feature)
 }
 
 /// Unlogged changes reach neither a replica nor an incremental backup.

@@ -13,7 +13,7 @@ use test_support::data::random_values::Random;
 use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
 
 use self::common_ddl::{SchemaModel, labeled, random_schema_change};
-use self::features::{EVENTS, LATE_SETUPS, RECOVERY_EVENTS, SETUPS, are_supported};
+use self::features::{EVENTS, GROUP_SETUPS, LATE_SETUPS, RECOVERY_EVENTS, SETUPS, are_supported};
 use self::transactions::{LabeledSql, random_transaction};
 use crate::known_bugs::KnownBug;
 use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
@@ -39,11 +39,22 @@ const LATE_FAULT_POINTS: [&str; 4] = [
 
 /// Seeds whose stories use CDC and have a longer series of events, all from [`RECOVERY_EVENTS`].
 const RECOVERY_SEEDS: std::ops::Range<u64> = 100_000..200_000;
+/// Seeds whose stories run a job group with CDC.
+pub const GROUP_SEEDS: std::ops::Range<u64> = 200_000..300_000;
 
 /// Returns the engines of a seed. Any 24 consecutive seeds have every pair, and repeat the pairs
 /// with the most features.
 fn engines(seed: u64) -> (Kind, Kind) {
     const KINDS: [Kind; 4] = [Mariadb, Mysql9, Postgres, Sqlite];
+    if GROUP_SEEDS.contains(&seed) {
+        return match seed % 9 {
+            0 | 2 | 4 => (Postgres, Postgres),
+            1 | 3 | 5 => (Mariadb, Mariadb),
+            6 => (Mysql9, Mysql9),
+            7 => (Mariadb, Postgres),
+            _ => (Postgres, Mariadb),
+        };
+    }
     let pair = (seed - seed / 3) as usize;
     match seed % 12 {
         0 | 3 | 6 => (Postgres, Postgres),
@@ -76,7 +87,8 @@ impl Draft<'_> {
     fn with_events(seed: u64, avoided: &[KnownBug]) -> Draft<'_> {
         use Mode::{Apply, Copy, Follow, Restore};
         let mut random = Random(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
-        let (mode, event_count) = if RECOVERY_SEEDS.contains(&seed) {
+        let is_group = GROUP_SEEDS.contains(&seed);
+        let (mode, event_count) = if is_group || RECOVERY_SEEDS.contains(&seed) {
             (random.pick(&[Follow, Apply]), 4..8)
         } else {
             (
@@ -104,6 +116,9 @@ impl Draft<'_> {
             avoided,
             random,
         };
+        if is_group {
+            draft.add_setups(GROUP_SETUPS);
+        }
         draft.add_setups(SETUPS);
         draft.add_events(Stage::Copying, 0..3);
         if mode != Copy {

@@ -7,6 +7,7 @@ pub mod behavior;
 pub mod bystanders;
 pub mod dumps;
 pub mod report_notes;
+pub mod tenants;
 
 use test_support::test_env::Database;
 use test_support::workload::connection::DbSession;

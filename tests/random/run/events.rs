@@ -16,9 +16,9 @@ use crate::site::Side;
 use crate::story::{Deployment, Event, Mode, Setup};
 
 /// The exit status of a command that the job's present state does not allow.
-const EXIT_WRONG_STATE: i32 = 7;
+pub const EXIT_WRONG_STATE: i32 = 7;
 /// Each poll starts processes and sessions, which compete with the job.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Run<'_> {
     /// Performs an event, and returns whether it took effect.

@@ -128,7 +128,10 @@ impl<'a> Job<'a> {
         ];
         let drawn = options.into_iter().filter(|option| option.0);
         self.options = drawn.map(|option| option.1.to_owned()).collect();
-        let keys = behavior::job_keys(story);
+        let mut keys = behavior::job_keys(story);
+        if story.has(Setup::OneDatabaseGroup) {
+            keys.push_str("databases.include = ['shop']\n");
+        }
         if !story.has_rules() && keys.is_empty() && !story.has(Setup::CheckedHook) {
             return self;
         }
@@ -272,6 +275,11 @@ impl<'a> Job<'a> {
 
     /// Returns the status of the job or of one that it started, or null if the process has exited.
     pub async fn status(&mut self, name: Option<&str>) -> Checked<Value> {
+        // Only a member's status describes its tables.
+        let name = name.or(self
+            .story
+            .has(Setup::OneDatabaseGroup)
+            .then_some("shop.shop"));
         let mut args = vec!["status", "-o", "json"];
         args.extend(name.into_iter().flat_map(|name| ["-j", name]));
         let output = self.control(&args).await?;

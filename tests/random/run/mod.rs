@@ -3,6 +3,7 @@
 
 mod backup;
 mod events;
+mod group;
 mod job;
 mod remedy_parser;
 mod script_executor;
@@ -75,6 +76,9 @@ struct Run<'a> {
 pub async fn run_story(story: &Story, dir: &Path) -> Checked<Passed> {
     story.write(&dir.join("story.json"));
     log(dir, &story.outline());
+    if story.has_several_databases() {
+        return Box::pin(group::run_story(story, dir)).await;
+    }
     accounts::use_profile(dir, account_profile(story));
     let source = Box::pin(Site::open(story, Side::Source, &dir.join("source.db"))).await;
     let target = Box::pin(Site::open(story, Side::Target, &dir.join("target.db"))).await;
