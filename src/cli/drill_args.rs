@@ -64,6 +64,14 @@ pub struct DrillRunArgs {
     #[arg(long, default_value_t = 100_000, conflicts_with = "source")]
     #[arg(value_parser = clap::value_parser!(u32).range(1_000..=50_000_000))]
     pub rows: u32,
+    /// Move this many scratch databases as one group in each live scenario
+    #[arg(long, value_name = "N", requires = "source", conflicts_with = "shards")]
+    #[arg(value_parser = clap::value_parser!(u8).range(2..=DrillRunArgs::MEMBERS_MAX))]
+    pub databases: Option<u8>,
+    /// Split the scratch database into this many shards in each live scenario
+    #[arg(long, value_name = "N", requires = "source")]
+    #[arg(value_parser = clap::value_parser!(u8).range(2..=DrillRunArgs::MEMBERS_MAX))]
+    pub shards: Option<u8>,
     /// Write a self-contained HTML report to this file
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
@@ -86,4 +94,9 @@ pub struct DrillRunArgs {
     #[arg(long = "cast", value_name = "FROM=TO", requires = "source")]
     #[arg(help_heading = heading::MAPPING)]
     pub casts: Vec<TypeCast>,
+}
+
+impl DrillRunArgs {
+    /// The largest number of databases or shards.
+    pub(crate) const MEMBERS_MAX: i64 = 64;
 }

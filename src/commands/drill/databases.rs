@@ -116,22 +116,33 @@ impl Databases {
         self.spec.split_bytes_min = size;
     }
 
-    /// Returns the job as the workers run it, and their setup with its policy file written to `dir`.
-    /// They connect through those of `relays` that exist. The policy starts with `rules`.
-    ///
-    /// Any local user can submit a job to the cluster. The policy keeps such a job from sending the
-    /// passwords to another server, and from using files in other directories.
-    pub fn for_workers(
-        &self,
-        relays: &DatabaseRelays,
-        dir: &Path,
-        mut rules: String,
-    ) -> Result<(JobSpec, WorkerSetup)> {
+    /// Returns the job with its connections through those of `relays` that exist.
+    pub fn relayed_spec(&self, relays: &DatabaseRelays) -> JobSpec {
         let mut spec = self.spec.clone();
         for (role, endpoint) in [("source", &mut spec.source), ("target", &mut spec.target)] {
             if let Some((_, relay)) = relays.iter().find(|(relayed, _)| *relayed == role) {
                 *endpoint = through_relay(endpoint, relay);
             }
+        }
+        spec
+    }
+
+    /// Makes the jobs take their passwords from the workers' environment. Returns the workers' setup,
+    /// with a policy file in `dir` that starts with `rules`.
+    ///
+    /// Any local user can submit a job to the cluster. The policy keeps such a job from sending the
+    /// passwords to another server, and from using files in other directories.
+    pub fn for_workers(
+        &self,
+        jobs: Vec<&mut JobSpec>,
+        dir: &Path,
+        mut rules: String,
+    ) -> Result<WorkerSetup> {
+        let slots = WORKER_SLOTS * jobs.len() as u32;
+        let endpoints = jobs
+            .into_iter()
+            .flat_map(|job| [("source", &mut job.source), ("target", &mut job.target)]);
+        for (role, endpoint) in endpoints {
             let (url, variable) = (json!(endpoint.url), password_variable(role));
             rules += &match (file_path(endpoint), &endpoint.password) {
                 (Some(file), _) => format!("directory {}\n", json!(file.parent())),
@@ -143,12 +154,12 @@ impl Databases {
         let policy = dir.join("worker.policy");
         std::fs::write(&policy, rules)
             .map_err(|error| io_failure(Code::Internal, policy.display(), &error))?;
-        let setup = WorkerSetup {
+        Ok(WorkerSetup {
             dir: dir.to_owned(),
             policy,
             passwords: self.passwords.clone(),
-        };
-        Ok((spec, setup))
+            slots,
+        })
     }
 
     /// Starts a relay to each database that can be reached through one. That excludes files, Unix

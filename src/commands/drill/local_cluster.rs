@@ -35,10 +35,12 @@ const STOP_GRACE: Duration = Duration::from_secs(15);
 pub struct WorkerSetup {
     /// The directory for their logs.
     pub dir: PathBuf,
-    /// The policy file that restricts them to the job's two databases.
+    /// The policy file that restricts them to the job's databases.
     pub policy: PathBuf,
     /// Environment variables with passwords, which other users cannot read, unlike a command line.
     pub passwords: Vec<(String, SecretString)>,
+    /// The number of task slots of each worker.
+    pub slots: u32,
 }
 
 pub struct LocalCluster {
@@ -125,7 +127,7 @@ impl LocalCluster {
         for name in names {
             let mut command = ChildProcess::command("worker", name)?;
             command.args(["--join", &self.addresses()]);
-            command.args(["--slots", &WORKER_SLOTS.to_string()]);
+            command.args(["--slots", &setup.slots.to_string()]);
             command.arg("--policy").arg(&setup.policy);
             command.env("STERNA_FAULT", faults);
             for (variable, password) in &setup.passwords {

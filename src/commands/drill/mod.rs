@@ -16,7 +16,7 @@ mod target_cleanup;
 
 use std::hash::{BuildHasher, RandomState};
 
-use common::base::error_code::Failure;
+use common::base::error_code::{Code, Failure};
 use common::spec::job::JobSpec;
 use common::status::API_VERSION;
 use serde_json::json;
@@ -117,6 +117,10 @@ async fn run_drill(args: &DrillRunArgs, global: &GlobalArgs, mut signals: Signal
     if let Some(scenarios) = live::scenario::select(&args.scenario) {
         let running = live::run_suite(scenarios, args, seed, global.quiet, &mut signals);
         return print_report(Box::pin(running).await?, args, seed, global);
+    }
+    if args.databases.or(args.shards).is_some() {
+        let what = "--databases and --shards apply only to live scenarios";
+        return Err(Failure::new(Code::Usage, what));
     }
     let running = run_standard_suite(args, seed, global.quiet, &mut signals);
     print_report(Box::pin(running).await?, args, seed, global)
@@ -228,6 +232,11 @@ fn replay_command(args: &DrillRunArgs, staging: Option<&JobSpec>, seed: u32) -> 
     }
     for cast in &args.casts {
         option("cast", format!("{}={}", cast.from, cast.to));
+    }
+    for (name, count) in [("databases", args.databases), ("shards", args.shards)] {
+        if let Some(count) = count {
+            option(name, count.to_string());
+        }
     }
     option("seed", seed.to_string());
     let words = Vec::from_iter(words.iter().map(|word| endpoint_url::quote(word)));

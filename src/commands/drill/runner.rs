@@ -159,9 +159,10 @@ impl Drill {
         if scenario.disturbs_network() {
             database_relays = self.databases.start_relays().await?;
         }
-        let (mut spec, setup) =
-            self.databases
-                .for_workers(&database_relays, &dir, String::new())?;
+        let mut spec = self.databases.relayed_spec(&database_relays);
+        let setup = self
+            .databases
+            .for_workers(vec![&mut spec], &dir, String::new())?;
         scenario.name.clone_into(&mut spec.name);
         let faults = scenario.plan(self.seed, count_transactions(plan));
         let holds = Holds {

@@ -8,11 +8,11 @@ use test_support::wait::{secs, until};
 
 use super::{EXIT_FAILED, assert_no_local_leftovers, drill, read, sterna};
 
-const STEPS: &str = "checking defining arming nearing holding closing draining proving sealing \
+pub const STEPS: &str = "checking defining arming nearing holding closing draining proving sealing \
                      settling ready opening switching releasing";
 
 /// Asserts that every scenario cut over and failed back without an anomaly. Returns the scenarios.
-fn assert_passed(finished: &CommandOutput) -> Vec<Value> {
+pub fn assert_passed(finished: &CommandOutput) -> Vec<Value> {
     finished.expect_ok();
     let scenarios = finished.json()["scenarios"]
         .as_array()

@@ -1,5 +1,6 @@
 //! End-to-end tests of `sterna drill`, and of the cluster that it shares with `sterna demo`.
 
+mod groups;
 mod live;
 mod sample_data;
 mod staging;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::base::limits::Limits;
+use common::cutover::Side;
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
@@ -107,6 +108,19 @@ impl LiveInjector<'_> {
             return Err(Failure::new(Code::Internal, "the fault hit no connection"));
         }
         Ok(format!("cut the connections to: {}", peers.join(", ")))
+    }
+
+    /// Sets the state of the workers' connections through the relay of a side.
+    pub fn set_link(&self, side: Side, state: LinkState) -> Result<()> {
+        let name = side.to_string();
+        let Some((_, relay)) = self.relays.iter().find(|(role, _)| *role == name) else {
+            let what = format!(
+                "this scenario needs a {side} that accepts TCP connections through a relay"
+            );
+            return Err(Failure::new(Code::Usage, what));
+        };
+        relay.set_state(state);
+        Ok(())
     }
 
     /// Lets a frozen worker continue once the leader has declared it lost, and its successor has had time

@@ -9,6 +9,11 @@ use common::cutover::Side;
 /// A transaction's id is its writer's number times this, plus a counter.
 pub const IDS_PER_WRITER: i64 = 1_000_000_000;
 
+/// Returns the lane of a transaction. Each writer has one lane in each of `members` databases or shards.
+pub fn lane(id: i64, members: i64) -> i64 {
+    id / IDS_PER_WRITER * members + id % members
+}
+
 /// A transaction whose COMMIT was sent. Times count from the start of the write load.
 #[derive(Clone, Copy)]
 pub struct Commit {
@@ -30,15 +35,18 @@ pub struct History {
 }
 
 /// The content of one side. Every transaction changes all four tables.
+#[derive(Default)]
 pub struct Content {
     /// The ids in the table with a primary key.
     pub keyed: Vec<i64>,
     /// The ids in the table without a key, where a repeated change leaves a second row.
     pub keyless: Vec<i64>,
-    /// The id of each writer's last transaction, in order.
+    /// The id of each lane's last transaction, in order.
     pub latest: Vec<i64>,
-    /// The number of each writer's transactions, in the order of the writers.
+    /// The number of each lane's transactions, in the order of the lanes.
     pub totals: Vec<i64>,
+    /// The ids that are in the wrong database.
+    pub misplaced: Vec<i64>,
 }
 
 /// The ids of the transactions that were wrong on either side at any check.
@@ -46,7 +54,7 @@ pub struct Content {
 pub struct Anomalies {
     pub lost: BTreeSet<i64>,
     pub duplicated: BTreeSet<i64>,
-    /// Transactions that are present although they were rolled back.
+    /// Transactions that are present although they were rolled back, or are in the wrong database.
     pub unexpected: BTreeSet<i64>,
 }
 
@@ -57,12 +65,14 @@ impl History {
         commits.filter_map(|(id, commit)| Some((*id, *commit, commit.acknowledged?)))
     }
 
-    /// Returns the id of an acknowledged transaction whose COMMIT was sent after `time`.
-    pub fn commit_after(&self, time: Duration, is_routed: bool) -> Option<i64> {
-        let found = self
+    /// Returns, for each of `members` databases or shards, the id of an acknowledged transaction whose
+    /// COMMIT was sent after `time`.
+    pub fn commits_after(&self, time: Duration, is_routed: bool, members: i64) -> Option<Vec<i64>> {
+        let later = self
             .acknowledged()
-            .find(|(_, it, _)| it.sent > time && it.is_routed == is_routed);
-        found.map(|(id, ..)| id)
+            .filter(|(_, it, _)| it.sent > time && it.is_routed == is_routed);
+        let ids = BTreeMap::from_iter(later.map(|(id, ..)| (id % members, id)));
+        (ids.len() as i64 == members).then(|| ids.into_values().collect())
     }
 
     /// Counts the commits that the old side of a switch accepted although they were sent after the new
@@ -99,15 +109,16 @@ impl History {
 
 impl Content {
     /// Returns whether the updates and deletes match the inserts. No writer may be running.
-    pub fn is_consistent(&self) -> bool {
-        let of_writer = |no: i64| {
+    pub fn is_consistent(&self, members: i64) -> bool {
+        let of_lane = |no: i64| {
             self.keyed
                 .iter()
-                .filter(move |id| **id / IDS_PER_WRITER == no)
+                .filter(move |id| lane(**id, members) == no)
         };
-        let writers = 0..self.totals.len() as i64;
-        let totals = Vec::from_iter(writers.clone().map(|no| of_writer(no).count() as i64));
-        let latest = Vec::from_iter(writers.filter_map(|no| of_writer(no).max().copied()));
+        let lanes = 0..self.totals.len() as i64;
+        let totals = Vec::from_iter(lanes.clone().map(|no| of_lane(no).count() as i64));
+        let mut latest = Vec::from_iter(lanes.filter_map(|no| of_lane(no).max().copied()));
+        latest.sort_unstable();
         totals == self.totals && latest == self.latest && self.keyed == self.keyless
     }
 }
@@ -115,6 +126,7 @@ impl Content {
 impl Anomalies {
     /// Checks a side that must have every transaction that was acknowledged before `due`.
     pub fn check(&mut self, history: &History, content: &Content, due: Duration) {
+        self.unexpected.extend(&content.misplaced);
         for table in [&content.keyed, &content.keyless] {
             let mut present = BTreeSet::new();
             for id in table {
@@ -178,6 +190,7 @@ mod tests {
             keyless: vec![1, 1],
             latest: vec![7],
             totals: vec![3],
+            misplaced: Vec::new(),
         };
         let mut found = Anomalies::default();
         found.check(&history, &content, at(5));
@@ -185,6 +198,6 @@ mod tests {
             [found.lost, found.duplicated, found.unexpected],
             [[2], [1], [7]].map(BTreeSet::from)
         );
-        assert!(!content.is_consistent());
+        assert!(!content.is_consistent(1));
     }
 }

@@ -1,4 +1,5 @@
-//! Takes one job through CDC, a cutover, reverse replication and a failback, with a scenario's faults.
+//! Takes one job or group through CDC, a cutover, reverse replication and a failback, with a
+//! scenario's faults.
 //!
 //! The leader waits before it proposes or sends anything in a step. The drill then either injects
 //! the fault, or sets the hold for the step's worker and lets the leader continue.
@@ -18,26 +19,30 @@ use tokio::time::{Instant, sleep};
 
 use super::faults::{Hold, LiveInjector};
 use super::history::Anomalies;
+use super::layout::{Layout, LiveDatabases};
 use super::report::{LiveFaultReport, LiveReport, SwitchReport, switch_name};
 use super::scenario::{self, LiveFaults, LiveScenario, REPLICATION_FAULTS, ROLLBACK_STEPS};
-use super::write_load::WriteLoad;
+use super::write_load::{VISIT_TRANSACTIONS, WriteLoad};
 use crate::commands::drill::StepLog;
-use crate::commands::drill::databases::{Databases, file_path};
+use crate::commands::drill::databases::file_path;
 use crate::commands::drill::local_cluster::{
     LocalCluster, POLL_INTERVAL, SETTLE_DEADLINE, WORKERS, is_unavailable, timeout_failure,
 };
+use crate::commands::drill::relay::LinkState;
 use crate::commands::drill::scenario::Action;
 use crate::output::error::Result;
 use crate::output::{self, format_duration};
 
 /// The downtime limit. One switch must have time to recover from all its faults.
 const WRITE_STOP_MS_MAX: u64 = 600_000;
+/// The downtime limit that ends an attempt during an outage.
+const OUTAGE_WRITE_STOP_MS: u64 = 30_000;
 /// A switch that has lost the worker of a hook ends only after this time.
 const HOOK_TIMEOUT_MS: u64 = 10_000;
 
 pub struct Migration<'a> {
     scenario: &'a LiveScenario,
-    databases: &'a Databases,
+    databases: &'a LiveDatabases,
     injector: LiveInjector<'a>,
     load: WriteLoad,
     status: JobStatus,
@@ -53,7 +58,7 @@ impl<'a> Migration<'a> {
     /// Starts the write load, the cluster and the job.
     pub async fn start(
         scenario: &'a LiveScenario,
-        databases: &'a Databases,
+        databases: &'a LiveDatabases,
         cluster: &'a mut LocalCluster,
         job: &JobUid,
         seed: u32,
@@ -61,29 +66,42 @@ impl<'a> Migration<'a> {
     ) -> Result<Migration<'a>> {
         let load = WriteLoad::start(databases).await?;
         let relays = match scenario.faults {
-            LiveFaults::Replication(_) => databases.start_relays().await?,
+            LiveFaults::Replication(_) | LiveFaults::Outage => {
+                databases.first.start_relays().await?
+            }
             _ => Vec::new(),
         };
         let hook_rule = format!("http {}\n", load.hook_url);
-        let (mut spec, setup) = databases.for_workers(&relays, &cluster.dir, hook_rule)?;
+        let mut spec = databases.first.relayed_spec(&relays);
         scenario.name.clone_into(&mut spec.name);
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
         let options = &mut spec.cutover;
-        options.max_write_stop_ms = WRITE_STOP_MS_MAX;
+        options.max_write_stop_ms = match scenario.faults {
+            LiveFaults::Outage => OUTAGE_WRITE_STOP_MS,
+            _ => WRITE_STOP_MS_MAX,
+        };
         for hook in [&mut options.hold, &mut options.switch, &mut options.release] {
             *hook = Some(Hook {
                 run: HookRun::Http(load.hook_url.clone()),
                 timeout_ms: HOOK_TIMEOUT_MS,
             });
         }
-        cluster.worker_setup = setup;
+        let mut jobs = databases.jobs(spec)?;
+        let specs = Vec::from_iter(jobs.iter_mut().map(|(spec, _)| spec));
+        cluster.worker_setup = databases
+            .first
+            .for_workers(specs, &cluster.dir, hook_rule)?;
         cluster.start_coordinators().await?;
         output::print_note(
             log.quiet,
             &format!("dashboard: {}", cluster.dashboard_url()),
         );
         cluster.start_workers(&WORKERS, "").await?;
-        cluster.client.submit(&spec, &job.0).await?;
+        if databases.layout == Layout::Job {
+            cluster.client.submit(&jobs[0].0, &job.0).await?;
+        } else {
+            Box::pin(cluster.client.submit_group(&jobs, &job.0)).await?;
+        }
         let status = cluster.client.job_status(scenario.name).await?;
         Ok(Migration {
             scenario,
@@ -155,6 +173,10 @@ impl<'a> Migration<'a> {
                     Box::pin(self.switch(to, action, ROLLBACK_STEPS)).await?;
                     self.wait_for_replication().await?;
                 }
+                LiveFaults::Outage => {
+                    Box::pin(self.attempt_during_outage(to)).await?;
+                    self.wait_for_replication().await?;
+                }
                 LiveFaults::Steps(chosen, at) => (action, steps) = (chosen, at),
                 LiveFaults::None | LiveFaults::Replication(_) => {}
             }
@@ -207,16 +229,59 @@ impl<'a> Migration<'a> {
             let what = format!("the {name} passed the step {step:?} without its fault");
             return Err(Failure::new(Code::Internal, what));
         }
-        let active = if aborts { to.other() } else { to };
+        let faults = self.report.faults.len() - earlier_faults;
+        Box::pin(self.record_switch(to, aborts, started, faults)).await
+    }
+
+    /// Starts a switch, and makes a database of the new side unreachable once writes are blocked. Every
+    /// database of the old side must accept writes again before the outage ends.
+    async fn attempt_during_outage(&mut self, to: Side) -> Result<()> {
+        let (stage, step, started) = (switch_name(to), CutoverStep::Draining, self.load.now());
+        let hold = self.injector.hold(&step_point(&step))?;
+        self.log.step(&format!("starting the {stage}"));
+        self.load.history().switches.push((started, to));
+        Box::pin(self.request_switch(to)).await?;
+        let process = self.wait_for_hold(&hold, true).await?;
+        self.injector.set_link(to, LinkState::Cut)?;
+        let database = match (self.databases.layout, to) {
+            (Layout::Split(_), Side::Target) => "last shard".to_owned(),
+            _ => to.to_string(),
+        };
+        self.record_fault(LiveFaultReport {
+            action: Action::CutConnections,
+            stage,
+            step: Some(step),
+            point: hold.point.clone(),
+            process,
+            description: format!("cut the connections to the {database}"),
+            at_ms: millis(self.load.now()),
+            recovery_ms: None,
+        });
+        drop(hold);
+        self.confirm_active_side(to.other(), false).await?;
+        self.injector.set_link(to, LinkState::Open)?;
+        Box::pin(self.follow_switch(to, Action::CutConnections, Vec::new())).await?;
+        Box::pin(self.record_switch(to, true, started, 1)).await
+    }
+
+    /// Checks both sides after an attempt to switch, and adds the attempt to the report.
+    async fn record_switch(
+        &mut self,
+        to: Side,
+        rolled_back: bool,
+        started: Duration,
+        faults: usize,
+    ) -> Result<()> {
+        let active = if rolled_back { to.other() } else { to };
         // The rollback of the first cutover removes the target's block.
-        self.confirm_active_side(active, !aborts || to.is_source())
+        self.confirm_active_side(active, !rolled_back || to.is_source())
             .await?;
         let now = self.load.now();
         let downtime = self.load.history().write_downtime(started, now);
         let switch = SwitchReport {
             to,
-            rolled_back: aborts,
-            faults: self.report.faults.len() - earlier_faults,
+            rolled_back,
+            faults,
             write_downtime_ms: millis(downtime),
             reported_downtime_ms: self.attempt().and_then(|attempt| attempt.stopped_ms),
         };
@@ -230,17 +295,19 @@ impl<'a> Migration<'a> {
         self.wait_for_thaw().await
     }
 
-    /// Waits until the writers commit on `active`, and a blocked other side has rejected a write.
+    /// Waits until the writers commit on `active`, and each database of a blocked other side has
+    /// rejected a write.
     async fn confirm_active_side(&mut self, active: Side, is_other_blocked: bool) -> Result<()> {
         let rejected = |load: &WriteLoad| load.history().rejected[active.other() as usize];
         let (before, deadline) = (rejected(&self.load), Instant::now() + SETTLE_DEADLINE);
-        let id = self.wait_for_commit().await?;
-        let used = self.load.history().commits[&id].side;
+        let ids = self.wait_for_commits().await?;
+        let used = self.load.history().commits[&ids[0]].side;
         if (used, self.active_side()) != (active, active) {
             let what = format!("the {active} should be the active side, but is not");
             return Err(Failure::new(Code::WrongState, what));
         }
-        while is_other_blocked && rejected(&self.load) == before {
+        let round = (self.databases.layout.members() - 1) * VISIT_TRANSACTIONS;
+        while is_other_blocked && rejected(&self.load) <= before + round as u64 {
             self.poll("the inactive side to reject a write", deadline)
                 .await?;
         }
@@ -282,7 +349,7 @@ impl<'a> Migration<'a> {
         action: Action,
         mut holds: Vec<(CutoverStep, Hold)>,
     ) -> Result<Vec<CutoverStep>> {
-        let blocks_at_once = file_path(self.databases.endpoint(to.other())).is_some();
+        let blocks_at_once = file_path(self.databases.first.endpoint(to.other())).is_some();
         let mut deadline = Instant::now() + SETTLE_DEADLINE;
         while !self.is_attempt_over() {
             self.poll("the next step of the switch", deadline).await?;
@@ -312,7 +379,7 @@ impl<'a> Migration<'a> {
         let process = self.wait_for_hold(&hold, step.is_some()).await?;
         let (point, at_ms) = (hold.point.clone(), millis(self.load.now()));
         let description = Box::pin(self.injector.inject(action, hold, &process)).await?;
-        let fault = LiveFaultReport {
+        self.record_fault(LiveFaultReport {
             action,
             stage,
             step,
@@ -321,7 +388,11 @@ impl<'a> Migration<'a> {
             description,
             at_ms,
             recovery_ms: None,
-        };
+        });
+        Ok(())
+    }
+
+    fn record_fault(&mut self, fault: LiveFaultReport) {
         self.log.step(&format!(
             "{}: {} (at {})",
             fault.moment(),
@@ -329,7 +400,6 @@ impl<'a> Migration<'a> {
             fault.point
         ));
         self.report.faults.push(fault);
-        Ok(())
     }
 
     fn choose(&self, points: &[Fault]) -> Fault {
@@ -353,15 +423,16 @@ impl<'a> Migration<'a> {
         }
     }
 
-    /// Waits until a routed and a direct writer have each committed a new transaction. Returns the id of
-    /// the former.
-    async fn wait_for_commit(&mut self) -> Result<i64> {
+    /// Waits until a routed and a direct writer have each committed a new transaction in every database
+    /// or shard. Returns the ids of the former.
+    async fn wait_for_commits(&mut self) -> Result<Vec<i64>> {
+        let members = self.databases.layout.members();
         let (since, deadline) = (self.load.now(), Instant::now() + SETTLE_DEADLINE);
         loop {
-            let found =
-                [true, false].map(|is_routed| self.load.history().commit_after(since, is_routed));
-            if let [Some(id), Some(_)] = found {
-                return Ok(id);
+            let found = [true, false]
+                .map(|is_routed| self.load.history().commits_after(since, is_routed, members));
+            if let [Some(ids), Some(_)] = found {
+                return Ok(ids);
             }
             self.poll("the active side to accept writes", deadline)
                 .await?;
@@ -371,8 +442,9 @@ impl<'a> Migration<'a> {
     /// Waits until a new transaction reaches the inactive side, which must then have all earlier ones.
     async fn wait_for_replication(&mut self) -> Result<()> {
         let (side, due) = (self.active_side().other(), self.load.now());
-        let id = self.wait_for_commit().await?;
-        self.wait_for_arrival(id).await?;
+        for id in self.wait_for_commits().await? {
+            self.wait_for_arrival(id).await?;
+        }
         self.check(side, due).await.map(drop)
     }
 
@@ -408,7 +480,7 @@ impl<'a> Migration<'a> {
     async fn check(&mut self, side: Side, due: Duration) -> Result<bool> {
         let content = self.load.read(side).await?;
         self.anomalies.check(&self.load.history(), &content, due);
-        Ok(content.is_consistent())
+        Ok(content.is_consistent(self.databases.layout.members()))
     }
 
     /// Waits for one polling interval and reads the status. Fails if the scenario cannot pass anymore.

@@ -6,6 +6,7 @@
 
 mod faults;
 mod history;
+mod layout;
 mod migration;
 mod report;
 pub mod scenario;
@@ -18,9 +19,10 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cutover::Side;
 
+use self::layout::Layout;
 use self::migration::Migration;
 use self::report::LiveReport;
-use self::scenario::LiveScenario;
+use self::scenario::{LiveFaults, LiveScenario};
 use self::scratch::Scratch;
 use super::databases::Databases;
 use super::local_cluster::LocalCluster;
@@ -35,6 +37,7 @@ const SIDES: [Side; 2] = [Side::Source, Side::Target];
 
 struct LiveDrill {
     servers: Databases,
+    layout: Layout,
     seed: u32,
     log: StepLog,
     cleanup_failure: Option<Failure>,
@@ -58,14 +61,23 @@ pub(super) async fn run_suite(
         (Some(source), Some(target)) => Databases::from_urls(source, target)?,
         _ => sample_databases(dir.path())?,
     };
+    let layout = Layout::from_args(args, &servers)?;
+    let applies =
+        |scenario: &&LiveScenario| scenario.faults != LiveFaults::Outage || layout != Layout::Job;
+    let scenarios = Vec::from_iter(scenarios.iter().filter(applies));
+    if scenarios.is_empty() {
+        let what = format!("{} needs --databases or --shards", args.scenario);
+        return Err(Failure::new(Code::Usage, what));
+    }
     log.step(&format!("seed {seed}"));
     let mut drill = LiveDrill {
         servers,
+        layout,
         seed,
         log,
         cleanup_failure: None,
     };
-    let outcome = Box::pin(drill.run(scenarios, dir.path(), signals)).await;
+    let outcome = Box::pin(drill.run(&scenarios, dir.path(), signals)).await;
     let has_failed = match &outcome {
         Ok(DrillOutcome::Finished(reports)) => reports.iter().any(|report| !report.passed),
         Ok(DrillOutcome::Stopped(_)) => false,
@@ -87,7 +99,7 @@ pub(super) async fn run_suite(
 impl LiveDrill {
     async fn run(
         &mut self,
-        scenarios: &[LiveScenario],
+        scenarios: &[&LiveScenario],
         dir: &Path,
         signals: &mut Signals,
     ) -> Result<DrillOutcome<LiveReport>> {
@@ -111,7 +123,7 @@ impl LiveDrill {
             let mut cluster = LocalCluster::new(&dir).await?;
             // A signal interrupts neither the creation of the databases nor their removal.
             let mut scratch = Scratch::new(&self.servers);
-            let created = scratch.create(&job, &dir).await;
+            let created = scratch.create(&job, self.layout, &dir).await;
             let running = Box::pin(async {
                 let databases = created?;
                 let starting = Migration::start(

@@ -114,7 +114,7 @@ impl LiveReport {
             (
                 &mut self.transactions_unexpected,
                 &anomalies.unexpected,
-                "present but never committed",
+                "never committed or in the wrong database",
             ),
         ] {
             *count = ids.len() as u64;

@@ -28,6 +28,8 @@ pub enum LiveFaults {
     Steps(Action, &'static [CutoverStep]),
     /// Each switch is first aborted, and a worker is killed at each of [`ROLLBACK_STEPS`].
     Rollback,
+    /// Each switch is first attempted while a database of the new side is unreachable.
+    Outage,
 }
 
 /// Each action, with the fault points among which the seed chooses.
@@ -91,6 +93,11 @@ pub const LIVE_SCENARIOS: &[LiveScenario] = &[
         name: "live-rollback",
         summary: "Abort a cutover and a failback, and kill a worker at each rollback step",
         faults: LiveFaults::Rollback,
+    },
+    LiveScenario {
+        name: "live-outage",
+        summary: "Make a database of the new side unreachable while a group switches",
+        faults: LiveFaults::Outage,
     },
 ];
 

@@ -3,10 +3,9 @@
 
 use std::path::Path;
 
-use common::base::error_code::{Code, Failure};
+use common::base::error_code::Failure;
 use common::base::id::{JobUid, TaskNo};
 use common::cutover::Side;
-use common::engine::server_url::ServerUrl;
 use common::spec::job::Endpoint;
 use common::state::child_job_uid;
 use connector_base::shared::connection::pool;
@@ -15,19 +14,21 @@ use connector_base::shared::connection::scratch_database::{
 };
 
 use super::SIDES;
+use super::layout::{Layout, LiveDatabases, with_database};
+use crate::cli::DrillRunArgs;
 use crate::commands::drill::databases::{Databases, file_path};
 use crate::commands::drill::target_cleanup::{ATTEMPTS, BEYOND_JOB, RETRY_DELAY, remove_job};
 use crate::output::error::Result;
 
-/// The highest job number in a scenario's cluster. Each attempt to switch adds one job.
+/// The highest job number in a scenario's cluster, per member. Each attempt to switch adds one job.
 const JOBS_MAX: u64 = 6;
 
 /// The scratch databases of one scenario.
 pub struct Scratch<'a> {
     /// The user's databases, which serve only to log in.
     servers: &'a Databases,
-    /// Each database on a server, with the session that marks it as in use.
-    created: Vec<(Side, String, Box<dyn ScratchServer>)>,
+    /// The databases on each server, with the session that marks them as in use.
+    created: Vec<(Side, Vec<String>, Box<dyn ScratchServer>)>,
 }
 
 impl<'a> Scratch<'a> {
@@ -36,43 +37,78 @@ impl<'a> Scratch<'a> {
         Scratch { servers, created }
     }
 
-    /// Creates both databases of `job`. Those that are files go in `dir`.
-    pub async fn create(&mut self, job: &JobUid, dir: &Path) -> Result<Databases> {
-        let mut databases = self.servers.clone();
-        databases.spec.source = self.create_side(job, Side::Source, dir).await?;
-        databases.spec.target = self.create_side(job, Side::Target, dir).await?;
-        Ok(databases)
+    /// Creates the databases of `job`. Those that are files go in `dir`.
+    pub async fn create(
+        &mut self,
+        job: &JobUid,
+        layout: Layout,
+        dir: &Path,
+    ) -> Result<LiveDatabases> {
+        let sources = self.create_side(job, layout, Side::Source, dir).await?;
+        let targets = self.create_side(job, layout, Side::Target, dir).await?;
+        let mut first = self.servers.clone();
+        (first.spec.source, first.spec.target) = (sources[0].clone(), targets[0].clone());
+        Ok(LiveDatabases {
+            layout,
+            first,
+            endpoints: [sources, targets],
+        })
     }
 
-    async fn create_side(&mut self, job: &JobUid, side: Side, dir: &Path) -> Result<Endpoint> {
+    async fn create_side(
+        &mut self,
+        job: &JobUid,
+        layout: Layout,
+        side: Side,
+        dir: &Path,
+    ) -> Result<Vec<Endpoint>> {
         let endpoint = self.servers.endpoint(side);
         if file_path(endpoint).is_some() {
             let scheme = endpoint.url.split(':').next().unwrap_or_default();
-            return Ok(Endpoint::new(&format!(
-                "{scheme}:{}/{side}.db",
-                dir.display()
-            )));
+            let url = format!("{scheme}:{}/{side}.db", dir.display());
+            return Ok(vec![Endpoint::new(&url)]);
         }
-        let name = scratch_name(job, side);
-        let mut server = connect(self.servers, side).await?;
-        server.create_database(&name).await.map_err(|error| {
+        // The databases of a server keep their names, and the group creates all but the first.
+        let is_moved = matches!(layout, Layout::Server(_)) && !side.is_source();
+        let named_after = if is_moved { Side::Source } else { side };
+        let indexes = 0..layout.databases(side);
+        let names = Vec::from_iter(indexes.map(|index| scratch_name(job, named_after, index)));
+        let refused = |error: connector_base::Error| {
             let what = format!(
                 "cannot create a scratch database on the {side}: {}",
                 error.failure.what
             );
-            Failure::new(error.failure.code, what)
-                .fix("allow the account to create databases; see docs/guides/fault-drills.md")
-        })?;
-        let endpoint = with_database(endpoint, &name);
-        self.created.push((side, name, server));
-        endpoint
+            let failure = Failure::new(error.failure.code, what)
+                .fix("allow the account to create databases; see docs/guides/fault-drills.md");
+            if is_moved {
+                failure.fix("with --databases, name two different servers")
+            } else {
+                failure
+            }
+        };
+        let mut server = connect(self.servers, side).await?;
+        server.create_database(&names[0]).await.map_err(refused)?;
+        let mut result = Ok(());
+        for name in &names[1..] {
+            if !is_moved && result.is_ok() {
+                result = server.create_database(name).await;
+            }
+        }
+        self.created.push((side, names.clone(), server));
+        result.map_err(refused)?;
+        names
+            .iter()
+            .map(|name| with_database(endpoint, name))
+            .collect()
     }
 
     /// Drops the databases. The drill's workers must have exited.
     pub async fn remove(self) -> Result<()> {
         let mut result = Ok(());
-        for (side, name, _claim) in self.created {
-            result = result.and(remove_database(self.servers, side, &name).await);
+        for (side, names, _claim) in self.created {
+            for name in names {
+                result = result.and(remove_database(self.servers, side, &name).await);
+            }
         }
         result
     }
@@ -102,16 +138,6 @@ async fn connect(servers: &Databases, side: Side) -> Result<Box<dyn ScratchServe
         .scratch_server()
         .await
         .map_err(|error| error.failure)
-}
-
-fn with_database(server: &Endpoint, name: &str) -> Result<Endpoint> {
-    let invalid = || Failure::new(Code::Usage, "the URL does not name a database server");
-    Ok(Endpoint {
-        url: ServerUrl::parse(&server.url)
-            .ok_or_else(invalid)?
-            .with_database(name),
-        password: server.password.clone(),
-    })
 }
 
 /// Retries, because the server may not have noticed yet that a killed worker's sessions have ended.
@@ -147,14 +173,28 @@ async fn remove_database(servers: &Databases, side: Side, name: &str) -> Result<
 /// Removes the jobs' prepared transactions, and their metadata, which may be outside the database.
 async fn remove_jobs(servers: &Databases, side: Side, name: &str, attempt: u32) -> Result<()> {
     let database = servers.open(&with_database(servers.endpoint(side), name)?)?;
+    let mut server = connect(servers, side).await?;
     let removing = async {
         let main = scratch_job(name)?;
         let reverse = (2..=JOBS_MAX).map(|number| child_job_uid(&main, number));
         let prepared = database.writable()?.prepared().await?;
-        for job in [main.clone()].into_iter().chain(reverse) {
+        let mut present = server.jobs_with_metadata().await?;
+        present.extend(prepared.iter().map(|txn| txn.job.clone()));
+        let members = Vec::from_iter(group_jobs(&main).filter(|job| present.contains(job)));
+        for job in [main.clone()].into_iter().chain(reverse).chain(members) {
             remove_job(&*database, &job, TaskNo(BEYOND_JOB + attempt), &prepared).await?;
         }
         Ok::<(), connector_base::Error>(())
     };
     removing.await.map_err(|error| error.failure)
+}
+
+/// Returns every uid that a member of the group or one of its reverse jobs can have.
+fn group_jobs(group: &JobUid) -> impl Iterator<Item = JobUid> {
+    let count = DrillRunArgs::MEMBERS_MAX as u64;
+    (0..count).flat_map(move |index| {
+        let member = child_job_uid(group, u64::MAX - index);
+        let reverse = (2..=JOBS_MAX * count).map(|number| child_job_uid(&member, number));
+        Vec::from_iter(reverse.chain([member.clone()]))
+    })
 }

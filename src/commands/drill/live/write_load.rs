@@ -1,5 +1,6 @@
 //! The application of a live drill. Routed writers follow the cutover hooks, like clients behind a
-//! proxy. One direct writer per side ignores them, so that only the write block stops it.
+//! proxy. One direct writer per side ignores them, so that only the write block stops it. In a
+//! group, every writer visits the databases or shards in turn.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,18 +17,20 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::history::{Commit, Content, History, IDS_PER_WRITER};
-use crate::commands::drill::databases::Databases;
+use super::history::{Commit, Content, History, IDS_PER_WRITER, lane};
+use super::layout::LiveDatabases;
 use crate::output::error::{Result, io_failure};
 
 /// The side of each direct writer, or `None` for a routed one.
 const WRITERS: [Option<Side>; 4] = [None, None, Some(Side::Source), Some(Side::Target)];
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
+/// The number of transactions after which a writer moves to the next database, with a new session.
+pub const VISIT_TRANSACTIONS: i64 = 4;
 const TABLES: [&str; 4] = [
     "CREATE TABLE drill_keyed (id BIGINT NOT NULL PRIMARY KEY)",
     "CREATE TABLE drill_keyless (id BIGINT NOT NULL)",
     "CREATE TABLE drill_latest (id BIGINT NOT NULL PRIMARY KEY)",
-    "CREATE TABLE drill_totals (writer BIGINT NOT NULL PRIMARY KEY, total BIGINT NOT NULL)",
+    "CREATE TABLE drill_totals (lane BIGINT NOT NULL PRIMARY KEY, total BIGINT NOT NULL)",
 ];
 
 /// A running write load. Dropping it cancels its tasks.
@@ -41,7 +44,9 @@ pub struct WriteLoad {
 }
 
 struct Shared {
-    connectors: [Box<dyn Connector>; 2],
+    connectors: [Vec<Box<dyn Connector>>; 2],
+    /// The number of databases that move, or of shards.
+    members: i64,
     started: Instant,
     history: Mutex<History>,
     route: watch::Sender<Route>,
@@ -58,30 +63,37 @@ struct Route {
     is_stopped: bool,
 }
 
-/// At most one session per side, opened on demand.
+/// At most one session per side, opened on demand, with the index of its database.
 struct Client {
     shared: Arc<Shared>,
-    sessions: [Option<Box<dyn ScratchSession>>; 2],
+    sessions: [Option<(usize, Box<dyn ScratchSession>)>; 2],
 }
 
 impl WriteLoad {
     /// Creates the tables on the source, and starts the writers.
-    pub async fn start(databases: &Databases) -> Result<WriteLoad> {
+    pub async fn start(databases: &LiveDatabases) -> Result<WriteLoad> {
+        let [sources, targets] = databases.endpoints.each_ref().map(|endpoints| {
+            let opened = endpoints.iter().map(|it| databases.first.open(it));
+            opened.collect::<Result<Vec<_>>>()
+        });
         let shared = Arc::new(Shared {
-            connectors: [databases.source()?, databases.target()?],
+            connectors: [sources?, targets?],
+            members: databases.layout.members(),
             started: Instant::now(),
             history: Mutex::default(),
             route: watch::Sender::new(Route::default()),
             target_has_block: tokio::sync::Mutex::new(false),
         });
         let mut reader = Client::new(&shared);
-        reader.run(Side::Target, "SELECT 1").await?;
-        for sql in TABLES {
-            reader.run(Side::Source, sql).await?;
+        reader.run(Side::Target, 0, "SELECT 1").await?;
+        for database in 0..databases.layout.databases(Side::Source) as i64 {
+            for sql in TABLES {
+                reader.run(Side::Source, database, sql).await?;
+            }
         }
-        for number in 0..WRITERS.len() {
-            let sql = format!("INSERT INTO drill_totals VALUES ({number}, 0)");
-            reader.run(Side::Source, &sql).await?;
+        for lane in 0..WRITERS.len() as i64 * shared.members {
+            let sql = format!("INSERT INTO drill_totals VALUES ({lane}, 0)");
+            reader.run(Side::Source, lane, &sql).await?;
         }
         let failed = |error| io_failure(Code::Internal, "no free port on 127.0.0.1", &error);
         let socket = TcpListener::bind("127.0.0.1:0").await.map_err(failed)?;
@@ -124,19 +136,36 @@ impl WriteLoad {
 
     pub async fn has_transaction(&mut self, side: Side, id: i64) -> Result<bool> {
         let sql = format!("SELECT id FROM drill_keyed WHERE id = {id}");
-        Ok(!self.reader.run(side, &sql).await?.is_empty())
+        Ok(!self.reader.run(side, id, &sql).await?.is_empty())
     }
 
     pub async fn read(&mut self, side: Side) -> Result<Content> {
-        let reader = &mut self.reader;
-        let ids = |table: &str| format!("SELECT id FROM {table} ORDER BY id");
-        let totals = "SELECT total FROM drill_totals ORDER BY writer";
-        Ok(Content {
-            keyed: reader.run(side, &ids("drill_keyed")).await?,
-            keyless: reader.run(side, &ids("drill_keyless")).await?,
-            latest: reader.run(side, &ids("drill_latest")).await?,
-            totals: reader.run(side, totals).await?,
-        })
+        let count = self.shared.connectors[side as usize].len() as i64;
+        let totals = format!("SELECT lane * {IDS_PER_WRITER} + total FROM drill_totals");
+        let mut content = Content::default();
+        for database in 0..count {
+            for (table, all) in [
+                ("drill_keyed", &mut content.keyed),
+                ("drill_keyless", &mut content.keyless),
+                ("drill_latest", &mut content.latest),
+            ] {
+                let sql = format!("SELECT id FROM {table}");
+                let ids = self.reader.run(side, database, &sql).await?;
+                content
+                    .misplaced
+                    .extend(ids.iter().filter(|id| **id % count != database));
+                all.extend(ids);
+                all.sort_unstable();
+            }
+            content
+                .totals
+                .extend(self.reader.run(side, database, &totals).await?);
+        }
+        content.totals.sort_unstable();
+        for total in &mut content.totals {
+            *total %= IDS_PER_WRITER;
+        }
+        Ok(content)
     }
 }
 
@@ -159,7 +188,11 @@ async fn on_hook(State(shared): State<Arc<Shared>>, Json(call): Json<HookCall>) 
 
 async fn run_writer(shared: Arc<Shared>, number: i64, direct: Option<Side>) {
     let mut client = Client::new(&shared);
-    for id in number * IDS_PER_WRITER..(number + 1) * IDS_PER_WRITER {
+    let members = shared.members;
+    for counter in 1..IDS_PER_WRITER / members {
+        // The two routed writers are half a round apart.
+        let member = (counter / VISIT_TRANSACTIONS + number * members / 2) % members;
+        let id = (number * IDS_PER_WRITER / members + counter) * members + member;
         sleep(WRITE_INTERVAL).await;
         let route = *shared.route.borrow();
         match direct {
@@ -185,37 +218,41 @@ impl Client {
         }
     }
 
-    /// Runs a statement. After an error, it rolls back, or else closes the session.
-    async fn run(&mut self, side: Side, sql: &str) -> Result<Vec<i64>> {
-        let mut session = match self.sessions[side as usize].take() {
-            Some(session) => session,
+    /// Runs a statement in the database that `key` belongs in. After an error, it rolls back, or else
+    /// closes the session.
+    async fn run(&mut self, side: Side, key: i64, sql: &str) -> Result<Vec<i64>> {
+        let connectors = &self.shared.connectors[side as usize];
+        let database = key as usize % connectors.len();
+        let open = self.sessions[side as usize].take();
+        let mut session = match open.filter(|(index, _)| *index == database) {
+            Some((_, session)) => session,
             None => {
-                let opened = self.shared.connectors[side as usize]
-                    .scratch_session()
-                    .await;
+                let opened = connectors[database].scratch_session().await;
                 opened.map_err(|error| error.failure)?
             }
         };
         let result = session.run_sql(sql).await;
         if result.is_ok() || session.run_sql("ROLLBACK").await.is_ok() {
-            self.sessions[side as usize] = Some(session);
+            self.sessions[side as usize] = Some((database, session));
         }
         result.map_err(|error| error.failure)
     }
 
     /// Runs one transaction and records its outcome. An id is never tried again.
     async fn write(&mut self, side: Side, id: i64, is_routed: bool) {
-        let writer = id / IDS_PER_WRITER;
-        let first = writer * IDS_PER_WRITER;
+        let members = self.shared.members;
+        let (lane, member) = (lane(id, members), id % members);
+        let first = id - id % IDS_PER_WRITER;
+        let earlier = format!("id >= {first} AND id < {id} AND id % {members} = {member}");
         for sql in [
             "BEGIN".to_owned(),
             format!("INSERT INTO drill_keyed VALUES ({id})"),
             format!("INSERT INTO drill_keyless (id) VALUES ({id})"),
-            format!("UPDATE drill_totals SET total = total + 1 WHERE writer = {writer}"),
+            format!("UPDATE drill_totals SET total = total + 1 WHERE lane = {lane}"),
             format!("INSERT INTO drill_latest VALUES ({id})"),
-            format!("DELETE FROM drill_latest WHERE id >= {first} AND id < {id}"),
+            format!("DELETE FROM drill_latest WHERE {earlier}"),
         ] {
-            if let Err(failure) = self.run(side, &sql).await {
+            if let Err(failure) = self.run(side, id, &sql).await {
                 tracing::debug!(%failure, %side, id, "a transaction of the drill was rejected");
                 self.shared.history().rejected[side as usize] += 1;
                 return;
@@ -228,7 +265,7 @@ impl Client {
             acknowledged: None,
         };
         self.shared.history().commits.insert(id, commit);
-        if self.run(side, "COMMIT").await.is_ok() {
+        if self.run(side, id, "COMMIT").await.is_ok() {
             commit.acknowledged = Some(self.shared.started.elapsed());
             self.shared.history().commits.insert(id, commit);
         }

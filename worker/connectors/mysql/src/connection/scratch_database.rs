@@ -2,8 +2,9 @@
 //! same name.
 
 use async_trait::async_trait;
+use common::base::id::JobUid;
 use connector_base::shared::connection::scratch_database::{
-    ScratchServer, ScratchSession, parse_integers, scratch_job,
+    CLAIM_LENGTH, ScratchServer, ScratchSession, parse_integers, scratch_job,
 };
 use connector_base::{Result, Role};
 
@@ -53,10 +54,25 @@ impl ScratchServer for MysqlScratch {
     }
 
     async fn unclaimed_databases(&mut self) -> Result<Vec<String>> {
-        let sql =
-            "SELECT schema_name FROM information_schema.schemata WHERE IS_FREE_LOCK(schema_name)";
-        let rows = self.0.query_rows(sql).await?;
+        let sql = format!(
+            "SELECT schema_name FROM information_schema.schemata \
+             WHERE IS_FREE_LOCK(LEFT(schema_name, {CLAIM_LENGTH}))"
+        );
+        let rows = self.0.query_rows(&sql).await?;
         Ok(rows.into_iter().flatten().flatten().collect())
+    }
+
+    async fn jobs_with_metadata(&mut self) -> Result<Vec<JobUid>> {
+        let sql = "SELECT table_name FROM information_schema.columns \
+                   WHERE table_schema = 'sterna' AND column_name = 'job'";
+        let mut jobs = Vec::new();
+        for table in self.0.query_rows(sql).await?.concat() {
+            let table = quote_ident(&table.unwrap_or_default());
+            let sql = format!("SELECT DISTINCT job FROM sterna.{table}");
+            let rows = self.0.query_rows(&sql).await?;
+            jobs.extend(rows.into_iter().flatten().flatten().map(JobUid));
+        }
+        Ok(jobs)
     }
 
     async fn drop_database(&mut self, name: &str) -> Result<()> {

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use common::base::limits::TRANSFER_DEADLINE_MS;
 use connector_base::shared::connection::scratch_database::{
-    ScratchServer, ScratchSession, parse_integers, scratch_job,
+    CLAIM_LENGTH, ScratchServer, ScratchSession, parse_integers, scratch_job,
 };
 use connector_base::{Result, Role};
 
@@ -52,10 +52,13 @@ impl ScratchServer for PgScratch {
     }
 
     async fn unclaimed_databases(&mut self) -> Result<Vec<String>> {
-        let sql = "SELECT d.datname::text FROM pg_catalog.pg_database d WHERE \
-                   pg_catalog.pg_has_role(d.datdba, 'USAGE') AND NOT EXISTS (SELECT FROM \
-                   pg_catalog.pg_stat_activity a WHERE a.application_name = d.datname::text)";
-        let rows = self.0.rows(sql).await?;
+        let sql = format!(
+            "SELECT d.datname::text FROM pg_catalog.pg_database d WHERE \
+             pg_catalog.pg_has_role(d.datdba, 'USAGE') AND NOT EXISTS (SELECT FROM \
+             pg_catalog.pg_stat_activity a WHERE pg_catalog.left(a.application_name, {CLAIM_LENGTH}) \
+             = pg_catalog.left(d.datname::text, {CLAIM_LENGTH}))"
+        );
+        let rows = self.0.rows(&sql).await?;
         Ok(rows.into_iter().flatten().flatten().collect())
     }
 

@@ -10,6 +10,8 @@ use crate::{Error, Result};
 
 const PREFIX: &str = "sterna_drill_";
 const UID_DIGITS: usize = 32;
+/// The length of the part of the name that all databases of one side share. A session claims this part.
+pub const CLAIM_LENGTH: usize = PREFIX.len() + UID_DIGITS + "_source".len();
 
 /// A session that creates and drops scratch databases.
 #[async_trait]
@@ -22,6 +24,11 @@ pub trait ScratchServer: Send {
 
     /// Drops a scratch database with its replication slots, if it exists.
     async fn drop_database(&mut self, name: &str) -> Result<()>;
+
+    /// Lists the jobs that have metadata outside their databases.
+    async fn jobs_with_metadata(&mut self) -> Result<Vec<JobUid>> {
+        Ok(Vec::new())
+    }
 }
 
 /// A session in a scratch database. Like an application, it is subject to write blocks.
@@ -31,18 +38,23 @@ pub trait ScratchSession: Send {
     async fn run_sql(&mut self, sql: &str) -> Result<Vec<i64>>;
 }
 
-/// Returns the name of the scratch database for one side of a job.
-pub fn scratch_name(job: &JobUid, side: Side) -> String {
-    format!("{PREFIX}{job}_{side}")
+/// Returns the name of a scratch database on one side of a job or group.
+pub fn scratch_name(job: &JobUid, side: Side, index: usize) -> String {
+    match index {
+        0 => format!("{PREFIX}{job}_{side}"),
+        _ => format!("{PREFIX}{job}_{side}_{index}"),
+    }
 }
 
 /// Returns the job of a scratch database. Fails for any other database.
 pub fn scratch_job(name: &str) -> Result<JobUid> {
     let is_uid = |uid: &str| uid.len() == UID_DIGITS && uid.bytes().all(|b| b.is_ascii_hexdigit());
+    let is_suffix = |suffix: &str| {
+        let (side, index) = suffix.split_once('_').unwrap_or((suffix, "0"));
+        side.parse::<Side>().is_ok() && index.parse::<u8>().is_ok()
+    };
     match name.strip_prefix(PREFIX).and_then(|it| it.split_once('_')) {
-        Some((uid, side)) if is_uid(uid) && side.parse::<Side>().is_ok() => {
-            Ok(JobUid(uid.to_owned()))
-        }
+        Some((uid, suffix)) if is_uid(uid) && is_suffix(suffix) => Ok(JobUid(uid.to_owned())),
         _ => {
             let what = format!("{name} is not a scratch database of a drill");
             Err(Error::permanent(Code::Usage, what))
