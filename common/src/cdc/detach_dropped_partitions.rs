@@ -37,7 +37,9 @@ pub fn partitions_to_detach(
     // entirely is kept intact.
     dropped.retain(|at| {
         let has_parent = hierarchy.above(*at).any(|parent| !is_dropped(&parent));
-        has_parent && !tables[*at].has_filter() && !spec.excludes(&tables[*at].source.full_name())
+        has_parent
+            && (spec.fills_shard() || !tables[*at].has_filter())
+            && !spec.excludes(&tables[*at].source.full_name())
     });
     dropped.into_iter().map(|at| TableNo(at as u32)).collect()
 }

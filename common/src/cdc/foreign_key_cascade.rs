@@ -153,10 +153,7 @@ pub fn unsupported_cascade_reason(
     let is_identified = |table: &TableSchema| {
         spec.follow != FollowMode::Auto && identifying_filter(spec, table).is_some()
     };
-    let is_filtered = |table: &TableSchema| {
-        spec.rule_of(table)
-            .is_some_and(|rule| rule.filter.is_some())
-    };
+    let is_filtered = |table: &TableSchema| spec.expected_filter(table).is_some();
     if spec.target.is_archive() {
         // Parent rows are deleted routinely, so such a backup reads a snapshot and starts no chain. Keys are rarely
         // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.

@@ -12,6 +12,7 @@ use crate::base::limits::LARGE_PLAN_TABLES;
 use crate::plan::pagination::CatalogPage;
 use crate::plan::{self, Plan};
 use crate::schema::Catalog;
+use crate::spec::group::GroupMember;
 use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::state::{Command, Job, PlanAttempt, State};
 use crate::verify::planner::plan_verification;
@@ -29,6 +30,7 @@ pub struct PlanningInput {
     /// The plan of the CDC job that this job verifies or reverses.
     followed: Option<Arc<Plan>>,
     shared_tables: Vec<String>,
+    group: Option<GroupMember>,
     slots: u32,
 }
 
@@ -111,6 +113,7 @@ impl PlanningInput {
             migration: verified_migration(state, &job.spec),
             followed: followed_job(state, &job.spec).and_then(|job| job.plan.clone()),
             shared_tables: job.extension.shared_tables.clone(),
+            group: job.extension.group.clone(),
             slots: state.slots(),
         })
     }
@@ -148,7 +151,7 @@ impl PlanningInput {
             catalog.append_page(Arc::unwrap_or_clone(page));
         }
         if self.spec.purpose == JobPurpose::Assess {
-            return plan_assessment(catalog, &self.spec, seed, self.slots);
+            return Ok(plan_assessment(catalog, &self.spec, seed, self.slots)?.in_group(self.group));
         }
         if !self.spec.purpose.is_migration() {
             let spec = self.followed.as_ref().map(|it| {
@@ -157,7 +160,7 @@ impl PlanningInput {
                 plan::with_applicable_rules(&spec, &catalog)
             });
             let spec = spec.as_ref().unwrap_or(&self.spec);
-            let mut plan = plan_verification(catalog, spec, seed, self.slots)?;
+            let mut plan = plan_verification(catalog, spec, seed, self.slots)?.in_group(self.group);
             if let Some(followed) = &self.followed {
                 plan.skip_deferred_tables(followed);
             }
@@ -169,7 +172,8 @@ impl PlanningInput {
             return Ok(plan);
         }
         let others = self.parent.as_ref().map_or(&[][..], |plan| &plan.tables);
-        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?;
+        let mut plan = plan::build_plan_among(catalog, &self.spec, seed, self.slots, others)?
+            .in_group(self.group);
         plan.inventory().require_acceptance(&self.spec)?;
         if let Some(forward) = &self.followed {
             plan.inherit_deferred_tables(forward)?;

@@ -2,6 +2,7 @@
 //!
 //! Literals must mean the same under any session setting, because triggers contain them too.
 
+use crate::row::partition_hash::HashedType;
 use crate::schema::Column;
 
 /// An engine's notation for the tests of a row predicate. `name` is the quoted column.
@@ -12,6 +13,27 @@ pub(crate) trait PredicateSyntax {
     /// Returns a condition that holds if the canonical text of a non-NULL value is byte for byte
     /// one of `values`.
     fn text_in_sql(&self, column: &Column, name: &str, values: &[String]) -> String;
+
+    /// Returns a condition that orders the canonical text of a non-NULL value and `bound` by their bytes.
+    fn text_order_sql(
+        &self,
+        _column: &Column,
+        _name: &str,
+        _operator: &str,
+        _bound: &str,
+    ) -> Option<String> {
+        None
+    }
+
+    /// Returns the remainder of a non-NULL value's partition hash, if the engine can compute it.
+    fn hash_sql(&self, _hashed: HashedType, _name: &str, _modulus: i64) -> Option<String> {
+        None
+    }
+
+    /// Returns whether a server is too old for [`PredicateSyntax::hash_sql`].
+    fn predates_hash(&self, _version: &str) -> bool {
+        false
+    }
 
     fn boolean_literal(&self, value: bool) -> &'static str {
         if value { "1" } else { "0" }

@@ -453,6 +453,7 @@ fn with_derived_rules(
     let existing = catalog.there.as_ref().map_or(&[][..], |it| &it.tables);
     let mut spec = with_planned_rules(spec, others, &sources);
     scope::inherit_filters(&mut spec, catalog.source.engine, &sources, others)?;
+    scope::add_shard_filters(&mut spec, catalog.source.engine, &sources, others)?;
     Ok(naming::add_case_renames(
         &spec,
         &sources,
@@ -469,6 +470,7 @@ fn finish_partitioning(
     writers: u32,
 ) -> Result<Plan, Failure> {
     let mut plan = hash_split::restrict_splits(plan, spec, writers);
+    plan.adopt_shard_map(spec)?;
     if spec.shares_tables() {
         plan.record_shared_tables(spec);
     }
@@ -626,7 +628,8 @@ pub fn with_applicable_rules(spec: &JobSpec, catalog: &Catalog) -> JobSpec {
     let mut spec = spec.clone();
     let tables = catalog.tables.iter();
     let names: BTreeSet<String> = tables.map(|table| table.schema.full_name()).collect();
-    spec.rules.retain(|rule| names.contains(&rule.table));
+    spec.rules
+        .retain(|rule| rule.is_shard_rule() || names.contains(&rule.table));
     spec
 }
 

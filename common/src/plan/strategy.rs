@@ -100,6 +100,7 @@ impl PlanStrategy {
     /// Returns the strategy of a new plan for a cluster with `slots` slots.
     pub fn current(slots: u32) -> PlanStrategy {
         PlanStrategy {
+            group: None,
             comparison_slices: Some(slots.clamp(2, COMPARISON_SLICES_MAX)),
             overlaps_phases: true,
             plans_automatic_resyncs: true,

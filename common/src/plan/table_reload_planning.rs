@@ -112,6 +112,8 @@ impl Plan {
         }
         let stated = std::mem::take(&mut spec.rules);
         let indexes = index_rules(&stated);
+        spec.rules
+            .extend(stated.first().filter(|rule| rule.is_shard_rule()).cloned());
         for table in &self.tables {
             let Some(at) = indexes.get(&table.source.full_name()) else {
                 // A table partition inherits its filter again.

@@ -7,4 +7,5 @@ pub mod conversion;
 pub mod digest;
 pub mod json_normalization;
 pub mod key_range;
+pub(crate) mod partition_hash;
 pub mod row_hash;

@@ -24,7 +24,7 @@ pub fn to_verify_spec(spec: JobSpec, mut options: VerifyOptions) -> JobSpec {
     let may_share = spec.shares_tables() || (spec.has_rows() && spec.has_filters());
     JobSpec {
         purpose: JobPurpose::Verify(options),
-        target_mode: if may_share {
+        target_mode: if may_share && !spec.fills_shard() {
             TargetMode::Append
         } else {
             TargetMode::default()

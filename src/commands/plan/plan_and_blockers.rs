@@ -197,7 +197,8 @@ fn plan_valid_tables(mut catalog: Catalog, spec: &JobSpec, slots: u32) -> Option
         let names: Vec<String> = { tables.iter() }
             .map(|table| table.schema.full_name())
             .collect();
-        spec.rules.retain(|rule| names.contains(&rule.table));
+        spec.rules
+            .retain(|rule| rule.is_shard_rule() || names.contains(&rule.table));
         spec
     };
     let alone = |table: &InspectedTable| {

@@ -56,7 +56,7 @@ pub async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
-        checks.extend(check_similar_tables(&plan));
+        checks.extend(check_similar_tables(&plan).filter(|_| !spec.hides_only_other_shards()));
         if may_expect_reverse_ddl(spec) {
             checks.extend(check_reverse_ddl(&plan, spec));
         }

@@ -38,6 +38,7 @@ use common::plan::preflight_result::{Check, CheckOutcome, CheckScope, visibility
 use common::plan::{mapping, naming};
 use common::schema::inventory::Item;
 use common::schema::{EndpointFacts, SchemaObject, TableRef, TableSchema};
+use common::spec::group::GroupMember;
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use common::transform::table_schema;
 use common::verify::schema_drift_and_failures::replan;
@@ -51,6 +52,7 @@ use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;
 use crate::task::inspect::foreign_keys::{check_outside_cascades, check_outside_parents};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
+use crate::task::inspect::shard_checks;
 use crate::task::inspect::source_and_target::{Inspections, pair_inspections};
 use crate::task::schema::named_sequences::check_ties;
 pub use crate::task::schema::named_sequences::idle_sequences;
@@ -66,6 +68,16 @@ pub async fn run(spec: &JobSpec, secrets: &Secrets) -> Vec<Check> {
 
 /// Like [`run`]. `opposite` lists the unfinished jobs that have source and target swapped.
 pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) -> Vec<Check> {
+    Box::pin(run_member(spec, None, secrets, opposite)).await
+}
+
+/// Like [`run_with`], for a job that may be a member of a group.
+pub async fn run_member(
+    spec: &JobSpec,
+    group: Option<&GroupMember>,
+    secrets: &Secrets,
+    opposite: &[JobUid],
+) -> Vec<Check> {
     let [source, target] = [&spec.source, &spec.target].map(|end| connector::open(end, secrets));
     let (at_source, left_out, at_target) = inspect(&source, &target, spec).await;
     let tables = match &at_source {
@@ -128,7 +140,7 @@ pub async fn run_with(spec: &JobSpec, secrets: &Secrets, opposite: &[JobUid]) ->
         checks.extend(target_exposure::check(from, to.0, spec, &tables, objects).await);
         checks.extend(target_exposure::check_grants(from.0, to.0, from.1.engine, spec).await);
         let seen = ((at_source, left_out), at_target);
-        let checking = check_plan(&**source, &**target, spec, seen, &mut checks);
+        let checking = check_plan(&**source, &**target, spec, group, seen, &mut checks);
         let failure = Box::pin(checking).await.err();
         checks.extend(failure.map(omissions_not_checked));
     }
@@ -153,13 +165,14 @@ async fn check_plan(
     source: &dyn Connector,
     target: &dyn Connector,
     spec: &JobSpec,
+    group: Option<&GroupMember>,
     inspections: Inspections,
     checks: &mut Vec<Check>,
 ) -> Result<()> {
     let seen = pair_inspections(source, target, spec, inspections).await?;
     let mut catalog = seen.build_catalog(source, spec, 1).await?;
     catalog_visibility::record(checks, &mut catalog);
-    let mut planned = PlannedCatalog::new(spec, &mut catalog);
+    let mut planned = PlannedCatalog::new(spec, &mut catalog).in_group(group);
     if blocking_error(checks).is_none() {
         checks.extend(check_catalog(source, target, spec, &mut planned).await);
     }
@@ -168,6 +181,7 @@ async fn check_plan(
         // Other reasons to refuse the job must not hide its omissions.
         None => Arc::new(replan(planned.catalog().clone(), spec).map_err(Error::refused)?),
     };
+    checks.extend(Box::pin(shard_checks::check_skew(source, spec, &plan)).await);
     checks.extend(plan.inventory().check(spec));
     checks.extend(generated_columns::check_generated_values(&plan, spec));
     Ok(())
@@ -196,6 +210,7 @@ pub(crate) async fn check_catalog(
     let scope = row_ownership::check(target, spec, planned).await;
     let old_rows = change_ownership::check(source, spec, planned).await;
     let hazards = Box::pin(cdc_hazards::check(source, target, spec, planned)).await;
+    let shards = Box::pin(shard_checks::check(source, spec, planned)).await;
     let mut ties = None;
     let changes_engine = spec.source.engine() != spec.target.engine();
     if spec.loads_live_database()
@@ -213,6 +228,7 @@ pub(crate) async fn check_catalog(
         .chain(scope)
         .chain(old_rows)
         .chain(hazards)
+        .chain(shards)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(assessment_input::check_behavior(spec, planned))

@@ -91,7 +91,7 @@ async fn claim_rows(
                 "no filter"
             }
             None => "the filter has no SQL form on the target",
-            Some(own) if !own.selects_values(&table.target) => {
+            Some(own) if !spec.is_sharded() && !own.selects_values(&table.target) => {
                 "the filter selects no particular values, or text outside any unique or foreign key"
             }
             Some(own) => {
@@ -156,7 +156,7 @@ pub async fn check_overwrite(
     spec: &JobSpec,
     plan: &Plan,
 ) -> Result<Option<Check>> {
-    if spec.overwrite_active_target || spec.target.is_archive() {
+    if spec.overwrite_active_target || spec.target.is_archive() || spec.fills_shard() {
         return Ok(None);
     }
     let mut shared = Vec::new();

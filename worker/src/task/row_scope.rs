@@ -17,6 +17,7 @@ pub(super) fn table_scope(ctx: &TaskContext, table: &TablePlan) -> Result<TableS
 fn is_untestable(spec: &JobSpec, scope: &TableScope) -> bool {
     let only_copies = spec.purpose.is_migration() && spec.follow != FollowMode::Live;
     let is_exclusive = only_copies
+        || spec.fills_shard()
         || spec.reload.is_some()
         || spec.target.is_archive()
         || spec.overwrite_active_target;

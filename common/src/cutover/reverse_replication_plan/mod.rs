@@ -274,7 +274,9 @@ fn restrict_spec(stream: &mut JobSpec, plan: &Plan, tables: &[&TablePlan]) {
     stream.include = names.iter().map(|name| exact_pattern(name)).collect();
     let names = BTreeSet::from_iter(names);
     // A rule for a table that is no longer included would fail validation.
-    stream.rules.retain(|rule| names.contains(&rule.table));
+    stream
+        .rules
+        .retain(|rule| rule.is_shard_rule() || names.contains(&rule.table));
     if plan.strategy.syncs_tables && !stream.accept.is_empty() {
         for table in tables {
             table.carry_losses(

@@ -4,6 +4,7 @@ use super::MysqlDialect;
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
 use crate::engine::split_syntax::encode_hex;
+use crate::row::partition_hash::{FINAL_ROUNDS, HashedType, OFFSET, initial_state};
 use crate::schema::{CanonicalType, Column};
 
 impl PredicateSyntax for MysqlDialect {
@@ -22,12 +23,7 @@ impl PredicateSyntax for MysqlDialect {
                 .iter()
                 .map(|value| format!("X'{}'", encode_hex(value.as_bytes())))
         };
-        let mut text = format!("CONVERT({name} USING utf8mb4)");
-        if native == "char" {
-            // The session may have PAD_CHAR_TO_FULL_LENGTH.
-            text = format!("RTRIM({text})");
-        }
-        let exact = in_list_sql(&format!("CONVERT({text} USING binary)"), literals());
+        let exact = in_list_sql(&utf8_bytes_sql(column, name), literals());
         // Only the comparison in the column's collation can use an index. It is an error if the
         // column's character set lacks a character.
         let is_encodable = match column.charset.as_deref() {
@@ -44,4 +40,56 @@ impl PredicateSyntax for MysqlDialect {
         let collated = in_list_sql(name, literals().map(|hex| format!("_utf8mb4 {hex}")));
         format!("{collated} AND {exact}")
     }
+
+    fn text_order_sql(
+        &self,
+        column: &Column,
+        name: &str,
+        operator: &str,
+        bound: &str,
+    ) -> Option<String> {
+        Some(format!(
+            "{} {operator} X'{}'",
+            utf8_bytes_sql(column, name),
+            encode_hex(bound.as_bytes())
+        ))
+    }
+
+    /// An expression cannot name intermediate results, so each round more than doubles its length. That
+    /// is 64 terms for an integer, and thousands for a longer key.
+    fn hash_sql(&self, hashed: HashedType, name: &str, modulus: i64) -> Option<String> {
+        const MASK: u32 = u32::MAX;
+        if hashed != HashedType::Integer {
+            return None;
+        }
+        let mut state = initial_state(4).map(|word| word.to_string());
+        state[0] = format!(
+            "((({name}^({name}>>32)^-({name}<0))&{MASK})+{}&{MASK})",
+            state[0]
+        );
+        for (x, y, bits) in FINAL_ROUNDS {
+            // The product repeats the word, so that a shift rotates it. The added 2^57 prevents an underflow.
+            let rotated = format!("({}|0)*4294967297>>{}", state[y], 32 - bits);
+            state[x] = format!(
+                "(({}^{})+{}-({rotated})&{MASK})",
+                state[x],
+                state[y],
+                1_u64 << 57
+            );
+        }
+        let [_, high, low] = state;
+        Some(format!(
+            "(CAST({high}<<32|{low} AS DECIMAL(20)) + {OFFSET}) % {} % {modulus}",
+            1_u128 << 64
+        ))
+    }
+}
+
+fn utf8_bytes_sql(column: &Column, name: &str) -> String {
+    let mut text = format!("CONVERT({name} USING utf8mb4)");
+    if type_name(column) == "char" {
+        // The session may have PAD_CHAR_TO_FULL_LENGTH.
+        text = format!("RTRIM({text})");
+    }
+    format!("CONVERT({text} USING binary)")
 }

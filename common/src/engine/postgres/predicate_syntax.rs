@@ -5,6 +5,7 @@ use crate::engine::Dialect;
 use crate::engine::mapping::indexes_and_keys::type_name;
 use crate::engine::predicate_syntax::{PredicateSyntax, in_list_sql, is_canonical_uuid};
 use crate::engine::split_syntax::encode_hex;
+use crate::row::partition_hash::{HashedType, OFFSET, SEED};
 use crate::schema::{CanonicalType, Column};
 
 impl PredicateSyntax for PostgresDialect {
@@ -35,6 +36,40 @@ impl PredicateSyntax for PostgresDialect {
             // Only the comparison in the column's own type and collation can use an index.
             _ => format!("{} AND {exact}", in_list_sql(name, literals())),
         }
+    }
+
+    fn text_order_sql(
+        &self,
+        _: &Column,
+        name: &str,
+        operator: &str,
+        bound: &str,
+    ) -> Option<String> {
+        let bound = encode_hex(bound.as_bytes());
+        Some(format!(
+            "convert_to({name}::text, 'UTF8') {operator} decode('{bound}', 'hex')"
+        ))
+    }
+
+    fn hash_sql(&self, hashed: HashedType, name: &str, modulus: i64) -> Option<String> {
+        let hash = match hashed {
+            HashedType::Integer => format!("hashint8extended({name}::int8, {SEED})"),
+            HashedType::Uuid => format!("uuid_hash_extended({name}, {SEED})"),
+            // The function hashes the bytes as they are, which must be UTF-8 in any database.
+            HashedType::Text => format!(
+                "hashtextextended(convert_from(convert_to({name}::text, 'UTF8'), \
+                 getdatabaseencoding()) COLLATE \"C\", {SEED})"
+            ),
+        };
+        let range = 1_u128 << 64;
+        Some(format!(
+            "({hash} + {}) % {range} % {modulus}",
+            range + u128::from(OFFSET)
+        ))
+    }
+
+    fn predates_hash(&self, version: &str) -> bool {
+        version.starts_with("9.") || version.starts_with("10.")
     }
 
     fn boolean_literal(&self, value: bool) -> &'static str {

@@ -113,7 +113,7 @@ impl Plan {
         let filtered = self.tables.iter().filter(|table| table.has_filter());
         let exclusive = filtered.filter(|table| {
             let scope = self.scope(spec, table);
-            scope.target.is_all() && !scope.source.is_all()
+            scope.target.is_all() && !scope.source.is_all() && !spec.fills_shard()
         });
         let statement = ": the target lacks the filtered values, so CDC may delete rows that \
                          other writers add to this table; use --target-mode append to share it";

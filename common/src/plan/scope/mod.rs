@@ -6,6 +6,7 @@
 mod claims;
 mod partitions;
 mod predicate;
+mod shard_filters;
 mod target_filter;
 mod translation;
 
@@ -16,12 +17,14 @@ pub(super) use self::claims::take_claims;
 pub(super) use self::partitions::inherit_filters;
 pub use self::predicate::RowPredicate;
 use self::predicate::{ColumnTest, ValueTest};
+pub(super) use self::shard_filters::add_shard_filters;
 pub use self::target_filter::TargetFilter;
 use super::data_loss::{ColumnVerdict, Loss};
 use super::mapping::refresh_accepted_losses;
 use super::partitioner::TableSplit;
 use super::{Plan, TablePlan};
 use crate::engine::predicate_syntax::is_canonical_uuid;
+use crate::row::partition_hash::HashedType;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::transform::expression::Expression;
@@ -88,6 +91,16 @@ impl Plan {
             None if filter.is_some_and(|text| text.trim() != "true") => RowScope::Unknown,
             None => RowScope::All,
         };
+        let columns = table.written().map(|column| column.name.clone()).collect();
+        if spec.fills_shard() {
+            // A row of another shard is a difference.
+            return TableScope {
+                source,
+                target: RowScope::All,
+                target_bound: None,
+                columns,
+            };
+        }
         let is_archived = self.target.archive.is_some();
         let target_bound = table
             .target_predicate(self.target.engine)
@@ -114,7 +127,6 @@ impl Plan {
             }
             _ => RowScope::Unknown,
         };
-        let columns = table.written().map(|column| column.name.clone()).collect();
         TableScope {
             source,
             target,
@@ -152,15 +164,16 @@ impl Plan {
 /// Returns a source table's filter if it can be expected, before planning, to identify the job's
 /// target rows in SQL.
 pub fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPredicate> {
-    let rule = spec.rule_of(table)?;
-    let filter = translation::translate_filter(rule.filter.as_ref()?, table)?;
+    let rule = spec.rule_of(table);
+    let filter = translation::translate_filter(&spec.expected_filter(table)?, table)?;
     let unchanged = |test: &ColumnTest| {
-        rule.of(&test.column.name)
+        rule.and_then(|rule| rule.of(&test.column.name))
             .is_none()
             .then(|| test.column.clone())
     };
     let predicate = RowPredicate::bind(&filter, spec.source.engine()?, &unchanged)?;
-    let is_claimed = predicate.selects_values(table) && !spec.overwrite_active_target;
+    let is_claimed =
+        (spec.is_sharded() || predicate.selects_values(table)) && !spec.overwrite_active_target;
     (is_claimed || !spec.shares_tables()).then_some(predicate)
 }
 
@@ -247,14 +260,16 @@ impl TablePlan {
 
 /// Returns whether a test may have another result for a value once it is stored in `target`.
 fn may_change_result(test: &ColumnTest, verdict: &ColumnVerdict, target: &Column) -> bool {
-    let is_text = matches!(test.test, ValueTest::Strings(_));
+    let reads_any_text =
+        matches!(test.test, ValueTest::TextOrder(..)) || test.hashed == Some(HashedType::Text);
+    let is_text = reads_any_text || matches!(test.test, ValueTest::Strings(_));
     let changes_value = |loss: Loss| match loss {
         Loss::RowIdentity => false,
         // An integer either fits another integer type or stops the job.
         Loss::NumberRange => false,
         Loss::TypeCast => is_text,
         // The values that pass are the filter's own literals.
-        Loss::NulInText | Loss::InvalidText => test.is_negated,
+        Loss::NulInText | Loss::InvalidText => test.is_negated || reads_any_text,
         // The filter sees the converted value.
         Loss::StorageClass => false,
         _ => test.is_negated || test.test != ValueTest::Never,
@@ -268,7 +283,7 @@ fn may_change_result(test: &ColumnTest, verdict: &ColumnVerdict, target: &Column
             };
             values.iter().any(is_respelled)
         }
-        _ => false,
+        _ => reads_any_text && is_uuid(target) && !is_uuid(&test.column),
     };
     is_normalized
         || verdict.unlike

@@ -1,6 +1,7 @@
 //! Passes the row filter of a partitioned table on to its table partitions, which are separate tables
 //! of a job within one engine.
 
+use super::shard_filters::MARKER;
 use crate::base::error_code::{Code, Failure};
 use crate::plan::TablePlan;
 use crate::schema::table_hierarchy::TableHierarchy;
@@ -39,7 +40,8 @@ pub(in crate::plan) fn inherit_filters(
                 .rule_mut(&name)
                 .filter
                 .get_or_insert_with(|| filter.clone());
-            if *own != *filter {
+            // A filter that already has the shard's condition was compared when it was first planned.
+            if *own != *filter && !own.ends_with(MARKER) && !filter.ends_with(MARKER) {
                 let what = format!("{name}: the filter differs from that of its partitioned table");
                 let fix = "filter either the partitioned table or its table partitions";
                 return Err(Failure::new(Code::RuleInvalid, what).fix(fix));

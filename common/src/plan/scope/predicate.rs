@@ -4,6 +4,7 @@
 //! therefore count as false: the predicate holds exactly if the filter returns true.
 
 use crate::engine::predicate_syntax::{in_list_sql, is_canonical_uuid};
+use crate::row::partition_hash::HashedType;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
 use crate::transform::expression::check_bounds;
 
@@ -26,6 +27,8 @@ pub(super) struct ColumnTest {
     pub column: Column,
     /// If set, the remainder of the division by this positive number is tested.
     pub modulus: Option<i64>,
+    /// If set, the value's partition hash is divided by `modulus`.
+    pub hashed: Option<HashedType>,
     pub test: ValueTest,
     /// Whether a non-NULL value must fail `test`.
     pub is_negated: bool,
@@ -42,6 +45,8 @@ pub(super) enum ValueTest {
     Strings(Vec<String>),
     /// An ordering operator, which CEL and SQL spell alike, and its right operand.
     Order(&'static str, i64),
+    /// Like `Order`, by the bytes of a text.
+    TextOrder(&'static str, String),
 }
 
 /// The kinds of column whose values a predicate can compare.
@@ -171,7 +176,9 @@ impl Node {
             Node::Or(left, right) => left.selects_values(key) && right.selects_values(key),
             Node::Leaf(leaf) => match &leaf.test {
                 ValueTest::Never => false,
-                ValueTest::Order(..) => leaf.modulus.is_some() || key.contains(&leaf.column.name),
+                ValueTest::Order(..) | ValueTest::TextOrder(..) => {
+                    leaf.modulus.is_some() || key.contains(&leaf.column.name)
+                }
                 ValueTest::Strings(values) => {
                     let are_uuids = values.iter().all(|value| is_canonical_uuid(value));
                     !leaf.is_negated && (are_uuids || key.contains(&leaf.column.name))
@@ -191,19 +198,28 @@ impl ColumnTest {
     }
 
     fn is_exact_in(&self, engine: Engine) -> bool {
+        let syntax = engine.predicate_syntax();
         let fits = match (&self.test, self.kind()) {
             // PostgreSQL's `IS NULL` also holds for a composite value whose fields are all NULL.
             (ValueTest::Never, _) => return !engine.dialect().is_own_kind(&self.column),
             (_, None) => false,
+            _ if self.hashed.is_some() => {
+                self.hashed == hashed_type(&self.column)
+                    && self
+                        .hashed
+                        .and_then(|it| syntax.hash_sql(it, "", 1))
+                        .is_some()
+            }
+            (ValueTest::TextOrder(..), Some(kind)) => {
+                kind == ValueKind::Text && syntax.text_order_sql(&self.column, "", "", "").is_some()
+            }
             (ValueTest::Strings(_), Some(kind)) => kind == ValueKind::Text,
             (ValueTest::Integers(values), Some(ValueKind::Boolean)) => {
                 self.modulus.is_none() && values.iter().all(|value| matches!(value, 0 | 1))
             }
             (_, Some(kind)) => !matches!(kind, ValueKind::Text | ValueKind::Boolean),
         };
-        fits && engine
-            .predicate_syntax()
-            .can_test(&self.column, self.modulus.is_some())
+        fits && syntax.can_test(&self.column, self.modulus.is_some())
     }
 
     fn sql(&self, engine: Engine, qualifier: Option<&str>, selects_errors: bool) -> String {
@@ -211,7 +227,10 @@ impl ColumnTest {
         let prefix = qualifier.map(|it| format!("{it}.")).unwrap_or_default();
         let name = prefix + &engine.facts().lexis.quoted(&self.column.name);
         let operand = match self.modulus {
-            Some(modulus) => format!("{name} % {modulus}"),
+            Some(modulus) => self
+                .hashed
+                .and_then(|it| syntax.hash_sql(it, &name, modulus))
+                .unwrap_or_else(|| format!("{name} % {modulus}")),
             None => name.clone(),
         };
         let literal = |value: &i64| match self.kind() {
@@ -222,6 +241,9 @@ impl ColumnTest {
             ValueTest::Never => "1 = 0".to_owned(),
             ValueTest::Integers(values) => in_list_sql(&operand, values.iter().map(literal)),
             ValueTest::Strings(values) => syntax.text_in_sql(&self.column, &name, values),
+            ValueTest::TextOrder(operator, bound) => syntax
+                .text_order_sql(&self.column, &name, operator, bound)
+                .expect("binding has checked that the engine orders text"),
             ValueTest::Order(operator, value) => format!("{operand} {operator} {value}"),
         };
         if self.is_negated {
@@ -248,8 +270,11 @@ impl ColumnTest {
 
     fn cel(&self) -> String {
         let name = cel_column(&self.column.name);
-        let operand = match (self.modulus, self.kind()) {
-            (Some(modulus), Some(ValueKind::Unsigned)) => format!("{name} % {modulus}u"),
+        let operand = match (self.modulus, self.hashed) {
+            (Some(modulus), Some(hashed)) => format!("{}({name}, {modulus})", hashed.function()),
+            (Some(modulus), _) if self.kind() == Some(ValueKind::Unsigned) => {
+                format!("{name} % {modulus}u")
+            }
             (Some(modulus), _) => format!("{name} % {modulus}"),
             (None, _) => name.clone(),
         };
@@ -263,12 +288,16 @@ impl ColumnTest {
             ValueTest::Never => list(Vec::new()),
             ValueTest::Integers(values) => list(values.iter().map(integer).collect()),
             ValueTest::Strings(values) => list(values.iter().map(|it| cel_string(it)).collect()),
+            ValueTest::TextOrder(operator, bound) => {
+                format!("string({name}) {operator} {}", cel_string(bound))
+            }
             ValueTest::Order(operator, value) => format!("{operand} {operator} {value}"),
         };
         if self.is_negated {
             test = format!("!({test})");
         }
-        let accepts_null = self.modulus.is_none() && !matches!(self.test, ValueTest::Order(..));
+        let accepts_null = self.modulus.is_none()
+            && !matches!(self.test, ValueTest::Order(..) | ValueTest::TextOrder(..));
         match self.on_null.unwrap_or(false) {
             on_null if accepts_null && on_null == self.is_negated => test,
             true => format!("({name} == null || {test})"),
@@ -277,7 +306,16 @@ impl ColumnTest {
     }
 }
 
-fn cel_column(name: &str) -> String {
+pub(super) fn hashed_type(column: &Column) -> Option<HashedType> {
+    match column.canonical {
+        CanonicalType::Int { .. } => Some(HashedType::Integer),
+        CanonicalType::Text { .. } => Some(HashedType::Text),
+        CanonicalType::Uuid => Some(HashedType::Uuid),
+        _ => None,
+    }
+}
+
+pub(super) fn cel_column(name: &str) -> String {
     const RESERVED: &str = "as break const continue else false for function if import in let loop \
                             namespace null package return true var void while";
     let is_identifier = name.starts_with(|c: char| c.is_ascii_alphabetic())

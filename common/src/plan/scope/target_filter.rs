@@ -1,7 +1,5 @@
 //! Evaluates a row filter without an SQL form on target rows, to tell the job's rows from others.
 
-use cel::Value;
-
 use crate::plan::TablePlan;
 use crate::plan::data_loss::Loss;
 use crate::row::batch::RowBatch;
@@ -68,7 +66,7 @@ impl TargetFilter {
         for (source, target) in &self.inputs {
             cells[*source] = row.get(*target).copied().flatten();
         }
-        matches!(self.filter.eval(&cells), Ok(Value::Bool(true)))
+        self.filter.is_true(&cells)
     }
 
     /// Returns the rows that the job owns.

@@ -3,7 +3,8 @@
 
 use cel::common::ast::{Expr, IdedExpr, LiteralValue, operators};
 
-use super::predicate::{ColumnTest, Node, ValueKind, ValueTest};
+use super::predicate::{ColumnTest, Node, ValueKind, ValueTest, hashed_type};
+use crate::row::partition_hash::HashedType;
 use crate::schema::{Column, TableSchema};
 use crate::transform::expression::{referenced_column, syntax_tree};
 
@@ -22,10 +23,7 @@ pub(super) fn translate_filter(filter: &str, table: &TableSchema) -> Option<Node
 fn translate(node: &IdedExpr, table: &TableSchema, is_negated: bool) -> Option<Node> {
     if let Some(column) = referenced_column(node, table) {
         let is_boolean = ValueKind::from_column(column) == Some(ValueKind::Boolean);
-        let operand = Operand {
-            column,
-            modulus: None,
-        };
+        let operand = Operand::new(column);
         return is_boolean.then(|| operand.leaf(ValueTest::Integers(vec![1]), None, is_negated));
     }
     let Expr::Call(call) = &node.expr else {
@@ -54,13 +52,18 @@ fn translate(node: &IdedExpr, table: &TableSchema, is_negated: bool) -> Option<N
             } else {
                 (left, right)
             };
-            let operand = Operand::parse(operand, table)?;
             if [operators::EQUALS, operators::NOT_EQUALS].contains(&function) {
                 let is_negated = is_negated != (function == operators::NOT_EQUALS);
-                return operand.membership(std::slice::from_ref(value), is_negated);
+                return Operand::parse(operand, table)?
+                    .membership(std::slice::from_ref(value), is_negated);
             }
             let (_, direct, exchanged) = ORDERINGS.into_iter().find(|it| it.0 == function)?;
             let operator = if is_exchanged { exchanged } else { direct };
+            if let Expr::Literal(LiteralValue::String(bound)) = &value.expr {
+                let test = ValueTest::TextOrder(operator, bound.inner().to_owned());
+                return Some(Operand::parse_string(operand, table)?.leaf(test, None, is_negated));
+            }
+            let operand = Operand::parse(operand, table)?;
             let test = ValueTest::Order(operator, operand.integer(value)?);
             Some(operand.leaf(test, None, is_negated))
         }
@@ -68,14 +71,55 @@ fn translate(node: &IdedExpr, table: &TableSchema, is_negated: bool) -> Option<N
     }
 }
 
-/// A column, or its remainder.
+/// A column, its remainder, or the remainder of its partition hash.
 struct Operand<'a> {
     column: &'a Column,
     modulus: Option<i64>,
+    hashed: Option<HashedType>,
 }
 
 impl<'a> Operand<'a> {
+    fn new(column: &'a Column) -> Operand<'a> {
+        Operand {
+            column,
+            modulus: None,
+            hashed: None,
+        }
+    }
+
+    /// Parses `string(column)` for a text column.
+    fn parse_string(node: &IdedExpr, table: &'a TableSchema) -> Option<Operand<'a>> {
+        let Expr::Call(call) = &node.expr else {
+            return None;
+        };
+        let ("string", [argument]) = (call.func_name.as_str(), call.args.as_slice()) else {
+            return None;
+        };
+        let column = referenced_column(argument, table)?;
+        (ValueKind::from_column(column)? == ValueKind::Text).then(|| Operand::new(column))
+    }
+
+    fn kind(&self) -> Option<ValueKind> {
+        match self.hashed {
+            Some(_) => Some(ValueKind::Signed),
+            None => ValueKind::from_column(self.column),
+        }
+    }
+
     fn parse(node: &IdedExpr, table: &'a TableSchema) -> Option<Operand<'a>> {
+        if let Expr::Call(call) = &node.expr
+            && let [key, divisor] = call.args.as_slice()
+            && let Expr::Literal(LiteralValue::Int(modulus)) = &divisor.expr
+            && let Some(column) = referenced_column(key, table)
+            && let Some(hashed) = hashed_type(column).filter(|it| it.function() == call.func_name)
+        {
+            let modulus = *modulus.inner();
+            return (modulus > 0).then_some(Operand {
+                column,
+                modulus: Some(modulus),
+                hashed: Some(hashed),
+            });
+        }
         if let Expr::Call(call) = &node.expr
             && let (operators::MODULO, [dividend, divisor]) =
                 (call.func_name.as_str(), call.args.as_slice())
@@ -89,14 +133,11 @@ impl<'a> Operand<'a> {
                 _ => return None,
             };
             return (modulus > 0).then_some(Operand {
-                column,
                 modulus: Some(modulus),
+                ..Operand::new(column)
             });
         }
-        referenced_column(node, table).map(|column| Operand {
-            column,
-            modulus: None,
-        })
+        referenced_column(node, table).map(Operand::new)
     }
 
     /// Returns the value of an integer literal that CEL compares exactly with the operand.
@@ -106,7 +147,7 @@ impl<'a> Operand<'a> {
             Expr::Literal(LiteralValue::UInt(value)) => i64::try_from(*value.inner()).ok()?,
             _ => return None,
         };
-        match ValueKind::from_column(self.column)? {
+        match self.kind()? {
             ValueKind::Signed | ValueKind::Unsigned => Some(value),
             ValueKind::WholeDecimal => (value.unsigned_abs() < 1 << 53).then_some(value),
             ValueKind::Boolean | ValueKind::Text => None,
@@ -119,7 +160,7 @@ impl<'a> Operand<'a> {
             let Expr::Literal(literal) = &value.expr else {
                 return None;
             };
-            match (literal, ValueKind::from_column(self.column)) {
+            match (literal, self.kind()) {
                 (LiteralValue::Null, _) => has_null = true,
                 (LiteralValue::String(text), Some(ValueKind::Text))
                     if !text.inner().contains('\0') =>
@@ -146,6 +187,7 @@ impl<'a> Operand<'a> {
         Node::Leaf(Box::new(ColumnTest {
             column: self.column.clone(),
             modulus: self.modulus,
+            hashed: self.hashed,
             test,
             is_negated,
             on_null: on_null.map(|result| result != is_negated),

@@ -1,5 +1,7 @@
 //! Job groups: ordinary jobs that one job file describes and one cutover switches.
 
+pub mod shards;
+
 pub mod expansion;
 
 use std::collections::BTreeMap;

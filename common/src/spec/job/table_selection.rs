@@ -112,6 +112,13 @@ impl JobSpec {
             is_included(&choice.include, &own) && choice.allows(&lineage, &inherited)
         };
         let taken = (0..names.len()).filter(is_taken);
+        // A comparison needs the root of a table partition to find its shard key.
+        let needs_roots = self.is_sharded() && !self.purpose.is_migration();
+        let taken = taken.flat_map(|at| {
+            hierarchy
+                .line(at)
+                .filter(move |it| needs_roots || *it == at)
+        });
         taken.map(|at| names[at].clone()).collect()
     }
 

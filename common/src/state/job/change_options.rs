@@ -285,6 +285,14 @@ impl Job {
                 grows && is_in_time && is_own && !self.is_cutting_over()
             }
             ("tables.include", _) => self.allows_new_includes(spec),
+            ("table", _)
+                if self
+                    .plan
+                    .iter()
+                    .any(|plan| plan.keeps_shards(&self.spec, spec)) =>
+            {
+                !self.is_cutting_over()
+            }
             ("table", _) => self.only_filters_added_tables(spec),
             // A spool that exists is still replayed.
             ("follow.spool", _) => true,
@@ -297,6 +305,11 @@ impl Job {
     pub(crate) fn apply_options(&mut self, mut spec: JobSpec) {
         spec.source_failovers = self.spec.source_failovers;
         self.adapt_to_new_hosts(&spec);
+        if spec.rules != self.spec.rules
+            && let (Ok(Some(member)), Some(plan)) = (spec.shard_member(), &mut self.plan)
+        {
+            std::sync::Arc::make_mut(plan).strategy.group = Some(member);
+        }
         let follows = spec.follow;
         self.spec = spec;
         self.revision += 1;

@@ -5,15 +5,27 @@
 const DELIMITERS: [&str; 5] = ["'''", "\"\"\"", "'", "\"", "`"];
 
 /// The number of tokens other than commas, and the deepest nesting of brackets, conditionals and unary operators.
+/// The constants in `x in [a, b]` count as one token, because they add no recursion.
 pub fn measure(text: &str) -> (usize, usize) {
     let (mut tokens, mut depth, mut deepest) = (0, 0usize, 0);
     let (mut rest, mut previous) = (text, ' ');
+    let (mut follows_in, mut is_in_list, mut follows_comma) = (false, false, false);
     while let Some(first) = rest.chars().next() {
         if rest.starts_with("//") {
             rest = rest.split_once('\n').map_or("", |(_, after)| after);
             continue;
         }
-        tokens += usize::from(!first.is_whitespace() && first != ',');
+        if !first.is_whitespace() {
+            let is_constant =
+                is_in_list && follows_comma && matches!(first, '0'..='9' | '"' | '\'');
+            tokens += usize::from(first != ',' && !is_constant);
+            is_in_list = match first {
+                '[' => follows_in,
+                ']' => false,
+                _ => is_in_list,
+            };
+            (follows_in, follows_comma) = (rest.starts_with("in "), first == ',');
+        }
         match first {
             '(' | '[' | '{' | '?' => depth += 1,
             '!' | '-' if matches!(previous, '!' | '-') => depth += 1,

@@ -4,6 +4,7 @@
 
 mod complexity;
 pub mod computed_column;
+mod hash_functions;
 mod memory_budget;
 
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,7 @@ use cel::parser::PrattParser;
 use cel::{Context, Env, ExecutionError, Value, extensions};
 
 use crate::base::did_you_mean::closest_match;
+use crate::row::partition_hash::HashedType;
 use crate::schema::{CanonicalType, Column, TableSchema};
 
 /// Maximum length of an expression, which bounds the parser's work.
@@ -40,7 +42,7 @@ const CEL_TYPE_NAMES: [&str; 11] = [
 ];
 /// The functions and macros that an expression may call. Operators, whose internal names do not
 /// start with a letter, are always allowed.
-const ALLOWED_FUNCTIONS: [&str; 31] = [
+const ALLOWED_FUNCTIONS: [&str; 33] = [
     "size",
     "contains",
     "startsWith",
@@ -72,6 +74,8 @@ const ALLOWED_FUNCTIONS: [&str; 31] = [
     "substring",
     "format",
     "reverse",
+    HashedType::Text.function(),
+    HashedType::Uuid.function(),
 ];
 
 /// A CEL expression that has been compiled and validated against a table.
@@ -178,6 +182,11 @@ impl Expression {
         })
     }
 
+    /// Returns whether the result for one source row is true, and neither another value nor an error.
+    pub fn is_true(&self, cells: &[Option<&[u8]>]) -> bool {
+        matches!(self.eval(cells), Ok(Value::Bool(true)))
+    }
+
     fn evaluate_with(
         &self,
         budget_bytes: usize,
@@ -264,7 +273,7 @@ fn parse(text: &str) -> Result<IdedExpr, ParseError> {
     }
     let parser = PrattParser::new()
         .max_recursion_depth(memory_budget::TREE_DEPTH_MAX)
-        .max_expression_node_count(TOKENS_MAX * 10);
+        .max_expression_node_count(TOKENS_MAX * 10 + text.matches(',').count());
     let mut program = parser.parse(text).map_err(|errors| {
         let messages = errors.errors.iter().map(|error| {
             let (line, column) = error.pos;
@@ -333,6 +342,7 @@ fn cel_environment() -> &'static Arc<Env> {
         env.add_extension(extensions::strings)
             .expect("the standard environment has no strings extension yet");
         memory_budget::register(&mut env);
+        hash_functions::register(&mut env);
         Arc::new(env)
     })
 }

@@ -10,5 +10,6 @@ mod match_target_tables;
 pub(crate) mod planned_catalog;
 mod restricted_objects;
 pub(super) mod schema_drift;
+pub(crate) mod shard_checks;
 pub(crate) mod source_and_target;
 pub(crate) mod table_selection;

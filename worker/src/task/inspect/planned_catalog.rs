@@ -5,11 +5,13 @@ use std::sync::{Arc, OnceLock};
 
 use common::plan::{Plan, build_plan};
 use common::schema::Catalog;
+use common::spec::group::GroupMember;
 use common::spec::job::JobSpec;
 
 pub struct PlannedCatalog<'a> {
     spec: &'a JobSpec,
     catalog: &'a mut Catalog,
+    group: Option<GroupMember>,
     plan: OnceLock<Option<Arc<Plan>>>,
 }
 
@@ -18,7 +20,15 @@ impl<'a> PlannedCatalog<'a> {
         Self {
             spec,
             catalog,
+            group: None,
             plan: OnceLock::new(),
+        }
+    }
+
+    pub fn in_group(self, group: Option<&GroupMember>) -> Self {
+        Self {
+            group: group.cloned(),
+            ..self
         }
     }
 
@@ -37,7 +47,7 @@ impl<'a> PlannedCatalog<'a> {
         let build = || {
             build_plan(self.catalog().clone(), self.spec, 0, 1)
                 .ok()
-                .map(Arc::new)
+                .map(|plan| Arc::new(plan.in_group(self.group.clone())))
         };
         self.plan.get_or_init(build).clone()
     }

@@ -91,7 +91,8 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         backup_base::restore_changed(&mut catalog, base);
     }
     let checks = {
-        let mut planned = PlannedCatalog::new(spec, &mut catalog);
+        let mut planned = PlannedCatalog::new(spec, &mut catalog)
+            .in_group(ctx.job.extension.options.group.as_ref());
         let checking = preflight::check_catalog(&*source, &*target, spec, &mut planned);
         Box::pin(checking).await
     };

@@ -295,7 +295,7 @@ async fn enable_row_security(ctx: &TaskContext, tables: &[TableNo]) -> Result<()
     for table in tables.iter().map(|no| plan.table(*no)) {
         if wanted.has_row_security(&table.source)
             && !existing.has_row_security(&table.target)
-            && !table.has_filter()
+            && (!table.has_filter() || spec.fills_shard())
         {
             let sql = alter_table_sql(plan, table, "ENABLE ROW LEVEL SECURITY");
             let mut object = AccessRule::new(AccessKind::Privilege, "", "", sql).to_object();
@@ -342,7 +342,7 @@ async fn create_checks(
     for table in tables {
         let name = table.source.full_name();
         // The constraint would also restrict other tenants or child tables.
-        let affects_others = table.has_filter()
+        let affects_others = (table.has_filter() && !ctx.job.spec.fills_shard())
             || table
                 .source
                 .native_ddl

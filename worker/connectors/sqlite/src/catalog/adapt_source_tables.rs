@@ -66,7 +66,8 @@ pub async fn adapt_tables(
         if spec.select(&[&table.name]).0.is_empty() {
             continue;
         }
-        let has_rule = spec.rules.iter().any(|rule| rule.table == table.name);
+        let has_rule = spec.rules.iter().any(|rule| rule.table == table.name)
+            || spec.expected_filter(table).is_some();
         let hidden = has_implicit_rowid(table)
             .then(|| rowid_name(table))
             .flatten();

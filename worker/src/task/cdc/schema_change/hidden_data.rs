@@ -80,7 +80,7 @@ pub fn ensure_hidden(
     read: &[&TableSchema],
     presence: impl Fn(TableNo) -> Option<Presence>,
 ) -> Result<()> {
-    if read.is_empty() || spec.reverse.is_some() {
+    if read.is_empty() || spec.reverse.is_some() || spec.hides_only_other_shards() {
         return Ok(());
     }
     let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
