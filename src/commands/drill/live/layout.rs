@@ -5,15 +5,17 @@
 use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::engine::server_url::ServerUrl;
-use common::spec::group::{
-    DatabaseSelection, GroupKind, GroupSpec, MemberJob, ShardBounds, ShardMap, ShardMethod,
-};
+use common::spec::group::expansion::{GroupSpec, MemberJob};
+use common::spec::group::{DatabaseSelection, GroupKind, ShardBounds, ShardMap, ShardMethod};
 use common::spec::job::{Endpoint, JobSpec};
 
 use super::SIDES;
 use crate::cli::DrillRunArgs;
 use crate::commands::drill::databases::{Databases, file_path};
 use crate::output::error::Result;
+
+/// The name of every scenario's group, from which the cleanup derives the uids of its members.
+pub const GROUP_NAME: &str = "drill";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Layout {

@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use super::faults::{Hold, LiveInjector};
 use super::history::Anomalies;
-use super::layout::{Layout, LiveDatabases};
+use super::layout::{GROUP_NAME, Layout, LiveDatabases};
 use super::report::{LiveFaultReport, LiveReport, SwitchReport, switch_name};
 use super::scenario::{self, LiveFaults, LiveScenario, REPLICATION_FAULTS, ROLLBACK_STEPS};
 use super::write_load::{VISIT_TRANSACTIONS, WriteLoad};
@@ -73,7 +73,12 @@ impl<'a> Migration<'a> {
         };
         let hook_rule = format!("http {}\n", load.hook_url);
         let mut spec = databases.first.relayed_spec(&relays);
-        scenario.name.clone_into(&mut spec.name);
+        let name = if databases.layout == Layout::Job {
+            scenario.name
+        } else {
+            GROUP_NAME
+        };
+        name.clone_into(&mut spec.name);
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
         let options = &mut spec.cutover;
         options.max_write_stop_ms = match scenario.faults {
@@ -102,7 +107,7 @@ impl<'a> Migration<'a> {
         } else {
             Box::pin(cluster.client.submit_group(&jobs, &job.0)).await?;
         }
-        let status = cluster.client.job_status(scenario.name).await?;
+        let status = cluster.client.job_status(name).await?;
         Ok(Migration {
             scenario,
             databases,
@@ -215,7 +220,7 @@ impl<'a> Migration<'a> {
             self.wait_for_hold(&hold, true).await?;
             self.log.step(&format!("aborting the {name}"));
             let client = &self.injector.cluster.client;
-            Box::pin(client.control_cutover(self.scenario.name, "abort")).await?;
+            Box::pin(client.control_cutover(&self.status.job, "abort")).await?;
         }
         let missed = Box::pin(self.follow_switch(to, action, holds)).await?;
         let failure = self.attempt().and_then(|attempt| attempt.failure.clone());
@@ -317,7 +322,7 @@ impl<'a> Migration<'a> {
     /// Requests a switch, as soon as the job has finished any work that rules one out.
     async fn request_switch(&mut self, to: Side) -> Result<()> {
         let request = CutOverRequest {
-            job: self.scenario.name.to_owned(),
+            job: self.status.job.clone(),
             action: "begin".to_owned(),
             to: to.to_string(),
             without_reverse: false,
@@ -489,7 +494,7 @@ impl<'a> Migration<'a> {
         self.injector.thaw_workers().await;
         let previous_step = self.attempt().map(|attempt| attempt.step);
         let round = |status: &JobStatus| status.cutover.as_ref().map(|attempt| attempt.round);
-        let answer = Box::pin(self.injector.cluster.client.job_status(self.scenario.name)).await;
+        let answer = Box::pin(self.injector.cluster.client.job_status(&self.status.job)).await;
         match answer {
             // A restarted coordinator may be behind.
             Ok(status) if round(&status) >= round(&self.status) => self.status = status,

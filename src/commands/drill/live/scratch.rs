@@ -6,6 +6,7 @@ use std::path::Path;
 use common::base::error_code::Failure;
 use common::base::id::{JobUid, TaskNo};
 use common::cutover::Side;
+use common::spec::group::{GroupKind, GroupMember};
 use common::spec::job::Endpoint;
 use common::state::child_job_uid;
 use connector_base::shared::connection::pool;
@@ -14,8 +15,9 @@ use connector_base::shared::connection::scratch_database::{
 };
 
 use super::SIDES;
-use super::layout::{Layout, LiveDatabases, with_database};
+use super::layout::{GROUP_NAME, Layout, LiveDatabases, with_database};
 use crate::cli::DrillRunArgs;
+use crate::cluster_client::member_uid;
 use crate::commands::drill::databases::{Databases, file_path};
 use crate::commands::drill::target_cleanup::{ATTEMPTS, BEYOND_JOB, RETRY_DELAY, remove_job};
 use crate::output::error::Result;
@@ -180,7 +182,8 @@ async fn remove_jobs(servers: &Databases, side: Side, name: &str, attempt: u32) 
         let prepared = database.writable()?.prepared().await?;
         let mut present = server.jobs_with_metadata().await?;
         present.extend(prepared.iter().map(|txn| txn.job.clone()));
-        let members = Vec::from_iter(group_jobs(&main).filter(|job| present.contains(job)));
+        let mut members = group_jobs(&main, name);
+        members.retain(|job| present.contains(job));
         for job in [main.clone()].into_iter().chain(reverse).chain(members) {
             remove_job(&*database, &job, TaskNo(BEYOND_JOB + attempt), &prepared).await?;
         }
@@ -189,12 +192,17 @@ async fn remove_jobs(servers: &Databases, side: Side, name: &str, attempt: u32) 
     removing.await.map_err(|error| error.failure)
 }
 
-/// Returns every uid that a member of the group or one of its reverse jobs can have.
-fn group_jobs(group: &JobUid) -> impl Iterator<Item = JobUid> {
+/// Returns every uid that the group's jobs in a database can have, reverse jobs included.
+fn group_jobs(group: &JobUid, database: &str) -> Vec<JobUid> {
     let count = DrillRunArgs::MEMBERS_MAX as u64;
-    (0..count).flat_map(move |index| {
-        let member = child_job_uid(group, u64::MAX - index);
-        let reverse = (2..=JOBS_MAX * count).map(|number| child_job_uid(&member, number));
-        Vec::from_iter(reverse.chain([member.clone()]))
-    })
+    let shards = (0..count).map(|index| index.to_string());
+    let mut jobs = Vec::new();
+    for label in shards.chain([database.to_owned()]) {
+        let kind = GroupKind::Server(Default::default());
+        let name = GroupMember::new(GROUP_NAME.to_owned(), 0, vec![label], kind).job_name(0);
+        let member = JobUid(member_uid(&group.0, &name));
+        jobs.extend((2..=JOBS_MAX * count).map(|number| child_job_uid(&member, number)));
+        jobs.push(member);
+    }
+    jobs
 }
