@@ -11,6 +11,7 @@ mod malloc_tuning;
 mod output;
 mod private_files;
 mod signals;
+mod submitted_group;
 
 use std::process::ExitCode;
 use std::time::Duration;

@@ -24,6 +24,17 @@ pub struct JobArgs {
     /// override the file
     #[arg(short, long, value_name = "FILE")]
     pub file: Option<PathBuf>,
+    /// Migrate all databases of the source server as one job group; the URLs need no database name
+    #[arg(long, help_heading = heading::SELECTION)]
+    pub all_databases: bool,
+    /// Include only databases that match this pattern; implies --all-databases (may be repeated)
+    #[arg(long = "database", value_name = "GLOB")]
+    #[arg(help_heading = heading::SELECTION)]
+    pub databases: Vec<String>,
+    /// Exclude databases that match this pattern; implies --all-databases (may be repeated)
+    #[arg(long = "exclude-database", value_name = "GLOB")]
+    #[arg(help_heading = heading::SELECTION)]
+    pub exclude_databases: Vec<String>,
     /// Include only tables that match this pattern (may be repeated)
     #[arg(short = 't', long = "table", value_name = "GLOB")]
     #[arg(help_heading = heading::SELECTION)]
@@ -168,6 +179,7 @@ Examples:
   sterna clone postgres://me@db1/shop postgres://me@db2/shop -x '*_tmp' --target-mode recreate
   sterna clone mariadb://me@db1/shop sqlite:shop.db -t orders -t 'customer*' -o json
   sterna clone mysql://me@db1/shop postgres://me@db2/shop --follow
+  sterna clone postgres://me@db1 postgres://me@db2 --all-databases --grants --follow
   sterna clone -f job.toml")]
 #[command(mut_args(require_resync))]
 pub struct CloneArgs {

@@ -6,17 +6,18 @@ use common::base::error_code::{Code, Failure};
 use common::base::remedy::RunMode;
 use common::cdc::FollowMode;
 use common::spec::job::{JobSpec, VerifyMode};
-use common::status::TableStatus;
+use common::status::{JobStatus, TableStatus};
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::backup::find_job_backup;
 use super::backup::incremental::{self, IncrementalReport};
 use super::verify::resync_dry_run;
 use crate::cli::{CloneArgs, GlobalArgs, OutputFormat};
-use crate::config::job_builder;
+use crate::config::{job_builder, job_group};
+use crate::embedded::group::GroupRun;
 use crate::embedded::{self, FinishedJob, RunOptions, RunOutcome};
 use crate::output::error::Result;
-use crate::output::{self, cdc_status, migration_report, omission_file};
+use crate::output::{self, migration_report, omission_file};
 use crate::signals::Signals;
 
 pub async fn run(
@@ -25,8 +26,27 @@ pub async fn run(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let job = job_builder::build_spec_from_position(&args.job, from)?;
-    run_spec(args, job, global, signals).await
+    let ((spec, group), secrets) = job_builder::build_definition(&args.job, from)?;
+    let Some(group) = group else {
+        return run_spec(args, (spec, secrets), global, signals).await;
+    };
+    group.validate(&spec)?;
+    if args.rewrite.dry_run {
+        let what = "--dry-run previews the resync of one job, not of a group";
+        return Err(Failure::new(Code::Usage, what).fix(
+            "to list the rows that differ, run `sterna verify` with the same URLs or job file",
+        ));
+    }
+    let databases = job_group::list_databases(&spec, &group, &secrets).await;
+    let group = GroupRun {
+        spec: group,
+        databases,
+    };
+    let options = RunOptions {
+        group: Some(&group),
+        ..run_options(&args, &spec, &secrets)
+    };
+    Box::pin(run_or_cancel(&args, options, global, signals)).await
 }
 
 /// Runs or cancels a job that was already built from the arguments, and prints the result.
@@ -36,11 +56,21 @@ pub async fn run_spec(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
+    let options = run_options(&args, &spec, &secrets);
+    Box::pin(run_or_cancel(&args, options, global, signals)).await
+}
+
+async fn run_or_cancel(
+    args: &CloneArgs,
+    options: RunOptions<'_>,
+    global: &GlobalArgs,
+    signals: Signals,
+) -> Result<u8> {
+    let (spec, secrets) = (options.spec, options.secrets.clone());
     if args.complete && spec.follow != FollowMode::Live {
         let what = "--complete applies only to a CDC job: add --follow";
         return Err(Failure::new(Code::Usage, what));
     }
-    let options = run_options(&args, &spec, &secrets);
     if args.rewrite.dry_run {
         return Box::pin(resync_dry_run::run_embedded(options, global, signals)).await;
     }
@@ -55,7 +85,7 @@ pub async fn run_spec(
         return Ok(0);
     }
     let outcome = embedded::run_job(options, global, signals).await?;
-    report_outcome(outcome, (&spec, &secrets), global).await
+    report_outcome(outcome, (spec, &secrets), global).await
 }
 
 pub fn run_options<'a>(
@@ -111,6 +141,55 @@ pub async fn report_outcome(
     }
 }
 
+/// Fails if the requested verification is missing. The exception is a table that is
+/// still being written to on the source, which the report mentions.
+fn require_verified(status: &JobStatus, spec: &JobSpec) -> Result<()> {
+    let unverified = |table: &&TableStatus| !table.verified && !table.written_since && !table.gone;
+    let names = Vec::from_iter(
+        status
+            .tables
+            .iter()
+            .filter(unverified)
+            .map(|table| table.name.as_str()),
+    );
+    if spec.verify != VerifyMode::Full || names.is_empty() {
+        Ok(())
+    } else if spec.shares_tables() {
+        Err(migration_report::unverified_append(status))
+    } else {
+        Err(Failure::new(Code::NotVerified, names.join(", ")))
+    }
+}
+
+/// Prints the report of each member and a summary, and returns the exit status.
+fn report_group(ended: &FinishedJob, template: &JobSpec, global: &GlobalArgs) -> Result<u8> {
+    let (mut reports, mut text) = (Vec::new(), String::new());
+    for (status, states) in &ended.members {
+        let checked =
+            embedded::require_completed(status).and_then(|()| require_verified(status, template));
+        checked.map_err(|mut failure| {
+            failure.what.insert_str(0, &format!("{}: ", status.job));
+            failure
+        })?;
+        reports.push(migration_report::render_json(
+            status,
+            states,
+            template.verify,
+        ));
+        let report = migration_report::render_text(status, states, template.verify);
+        text += &format!("-- {}\n{report}\n\n", status.job);
+    }
+    text += &output::group::render_members(&ended.states.members);
+    let mut json = serde_json::json!(ended.status);
+    json["members"] = reports.into();
+    if let Some(path) = &ended.omission_file {
+        json["report"]["not_migrated_file"] = path.display().to_string().into();
+        text += &format!("\nfile      {}", omission_file::describe(path));
+    }
+    output::print_result(global, &json, &text)?;
+    Ok(ended.status.exit_code)
+}
+
 /// Prints the final report and returns the exit status. For a copy into an archive, the tuple holds
 /// the backup's name and, if it is incremental, its summary.
 fn report_result(
@@ -122,7 +201,7 @@ fn report_result(
     let (status, file) = (&ended.status, ended.omission_file.as_deref());
     embedded::require_completed(status).map_err(|mut failure| {
         failure.set_remedies(failure.remedies(), RunMode::Embedded);
-        if let Some(hint) = cdc_status::retained_resources_hint(status, spec) {
+        if let Some(hint) = embedded::retained_resources(status, &ended.states, spec) {
             if failure.fixes.is_empty() {
                 failure.set_remedies(vec![failure.code.remedy()], RunMode::Embedded);
             }
@@ -130,18 +209,10 @@ fn report_result(
         }
         failure
     })?;
-    // Never exit with 0 if the requested verification is missing. The exception is a table that is
-    // still being written to on the source, which the report mentions.
-    let unverified = |table: &&TableStatus| !table.verified && !table.written_since && !table.gone;
-    let tables = status.tables.iter().filter(unverified);
-    if spec.verify == VerifyMode::Full && tables.clone().next().is_some() {
-        let names: Vec<&str> = tables.map(|table| table.name.as_str()).collect();
-        let names = names.join(", ");
-        if !spec.shares_tables() {
-            return Err(Failure::new(Code::NotVerified, names));
-        }
-        return Err(migration_report::unverified_append(status));
+    if !ended.members.is_empty() {
+        return report_group(ended, spec, global);
     }
+    require_verified(status, spec)?;
     match global.output {
         OutputFormat::Json => {
             let mut report = migration_report::render_json(status, &ended.states, spec.verify);

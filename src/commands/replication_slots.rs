@@ -45,7 +45,11 @@ async fn require_orphaned(name: &str, global: &GlobalArgs) -> Result<()> {
         let (source, target) = (&known.source, &known.target);
         let option = state_dir::state_dir_option(&dir, &known);
         let (from, to) = (endpoint_url::quote(source), endpoint_url::quote(target));
-        let give_up = format!("sterna clone {from} {to}{option} --cancel");
+        let give_up = if known.is_group() {
+            "add --cancel to the `sterna clone` command of its group".to_owned()
+        } else {
+            format!("sterna clone {from} {to}{option} --cancel")
+        };
         let refused = refused(format!("the copy of {source} to {target}"), give_up);
         let lost = format!(
             "or delete the job's state directory {}, after which the job cannot be resumed",

@@ -38,6 +38,12 @@ pub fn parse_endpoint(role: &str, text: &str) -> Result<ParsedEndpoint> {
     parse_endpoint_with(role, text, variable, &ClientDefaults::from_env())
 }
 
+/// Like [`parse_endpoint`], for a URL that need not name a database.
+pub fn parse_server(role: &str, text: &str) -> Result<ParsedEndpoint> {
+    let variable = std::env::var(password_variable(role)).ok();
+    parse_any_url(role, text, variable, &ClientDefaults::from_env())
+}
+
 /// Looks up the password of `role` in the environment and in client configuration files.
 pub fn find_password(role: &str, url: &str) -> Option<SecretString> {
     let variable = std::env::var(password_variable(role)).ok();
@@ -60,12 +66,28 @@ pub fn track_password(secrets: &mut Secrets, role: &str, url: &str, initial: Sec
     });
 }
 
-/// Returns the name of the environment variable that holds the password of `role`.
+/// Returns the name of the environment variable that holds the password of `role`. A shard or
+/// merged source, such as `target.s0`, uses the variable of its side.
 pub fn password_variable(role: &str) -> String {
-    format!("STERNA_{}_PASSWORD", role.to_uppercase())
+    let side = role.split('.').next().unwrap_or(role);
+    format!("STERNA_{}_PASSWORD", side.to_uppercase())
 }
 
 fn parse_endpoint_with(
+    role: &str,
+    text: &str,
+    variable: Option<String>,
+    defaults: &ClientDefaults,
+) -> Result<ParsedEndpoint> {
+    let parsed = parse_any_url(role, text, variable, defaults)?;
+    if ServerUrl::parse(&parsed.endpoint.url).is_some_and(|url| url.database().is_empty()) {
+        let what = format!("the {role} URL has no database name: add /DATABASE");
+        return Err(Failure::new(Code::Usage, what));
+    }
+    Ok(parsed)
+}
+
+fn parse_any_url(
     role: &str,
     text: &str,
     variable: Option<String>,
@@ -233,9 +255,6 @@ fn parse_single_host_url(text: &str) -> std::result::Result<(String, Option<Stri
     let mut url = Url::parse(text).map_err(|error| format!("is invalid: {error}; {hint}"))?;
     if url.host_str().is_none_or(str::is_empty) {
         return Err(format!("has no host; {hint}"));
-    }
-    if url.path().trim_matches('/').is_empty() {
-        return Err("has no database name: add /DATABASE".to_owned());
     }
     if url.fragment().is_some() {
         return Err(format!("contains an unescaped # (write it as %23); {hint}"));

@@ -3,10 +3,13 @@
 
 use common::archive::is_archive;
 use common::base::error_code::{Code, Failure};
+use common::base::glob_pattern::Pattern;
 use common::cdc::{DriftMode, FollowMode};
 use common::schema::Engine;
+use common::spec::group::expansion::GroupSpec;
+use common::spec::group::{DatabaseSelection, GroupKind};
 use common::spec::job::{Endpoint, JobSpec, SecretRef, TargetMode, VerifyMode};
-use common::spec::job_file::ConfigNode;
+use common::spec::job_file::JobDefinition;
 use connector_base::shared::connection::secrets::Secrets;
 
 use super::endpoint_url::{self, ParsedEndpoint};
@@ -14,21 +17,37 @@ use super::{job_file_reader, overrides};
 use crate::cli::{DriftArg, DroppedArg, JobArgs, TargetModeArg, VerifyModeArg};
 use crate::output::error::Result;
 
+/// The name of a group that moves a server without a job file.
+const SERVER_GROUP_NAME: &str = "server";
+
 /// Builds and validates the job that the arguments describe. Also returns the passwords given to
 /// this process.
 pub fn build_spec(args: &JobArgs) -> Result<(JobSpec, Secrets)> {
-    build_spec_from_position(args, None)
+    match build_definition(args, None)? {
+        ((spec, None), secrets) => Ok((spec, secrets)),
+        _ => {
+            let what = "this command works on one database, and does not accept a job group";
+            Err(Failure::new(Code::Usage, what)
+                .fix("run it for each database, with that database's URL"))
+        }
+    }
 }
 
-/// Builds the job like [`build_spec`]. If `from` is given, the job skips the initial copy and
+/// Like [`build_spec`], for a job or a group. If `from` is given, the job skips the initial copy and
 /// replicates changes from that position.
-pub fn build_spec_from_position(args: &JobArgs, from: Option<&str>) -> Result<(JobSpec, Secrets)> {
+pub fn build_definition(args: &JobArgs, from: Option<&str>) -> Result<(JobDefinition, Secrets)> {
     let mut secrets = Secrets::default();
     let set = overrides::parse_all(&args.set)?;
-    let mut spec = match (&args.file, &args.source, &args.target) {
-        (Some(file), _, _) => from_file(file, &set, &mut secrets)?,
+    let is_server =
+        args.all_databases || !args.databases.is_empty() || !args.exclude_databases.is_empty();
+    let (mut spec, mut group) = match (&args.file, &args.source, &args.target) {
+        (Some(file), _, _) => {
+            let mut definition = job_file_reader::read_definition(file, &set)?;
+            secrets = find_passwords(&mut definition);
+            definition
+        }
         (None, Some(source), Some(target)) => {
-            let spec = from_urls(source, target, &mut secrets)?;
+            let spec = from_urls(source, target, is_server, &mut secrets)?;
             overrides::apply_overrides(spec, set)?
         }
         (None, _, _) => {
@@ -42,8 +61,30 @@ pub fn build_spec_from_position(args: &JobArgs, from: Option<&str>) -> Result<(J
         spec.follow = FollowMode::Live;
         spec.target_mode = TargetMode::Append;
     }
+    if is_server {
+        select_databases(args, &mut group)?;
+    }
     validate_job(&spec)?;
-    Ok((spec, secrets))
+    Ok(((spec, group), secrets))
+}
+
+/// Applies the options that select databases, in the same way as those that select tables.
+fn select_databases(args: &JobArgs, group: &mut Option<GroupSpec>) -> Result<()> {
+    let all = GroupSpec::new(GroupKind::Server(DatabaseSelection::default()), Vec::new());
+    let GroupKind::Server(selection) = &mut group.get_or_insert(all).kind else {
+        let what = "databases cannot be selected for a job file with `shards` or `sources`";
+        return Err(Failure::new(Code::Usage, what));
+    };
+    for pattern in args.databases.iter().chain(&args.exclude_databases) {
+        Pattern::parse(pattern).map_err(|error| Failure::new(Code::Usage, error.to_string()))?;
+    }
+    if !args.databases.is_empty() {
+        selection.include.clone_from(&args.databases);
+    }
+    selection
+        .exclude
+        .extend(args.exclude_databases.iter().cloned());
+    Ok(())
 }
 
 /// Validates a job and returns all of its problems in one error.
@@ -57,18 +98,25 @@ pub fn validate_job(spec: &JobSpec) -> Result<()> {
     Err(Failure::new(Code::Usage, what))
 }
 
-fn from_urls(source: &str, target: &str, secrets: &mut Secrets) -> Result<JobSpec> {
-    let source = register_password(
-        "source",
-        endpoint_url::parse_endpoint("source", source)?,
-        secrets,
-    );
-    let target = register_password(
-        "target",
-        endpoint_url::parse_endpoint("target", target)?,
-        secrets,
-    );
-    Ok(JobSpec::new(default_job_name(&target.url), source, target))
+fn from_urls(
+    source: &str,
+    target: &str,
+    is_server: bool,
+    secrets: &mut Secrets,
+) -> Result<JobSpec> {
+    let parse = if is_server {
+        endpoint_url::parse_server
+    } else {
+        endpoint_url::parse_endpoint
+    };
+    let source = register_password("source", parse("source", source)?, secrets);
+    let target = register_password("target", parse("target", target)?, secrets);
+    let name = if is_server {
+        SERVER_GROUP_NAME.to_owned()
+    } else {
+        default_job_name(&target.url)
+    };
+    Ok(JobSpec::new(name, source, target))
 }
 
 /// Parses a source URL into an endpoint and its password.
@@ -110,21 +158,21 @@ fn register_password(role: &str, taken: ParsedEndpoint, secrets: &mut Secrets) -
     taken.endpoint
 }
 
-/// Reads a job file. For a server without a password reference, looks up the password in the
-/// environment and client configuration files.
-fn from_file(file: &std::path::Path, set: &[ConfigNode], secrets: &mut Secrets) -> Result<JobSpec> {
-    let mut spec = job_file_reader::read_job_with_overrides(file, set)?;
-    for (role, end) in [("source", &mut spec.source), ("target", &mut spec.target)] {
+/// For each server without a password reference, looks up the password in the environment and client
+/// configuration files.
+pub fn find_passwords(definition: &mut JobDefinition) -> Secrets {
+    let mut secrets = Secrets::default();
+    for (role, end) in job_file_reader::endpoints_mut(definition) {
         let has_none = !end.url.contains("://") || is_archive(&end.url);
         if end.password.is_some() || has_none {
             continue;
         }
-        if let Some(password) = endpoint_url::find_password(role, &end.url) {
-            endpoint_url::track_password(secrets, role, &end.url, password);
-            end.password = Some(SecretRef::Session(role.to_owned()));
+        if let Some(password) = endpoint_url::find_password(&role, &end.url) {
+            endpoint_url::track_password(&mut secrets, &role, &end.url, password);
+            end.password = Some(SecretRef::Session(role));
         }
     }
-    Ok(spec)
+    secrets
 }
 
 /// Applies command-line options to a job. Lists extend those of the job file; `--table` and single

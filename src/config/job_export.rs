@@ -1,8 +1,9 @@
 //! Expresses a job file, `--set` overrides and command-line options together as the keys of one job
 //! file. Passwords are not among them.
 
+use common::spec::group::GroupKind;
 use common::spec::job::JobSpec;
-use common::spec::job_file::{self, ConfigNode, ConfigValue, JOB_FILE_VERSION};
+use common::spec::job_file::{self, ConfigNode, ConfigValue, JOB_FILE_VERSION, JobDefinition};
 use serde_json::json;
 use toml::{Table, Value};
 
@@ -10,8 +11,8 @@ use super::{job_file_reader, overrides};
 use crate::cli::JobArgs;
 use crate::output::error::Result;
 
-/// Returns the keys of a job file for `spec`, which was built from `args`.
-pub fn export_job(args: &JobArgs, spec: &JobSpec) -> Result<Table> {
+/// Returns the keys of a job file for a job or group that was built from `args`.
+pub fn export_job(args: &JobArgs, (spec, group): &JobDefinition) -> Result<Table> {
     let mut root = match &args.file {
         Some(file) => job_file_reader::read_tree(file)?,
         None => ConfigNode {
@@ -26,6 +27,12 @@ pub fn export_job(args: &JobArgs, spec: &JobSpec) -> Result<Table> {
     job.insert("version".to_owned(), JOB_FILE_VERSION.into());
     job.insert("name".to_owned(), spec.name.as_str().into());
     for (name, endpoint) in [("source", &spec.source), ("target", &spec.target)] {
+        if group
+            .iter()
+            .any(|group| group.endpoint_role() == Some(name))
+        {
+            continue;
+        }
         let section = section_mut(&mut job, name);
         section.remove("user");
         section.insert("url".to_owned(), endpoint.url.as_str().into());
@@ -43,6 +50,11 @@ pub fn export_job(args: &JobArgs, spec: &JobSpec) -> Result<Table> {
         }
     }
     job.retain(|_, value| value.as_table().is_none_or(|it| !it.is_empty()));
+    if let Some(GroupKind::Server(selection)) = group.as_ref().map(|group| &group.kind) {
+        let section = section_mut(&mut job, "databases");
+        section.insert("include".to_owned(), selection.include.clone().into());
+        section.insert("exclude".to_owned(), selection.exclude.clone().into());
+    }
     Ok(job)
 }
 

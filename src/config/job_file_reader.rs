@@ -8,8 +8,8 @@ use common::archive::is_archive;
 use common::base::count_formatting::plural;
 use common::base::error_code::{Code, Failure};
 use common::schema::Engine;
-use common::spec::job::JobSpec;
-use common::spec::job_file::{self, ConfigNode, FileProblem};
+use common::spec::job::Endpoint;
+use common::spec::job_file::{self, ConfigNode, FileProblem, JobDefinition};
 
 use super::endpoint_url;
 pub use super::toml_yaml_json_parsing::from_toml;
@@ -20,11 +20,6 @@ use crate::output::error::Result;
 /// probably the wrong file.
 const BYTES_MAX: u64 = 1 << 20;
 const PROBLEMS_SHOWN_MAX: usize = 100;
-
-/// Reads and validates a job file. The error lists all problems in the file.
-pub fn read_job(path: &Path) -> Result<JobSpec> {
-    read_job_with_overrides(path, &[])
-}
 
 fn read_text(path: &Path) -> Result<String> {
     let shown = path.display();
@@ -50,22 +45,42 @@ pub fn read_tree(path: &Path) -> Result<ConfigNode> {
 }
 
 /// Reads and validates a job file, with the settings in `over` overriding those in the file.
-pub fn read_job_with_overrides(path: &Path, over: &[ConfigNode]) -> Result<JobSpec> {
+/// The error lists all problems in the file.
+pub fn read_definition(path: &Path, over: &[ConfigNode]) -> Result<JobDefinition> {
     let text = read_text(path)?;
-    let spec = parse_tree(path, &text).and_then(|mut root| {
+    let parsed = parse_tree(path, &text).and_then(|mut root| {
         { over.iter().cloned() }.for_each(|over| job_file::merge_tree(&mut root, over));
-        job_file::parse_job_file(&root)
+        job_file::parse_definition(&root)
     });
-    let mut spec = spec
+    let mut definition = parsed
         .map_err(|problems| problems_to_failure(path, &explain_unusual_spaces(problems, &text)))?;
-    for (role, end) in [("source", &mut spec.source), ("target", &mut spec.target)] {
+    for (role, end) in endpoints_mut(&mut definition) {
         let is_file = Engine::of_url(&end.url).is_some_and(|engine| engine.facts().is_file);
         if is_file || is_archive(&end.url) {
-            end.url = endpoint_url::parse_endpoint(role, &end.url)?.endpoint.url;
+            end.url = endpoint_url::parse_endpoint(&role, &end.url)?.endpoint.url;
         }
         end.url = endpoint_url::normalize_scheme(&end.url);
     }
-    Ok(spec)
+    Ok(definition)
+}
+
+/// Returns all endpoints, each with its role: `source`, `target`, or for example `target.s0`.
+pub fn endpoints_mut((spec, group): &mut JobDefinition) -> Vec<(String, &mut Endpoint)> {
+    let mut all = vec![
+        ("source".to_owned(), &mut spec.source),
+        ("target".to_owned(), &mut spec.target),
+    ];
+    if let Some(group) = group
+        && let Some(role) = group.endpoint_role()
+    {
+        all.extend(
+            group
+                .endpoints
+                .iter_mut()
+                .map(|(name, end)| (format!("{role}.{name}"), end)),
+        );
+    }
+    all
 }
 
 /// Decodes UTF-8 or UTF-16 text, with or without a byte order mark.

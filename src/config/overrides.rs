@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, Failure};
 use common::spec::job::JobSpec;
 use common::spec::job_file::{
-    self, ConfigEntry, ConfigNode, ConfigValue, FileProblem, flatten_tree,
+    self, ConfigEntry, ConfigNode, ConfigValue, FileProblem, JobDefinition, flatten_tree,
 };
 
 use super::job_file_reader;
@@ -83,9 +83,9 @@ pub fn usage_failure(problems: &[FileProblem]) -> Failure {
 }
 
 /// Applies `--set` overrides to a job that was built from two URLs.
-pub fn apply_overrides(spec: JobSpec, set: Vec<ConfigNode>) -> Result<JobSpec> {
+pub fn apply_overrides(spec: JobSpec, set: Vec<ConfigNode>) -> Result<JobDefinition> {
     if set.is_empty() {
-        return Ok(spec);
+        return Ok((spec, None));
     }
     let text = |text: &str| ConfigValue::Text(text.to_owned());
     let map = |entries: Vec<(&str, ConfigValue)>| {
@@ -116,7 +116,8 @@ pub fn apply_overrides(spec: JobSpec, set: Vec<ConfigNode>) -> Result<JobSpec> {
     };
     set.into_iter()
         .for_each(|set| job_file::merge_tree(&mut root, set));
-    let mut read = job_file::parse_job_file(&root).map_err(|problems| usage_failure(&problems))?;
+    let (mut read, group) =
+        job_file::parse_definition(&root).map_err(|problems| usage_failure(&problems))?;
     for (end, known) in [
         (&mut read.source, spec.source),
         (&mut read.target, spec.target),
@@ -124,7 +125,7 @@ pub fn apply_overrides(spec: JobSpec, set: Vec<ConfigNode>) -> Result<JobSpec> {
         end.url = known.url;
         end.password = end.password.take().or(known.password);
     }
-    Ok(read)
+    Ok((read, group))
 }
 
 #[cfg(test)]

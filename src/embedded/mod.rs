@@ -1,12 +1,13 @@
-//! Runs one job on a cluster embedded in this process, for `sterna clone`, `sterna verify` and
-//! `sterna repair`.
+//! Runs one job or group on a cluster embedded in this process, for `sterna clone`, `sterna verify`
+//! and `sterna repair`.
 //!
 //! A signal stops the job cleanly. Running the same command again resumes the job, which it finds
 //! in the same state directory. Each command prints its own final report.
 
 pub(crate) mod cluster;
+pub(crate) mod group;
 mod restart;
-mod resume;
+pub(crate) mod resume;
 pub(crate) mod state_dir;
 
 use std::path::{Path, PathBuf};
@@ -21,6 +22,7 @@ use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::cluster::EmbeddedCluster;
+use self::group::{GroupRun, GroupStart};
 use self::state_dir::StateDir;
 use crate::cli::{GlobalArgs, ProgressMode};
 use crate::cluster_client::{ClusterClient, poll_interval};
@@ -48,6 +50,8 @@ const STOP_DEADLINE: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub struct RunOptions<'a> {
     pub spec: &'a JobSpec,
+    /// The group whose template is `spec`.
+    pub group: Option<&'a GroupRun>,
     pub secrets: Secrets,
     pub workers: u32,
     pub slots: u32,
@@ -76,6 +80,17 @@ pub struct RunOptions<'a> {
     pub dashboard_port: Option<u16>,
 }
 
+impl RunOptions<'_> {
+    fn open_state_dir(&self) -> Result<StateDir> {
+        StateDir::open_as(
+            self.state_dir,
+            self.spec,
+            self.is_named,
+            self.group.is_some(),
+        )
+    }
+}
+
 /// The result of running a job in this process.
 pub enum RunOutcome {
     /// A signal stopped the run. The text describes the resources that the job still holds on the
@@ -95,6 +110,8 @@ pub struct FinishedJob {
     pub omission_file: Option<PathBuf>,
     /// For a verification, the tables of unknown ownership.
     pub shared_tables: Vec<String>,
+    /// For a group, the complete status of each member.
+    pub members: Vec<(JobStatus, JobStatusExtension)>,
     dir: StateDir,
 }
 
@@ -117,12 +134,12 @@ pub async fn run_job(
     options
         .not_migrated
         .map_or(Ok(()), omission_file::ensure_writable)?;
-    let mut dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
+    let mut dir = options.open_state_dir()?;
     let mut progress = ProgressDisplay::new(options.progress, global);
     let embedded = EmbeddedCluster::start(
         &dir.coordinator_dir(),
         options.workers,
-        options.slots,
+        group::worker_slots(&options, &dir),
         options.secrets.clone(),
         options.dashboard_port,
     )
@@ -161,15 +178,31 @@ pub async fn run_job(
             is_stale,
             omission_file,
             shared_tables,
+            members,
         } => RunOutcome::Done(Box::new(FinishedJob {
             status: *status,
             states: *states,
             is_stale,
             omission_file,
             shared_tables,
+            members,
             dir,
         })),
     })
+}
+
+/// Describes what a stopped job or group still holds on the source, and how to release it.
+pub fn retained_resources(
+    status: &JobStatus,
+    states: &JobStatusExtension,
+    spec: &JobSpec,
+) -> Option<String> {
+    let describe = |job| cdc_status::retained_resources_hint(job, spec);
+    if states.members.is_empty() {
+        return describe(status);
+    }
+    let first = states.members.iter().find_map(describe)?;
+    Some(format!("{first} (likewise for each member of the group)"))
 }
 
 /// Returns an error unless the job completed successfully.
@@ -193,6 +226,7 @@ enum WatchOutcome {
         is_stale: bool,
         omission_file: Option<PathBuf>,
         shared_tables: Vec<String>,
+        members: Vec<(JobStatus, JobStatusExtension)>,
     },
 }
 
@@ -207,7 +241,9 @@ async fn run_with_restarts(
     let earlier = dir.submitted().map(|submitted| submitted.uid.clone());
     let mut end = Box::pin(start_and_watch(embedded, dir, options, progress, signals)).await?;
     for _ in 0..restart::RESTARTS_MAX {
-        let (WatchOutcome::Done { status, .. }, false) = (&end, options.resync) else {
+        let (WatchOutcome::Done { status, .. }, false, None) =
+            (&end, options.resync, options.group)
+        else {
             break;
         };
         progress.finish();
@@ -239,7 +275,7 @@ async fn start_and_watch(
     let client = ClusterClient::new(&embedded.addresses())?;
     let mut stop = signals.clone();
     let is_stale = tokio::select! {
-        begun = resume::start_or_resume(&client, dir, options, progress) => begun?,
+        begun = Box::pin(start(&client, dir, options, progress)) => begun?,
         stop = stop.wait_for_stop() => return Ok(WatchOutcome::Stopped(stop, None)),
     };
     if let Some(url) = embedded.dashboard_url(&spec.name) {
@@ -247,7 +283,9 @@ async fn start_and_watch(
     }
     if options.complete {
         if !options.yes {
-            confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
+            let (mut status, summary) = client.extended_status(&spec.name).await?;
+            group::add_tables(&client, &mut status, &summary).await?;
+            confirmation::confirm_completion(&status).await?;
         }
         // The job may have ended in the meantime. In that case its result is reported instead.
         match client.set_intent(&spec.name, "complete").await {
@@ -266,13 +304,8 @@ async fn start_and_watch(
     let hint = control_hint(embedded, "status|set|pause|resume", spec);
     let hint = (spec.follow != FollowMode::Live).then_some(hint);
     let stop = tokio::select! {
-        status = watch_job((embedded, &client), (options, dir), hint, progress) => {
-            let status = Box::new(status?);
-            let omission_file = write_omissions(&client, options, dir, &status).await;
-            let shared_tables = client.shared_tables(&status).await?;
-            let (_, states) = Box::pin(client.extended_status(&spec.name)).await?;
-            let states = Box::new(states);
-            return Ok(WatchOutcome::Done { status, states, is_stale, omission_file, shared_tables });
+        status = Box::pin(watch_job((embedded, &client), (options, dir), hint, progress)) => {
+            return Box::pin(collect_result(&client, (options, dir), status?, is_stale)).await;
         }
         stop = signals.wait_for_stop() => stop,
     };
@@ -282,11 +315,56 @@ async fn start_and_watch(
         if let Err(failure) = client.set_intent(&spec.name, "pause").await {
             tracing::info!(%failure, "could not pause the job");
         }
-        let status = client.job_status(&spec.name).await.ok()?;
-        cdc_status::retained_resources_hint(&status, spec)
+        let (status, states) = client.extended_status(&spec.name).await.ok()?;
+        retained_resources(&status, &states, spec)
     };
     let retained = timeout(Duration::from_secs(3), pausing).await;
     Ok(WatchOutcome::Stopped(stop, retained.ok().flatten()))
+}
+
+/// Starts or resumes the job or group. Returns [`FinishedJob::is_stale`].
+async fn start(
+    client: &ClusterClient,
+    dir: &mut StateDir,
+    options: &RunOptions<'_>,
+    progress: &ProgressDisplay,
+) -> Result<bool> {
+    let Some(group) = options.group else {
+        return Box::pin(resume::start_or_resume(client, dir, options, progress)).await;
+    };
+    let start = GroupStart {
+        client,
+        options,
+        group,
+        progress,
+    };
+    Box::pin(start.start_or_resume(dir)).await.map(|()| false)
+}
+
+/// Fetches what the final report needs, while the cluster still runs.
+async fn collect_result(
+    client: &ClusterClient,
+    (options, dir): (&RunOptions<'_>, &StateDir),
+    status: JobStatus,
+    is_stale: bool,
+) -> Result<WatchOutcome> {
+    let name = &options.spec.name;
+    if options.group.is_some() && status.phase == Phase::Failed {
+        // The other members must not stay write-blocked when this process exits.
+        abort_or_finish_cutover(client, name).await;
+        if let Err(failure) = client.set_intent(name, "pause").await {
+            tracing::info!(%failure, "could not pause the group");
+        }
+    }
+    let (_, states) = Box::pin(client.extended_status(name)).await?;
+    Ok(WatchOutcome::Done {
+        omission_file: write_omissions(client, options, dir, &status).await,
+        shared_tables: client.shared_tables(&status).await?,
+        members: group::member_statuses(client, &states).await?,
+        status: Box::new(status),
+        states: Box::new(states),
+        is_stale,
+    })
 }
 
 /// Writes the file of the definitions that a migration has left behind, and returns its path. A
@@ -302,7 +380,10 @@ async fn write_omissions(
     {
         return None;
     }
-    let script = client.omissions(&status.job).await;
+    let script = match options.group {
+        Some(group) => Box::pin(group::omissions(client, &status.job, group)).await,
+        None => client.omissions(&status.job).await,
+    };
     let written = script
         .and_then(|script| omission_file::write_for_job(options.not_migrated, dir.path(), &script));
     written.unwrap_or_else(|failure| {
@@ -342,7 +423,7 @@ pub async fn cancel_job(
     global: &GlobalArgs,
     mut signals: Signals,
 ) -> Result<bool> {
-    let dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
+    let dir = options.open_state_dir()?;
     let embedded = EmbeddedCluster::start(
         &dir.coordinator_dir(),
         options.workers,
@@ -374,7 +455,7 @@ pub async fn cancel_job(
 /// Returns the options of the job that `--resync` would run, and what its dry run must check. No
 /// worker is started, so the previous run's job does not continue.
 pub async fn resync_preview(options: &RunOptions<'_>) -> Result<(JobSpec, RewritePreview)> {
-    let dir = StateDir::open(options.state_dir, options.spec, options.is_named)?;
+    let dir = options.open_state_dir()?;
     let embedded =
         EmbeddedCluster::start(&dir.coordinator_dir(), 0, 0, Secrets::default(), None).await?;
     let client = ClusterClient::new(&embedded.addresses())?;
@@ -414,7 +495,13 @@ async fn watch_job(
     let mut known_notes: Option<Vec<String>> = None;
     loop {
         let polled_at = Instant::now();
-        let (mut status, steps) = client.status_and_steps(&spec.name).await?;
+        let (mut status, steps) = match options.group {
+            Some(group) => (
+                Box::pin(group::poll(client, spec, group)).await?,
+                Vec::new(),
+            ),
+            None => client.status_and_steps(&spec.name).await?,
+        };
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.print_hazards(&mut status);

@@ -25,11 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
 /// target.
 const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
-const START_OVER: &str =
+pub(super) const START_OVER: &str =
     "to start over, add --target-mode recreate, which drops the job's tables on the target";
 
 #[derive(Debug, PartialEq)]
-enum StartAction {
+pub(super) enum StartAction {
     Submit,
     Continue,
     Resume,
@@ -42,7 +42,7 @@ enum StartAction {
 
 /// Returns the options with which to resume a job. If `--target-mode` is omitted, the original
 /// value is kept. A job that adopted its target continues without `--resync`.
-fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
+pub(super) fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     let mut effective = spec.clone();
     if spec.target_mode == TargetMode::default() {
         effective.target_mode = known.target_mode;
@@ -55,7 +55,7 @@ fn effective_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
 
 /// Returns the options with which to resume a job that resyncs. A resync replaces the start
 /// position and never recreates tables, so `--from` and `--target-mode` are ignored.
-fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
+pub(super) fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
     let kept = JobSpec {
         from: known.from.clone(),
         target_mode: known.target_mode,
@@ -66,7 +66,7 @@ fn resynced_spec(known: &JobSpec, spec: &JobSpec) -> JobSpec {
 
 /// Chooses how to start, given the status of the previous job and the options (`known`) with which
 /// it was submitted from this state directory.
-fn choose_start_action(
+pub(super) fn choose_start_action(
     before: Option<&JobStatus>,
     known: Option<&JobSpec>,
     spec: &JobSpec,
@@ -153,7 +153,7 @@ pub async fn start_or_resume(
     options: &RunOptions<'_>,
     progress: &ProgressDisplay,
 ) -> Result<bool> {
-    let spec = options.spec;
+    let (spec, name, tables) = (options.spec, &options.spec.name, options.reload);
     // Writing is safe now, because the embedded coordinator holds the directory's lock.
     dir.save(None)?;
     // The previous job for this source and target may have had a different name, from a job file.
@@ -192,7 +192,7 @@ pub async fn start_or_resume(
         StartAction::Refuse(failure) => return Err(failure.clone()),
         StartAction::Continue => {
             progress.print_message("resuming the job from the previous run");
-            return reload(client, options).await.map(|()| has_read_source);
+            return reload(client, name, tables).await.map(|()| has_read_source);
         }
         StartAction::Resume | StartAction::Amend => {
             progress.print_message("resuming the job from the previous run");
@@ -200,7 +200,7 @@ pub async fn start_or_resume(
             if options.reload.is_empty() || !has_failed {
                 resume(client, &spec.name).await?;
             }
-            return reload(client, options).await.map(|()| has_read_source);
+            return reload(client, name, tables).await.map(|()| has_read_source);
         }
         StartAction::Replace | StartAction::Submit if !options.reload.is_empty() => {
             let what = "--reload requires a job that can be resumed, but there is none for this \
@@ -208,7 +208,7 @@ pub async fn start_or_resume(
             return Err(Failure::new(Code::Usage, what));
         }
         StartAction::Replace | StartAction::Submit if spec.is_destructive() && !options.yes => {
-            confirmation::confirm_overwrite(spec, &options.secrets).await?;
+            confirmation::confirm_overwrite(std::slice::from_ref(spec), &options.secrets).await?;
         }
         StartAction::Replace | StartAction::Submit => {}
     }
@@ -235,7 +235,7 @@ fn has_read_source(job: &JobStatus) -> bool {
     }
 }
 
-fn can_resync(job: &JobStatus) -> bool {
+pub(super) fn can_resync(job: &JobStatus) -> bool {
     !matches!(job.phase, Phase::Completed | Phase::Cancelled)
         && job.intent != Intent::Cancel
         && !job.tables.is_empty()
@@ -309,12 +309,7 @@ async fn submit(
         cancel(client, &job.job).await?;
     }
     let uid = new_uid();
-    let submitted = SubmittedJob {
-        uid: uid.clone(),
-        spec: spec.clone(),
-        reported: false,
-    };
-    dir.save(Some(submitted))?;
+    dir.save(Some(SubmittedJob::new(&uid, spec)))?;
     let mut extension: JobSpecExtension = options.repair.cloned().unwrap_or_default();
     extension.overrides = options.overrides;
     extension.preview.clone_from(&options.preview);
@@ -339,7 +334,7 @@ async fn amend(
     }))
 }
 
-fn advise_original_options(failure: Failure) -> Failure {
+pub(super) fn advise_original_options(failure: Failure) -> Failure {
     if failure.code != Code::OptionFixed {
         return failure;
     }
@@ -348,21 +343,21 @@ fn advise_original_options(failure: Failure) -> Failure {
 
 /// Requests a reload of the `--reload` tables, if any. This also resumes a job that failed because
 /// of them.
-async fn reload(client: &ClusterClient, options: &RunOptions<'_>) -> Result<()> {
-    if options.reload.is_empty() {
+pub(super) async fn reload(client: &ClusterClient, name: &str, tables: &[String]) -> Result<()> {
+    if tables.is_empty() {
         return Ok(());
     }
-    let reloading = async || client.reload(&options.spec.name, options.reload).await;
+    let reloading = async || client.reload(name, tables).await;
     retry_while_stopping(reloading).await.map(drop)
 }
 
-async fn resume(client: &ClusterClient, name: &str) -> Result<()> {
+pub(super) async fn resume(client: &ClusterClient, name: &str) -> Result<()> {
     let going_on = async || client.set_intent(name, "run").await;
     retry_while_stopping(going_on).await.map(drop)
 }
 
 /// Retries a request while the job rejects it because it is still stopping.
-async fn retry_while_stopping<T>(request: impl AsyncFn() -> Result<T>) -> Result<T> {
+pub(super) async fn retry_while_stopping<T>(request: impl AsyncFn() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + STOP_DEADLINE;
     loop {
         match request().await {

@@ -32,6 +32,10 @@ pub struct StateDirMetadata {
 }
 
 impl StateDirMetadata {
+    pub fn is_group(&self) -> bool {
+        self.submitted.as_ref().is_some_and(SubmittedJob::is_group)
+    }
+
     fn matches_databases(&self, spec: &JobSpec) -> bool {
         names_same_database(&self.source, &spec.source.url)
             && names_same_database(&self.target, &spec.target.url)
@@ -59,6 +63,33 @@ pub struct SubmittedJob {
     /// True once the job's result has been reported to the user.
     #[serde(default)]
     pub reported: bool,
+    /// The members, if `spec` is the template of a group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub members: Vec<SubmittedJob>,
+}
+
+impl SubmittedJob {
+    pub fn new(uid: &str, spec: &JobSpec) -> SubmittedJob {
+        SubmittedJob {
+            uid: uid.to_owned(),
+            spec: spec.clone(),
+            reported: false,
+            members: Vec::new(),
+        }
+    }
+
+    pub fn is_group(&self) -> bool {
+        !self.members.is_empty()
+    }
+
+    /// Returns the members of a group, or else the job itself.
+    fn jobs(&self) -> std::slice::Iter<'_, SubmittedJob> {
+        if self.is_group() {
+            self.members.iter()
+        } else {
+            std::slice::from_ref(self).iter()
+        }
+    }
 }
 
 /// The state directory of one source and target.
@@ -74,6 +105,17 @@ impl StateDir {
     /// Opens or creates the state directory. Fails if it belongs to other databases. `is_named` is
     /// whether the job's name comes from a job file.
     pub fn open(path: Option<&Path>, spec: &JobSpec, is_named: bool) -> Result<StateDir> {
+        StateDir::open_as(path, spec, is_named, false)
+    }
+
+    /// Like [`StateDir::open`]. With `is_group`, `spec` is the template of a group, which never shares a
+    /// directory with a single job.
+    pub fn open_as(
+        path: Option<&Path>,
+        spec: &JobSpec,
+        is_named: bool,
+        is_group: bool,
+    ) -> Result<StateDir> {
         let (source, target) = (spec.source.url.clone(), spec.target.url.clone());
         let link = match (path, &spec.purpose) {
             (Some(path), JobPurpose::Migrate) => link_path(path),
@@ -81,7 +123,7 @@ impl StateDir {
         };
         let path = match path {
             Some(path) => path.to_owned(),
-            None => resolve_default_dir(spec, is_named)?,
+            None => resolve_default_dir(spec, is_named, is_group)?,
         };
         let path = match spec.purpose {
             JobPurpose::Migrate => path,
@@ -104,9 +146,15 @@ impl StateDir {
             },
             Err(error) => return Err(unusable(error)),
         };
-        if !identity.matches_databases(spec) {
+        let is_other_kind = identity.submitted.is_some() && identity.is_group() != is_group;
+        if !identity.matches_databases(spec) || is_other_kind {
+            let kind = if identity.is_group() {
+                "the job group "
+            } else {
+                ""
+            };
             let what = format!(
-                "state directory {} belongs to {} -> {}",
+                "state directory {} belongs to {kind}{} -> {}",
                 path.display(),
                 identity.source,
                 identity.target
@@ -222,7 +270,7 @@ fn read_metadata(dir: &Path) -> Option<StateDirMetadata> {
 
 /// Returns the `--state-dir` option that selects `dir`, or an empty string if `dir` is the default.
 pub fn state_dir_option(dir: &Path, identity: &StateDirMetadata) -> String {
-    let usual = default_path(&identity.source, &identity.target).ok();
+    let usual = default_path(&identity.source, &identity.target, identity.is_group()).ok();
     match usual.and_then(|usual| usual.canonicalize().ok()) {
         Some(usual) if usual == dir => String::new(),
         _ => format!(" --state-dir {}", quote(&dir.to_string_lossy())),
@@ -231,7 +279,7 @@ pub fn state_dir_option(dir: &Path, identity: &StateDirMetadata) -> String {
 
 /// Finds this user's state directory for the job with `uid`, and returns it with its metadata.
 pub fn find_by_uid(uid: &str) -> Option<(PathBuf, StateDirMetadata)> {
-    find_matching(|_, submitted| submitted.uid == uid)
+    find_matching(|_, submitted| submitted.jobs().any(|job| job.uid == uid))
 }
 
 /// Finds a job of this user whose uid satisfies the predicate and that can be resumed because its
@@ -243,13 +291,17 @@ pub fn find_unfinished(is_it: impl Fn(&str) -> bool) -> Option<StateDirMetadata>
 
 /// Returns the uid of this user's unfinished job that has the source and target of `spec` swapped.
 pub fn find_opposite_job(spec: &JobSpec) -> Option<String> {
-    let (_, metadata) = find_matching(|_, job| !job.reported && job.spec.is_opposite_of(spec))?;
-    Some(metadata.submitted?.uid)
+    let mut unfinished =
+        all_dirs().filter_map(|(_, known)| known.submitted.filter(|job| !job.reported));
+    unfinished.find_map(|submitted| {
+        let opposite = submitted.jobs().find(|job| job.spec.is_opposite_of(spec));
+        opposite.map(|job| job.uid.clone())
+    })
 }
 
 /// Returns the state directories of this user's unfinished jobs that satisfy the predicate.
 pub fn unfinished_dirs(is_it: impl Fn(&SubmittedJob) -> bool) -> BTreeSet<PathBuf> {
-    let is_wanted = |job: &SubmittedJob| !job.reported && is_it(job);
+    let is_wanted = |job: &SubmittedJob| !job.reported && job.jobs().any(&is_it);
     let dirs = all_dirs().filter(|(_, known)| known.submitted.as_ref().is_some_and(is_wanted));
     dirs.map(|(dir, _)| dir).collect()
 }
@@ -277,10 +329,12 @@ fn find_matching(
 
 /// Returns the state directory to use without `--state-dir`. Also finds an unfinished job whose
 /// accounts, connection options or hosts have changed, if there is exactly one.
-fn resolve_default_dir(spec: &JobSpec, is_named: bool) -> Result<PathBuf> {
-    let own = default_path(&spec.source.url, &spec.target.url)?;
-    let is_continued =
-        |dir: &Path| read_metadata(dir).is_some_and(|it| it.is_continued_by(spec, is_named));
+fn resolve_default_dir(spec: &JobSpec, is_named: bool, is_group: bool) -> Result<PathBuf> {
+    let own = default_path(&spec.source.url, &spec.target.url, is_group)?;
+    let is_continued = |dir: &Path| {
+        read_metadata(dir)
+            .is_some_and(|it| it.is_group() == is_group && it.is_continued_by(spec, is_named))
+    };
     if is_continued(&own) {
         return Ok(own);
     }
@@ -298,8 +352,9 @@ fn resolve_default_dir(spec: &JobSpec, is_named: bool) -> Result<PathBuf> {
 
 /// Returns `$XDG_STATE_HOME/sterna/<hash of the URLs>`. `XDG_STATE_HOME` defaults to
 /// `~/.local/state`.
-fn default_path(source: &str, target: &str) -> Result<PathBuf> {
-    Ok(base_dir()?.join(hashed_dir_name(source, target)))
+fn default_path(source: &str, target: &str, is_group: bool) -> Result<PathBuf> {
+    let suffix = if is_group { "-group" } else { "" };
+    Ok(base_dir()?.join(hashed_dir_name(source, target) + suffix))
 }
 
 pub fn base_dir() -> Result<PathBuf> {
@@ -348,11 +403,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (spec_a, spec_b) = (spec("sqlite:/a"), spec("sqlite:/b"));
         let mut state = StateDir::open(Some(dir.path()), &spec_a, false).expect("new");
-        let submitted = SubmittedJob {
-            uid: "1".repeat(32),
-            spec: spec_a.clone(),
-            reported: false,
-        };
+        let submitted = SubmittedJob::new(&"1".repeat(32), &spec_a);
         state.save(Some(submitted.clone())).expect("written");
         let again = StateDir::open(Some(dir.path()), &spec_a, false).expect("same");
         assert_eq!(again.submitted(), Some(&submitted));
@@ -367,11 +418,7 @@ mod tests {
         let mut verify = migration.clone();
         verify.purpose = JobPurpose::Verify(common::verify::VerifyOptions::default());
         let mut state = StateDir::open(Some(dir.path()), &migration, false).expect("new");
-        let submitted = SubmittedJob {
-            uid: "1".repeat(32),
-            spec: migration.clone(),
-            reported: false,
-        };
+        let submitted = SubmittedJob::new(&"1".repeat(32), &migration);
         state.save(Some(submitted)).expect("written");
         let separate = StateDir::open(Some(dir.path()), &verify, false).expect("new");
         assert_eq!(separate.submitted(), None);
@@ -385,11 +432,7 @@ mod tests {
         let link = usual.path().join("sterna/link");
         let mut state = StateDir::open(Some(other.path()), &spec("sqlite:/a"), false).expect("new");
         state.link = Some(link.clone());
-        let submitted = SubmittedJob {
-            uid: "1".repeat(32),
-            spec: spec("sqlite:/a"),
-            reported: false,
-        };
+        let submitted = SubmittedJob::new(&"1".repeat(32), &spec("sqlite:/a"));
         state.save(Some(submitted)).expect("written");
         assert!(link.join(METADATA_FILE).exists());
         state.mark_reported().expect("written");

@@ -14,19 +14,26 @@ use super::error::Result;
 use crate::output;
 
 const TABLES_SHOWN_MAX: usize = 20;
+const OVERWRITE_QUESTION: &str = "Their rows will be lost. Continue? Type yes:";
 
-/// Lists the target tables that the job will drop or truncate, and asks for confirmation. Returns
+/// Lists the target tables that the jobs will drop or truncate, and asks for confirmation. Returns
 /// an error if the user declines.
-pub async fn confirm_overwrite(spec: &JobSpec, secrets: &Secrets) -> Result<()> {
+pub async fn confirm_overwrite(specs: &[JobSpec], secrets: &Secrets) -> Result<()> {
     if !std::io::stdin().is_terminal() || !std::io::stderr().is_terminal() {
         return Ok(());
     }
-    let lookup = Box::pin(preflight::find_overwritten_tables(spec, secrets));
-    let overwritten = lookup.await.map_err(|error| error.failure)?;
-    if overwritten.is_empty() {
+    let mut lists = String::new();
+    for spec in specs.iter().filter(|spec| spec.is_destructive()) {
+        let lookup = Box::pin(preflight::find_overwritten_tables(spec, secrets));
+        let overwritten = lookup.await.map_err(|error| error.failure)?;
+        if !overwritten.is_empty() {
+            lists += &overwrite_prompt(spec, &overwritten);
+        }
+    }
+    if lists.is_empty() {
         return Ok(());
     }
-    output::print_note(false, &overwrite_prompt(spec, &overwritten));
+    output::print_note(false, &(lists + OVERWRITE_QUESTION));
     if is_yes(&read_answer().await) {
         return Ok(());
     }
@@ -57,7 +64,6 @@ fn overwrite_prompt(spec: &JobSpec, tables: &[OverwrittenTable]) -> String {
         let more = output::plural((tables.len() - shown.len()) as u64, "more table");
         text.push_str(&format!("  and {more}\n"));
     }
-    text.push_str("Their rows will be lost. Continue? Type yes:");
     text
 }
 
@@ -127,7 +133,7 @@ mod tests {
              a     12 345 rows\n  \
              long  more than 100 000 rows\n\
              Their rows will be lost. Continue? Type yes:";
-        assert_eq!(prompt, expected);
+        assert_eq!(prompt + OVERWRITE_QUESTION, expected);
         assert!(is_yes("Yes\n") && !is_yes("\n") && !is_yes("no\n"));
     }
 }

@@ -79,6 +79,20 @@ pub fn write_for_job(
     write(&path, script).map(|()| Some(path))
 }
 
+/// Adds a member's definitions to those of its group. Without `job`, which labels them, those that
+/// the group already has are skipped.
+pub fn append(group: &mut OmissionScript, mut member: OmissionScript, job: Option<&str>) {
+    (group.source, group.target) = (member.source, member.target);
+    match job {
+        Some(job) => member
+            .omissions
+            .iter_mut()
+            .for_each(|it| it.reason.insert_str(0, &format!("{job}: "))),
+        None => member.omissions.retain(|it| !group.omissions.contains(it)),
+    }
+    group.omissions.extend(member.omissions);
+}
+
 /// Returns the line of a report that points to the file.
 pub fn describe(path: &Path) -> String {
     format!(

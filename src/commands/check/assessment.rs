@@ -1,5 +1,5 @@
 //! `sterna check --data`: runs the preflight checks, scans all rows as a job in this process, and
-//! writes the job file that resolves the findings.
+//! proposes the settings that resolve the findings.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use common::assessment::scan_result::Resolution;
 use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::log_gap::LogGap;
-use common::spec::job::{JobPurpose, JobSpec};
+use common::spec::job::{JobPurpose, JobSpec, JobSpecExtension};
 use common::spec::sequence_tie;
 use common::verify::TableVerdict;
 use connector_base::shared::connection::secrets::Secrets;
@@ -23,8 +23,7 @@ use serde::Serialize;
 use worker::preflight::OverwrittenTable;
 use worker::preflight::assessment_input::{self, AssessmentInput};
 
-use super::resolved_job_file::ResolvedJobFile;
-use super::{Interruptible, run_checks};
+use super::{CheckResults, Interruptible, run_checks};
 use crate::cli::{CheckArgs, GlobalArgs};
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output::error::{Result, io_failure};
@@ -57,15 +56,11 @@ impl Assessment {
 /// Returns all checks, and the assessment unless the rows could not be scanned.
 pub async fn run(
     args: &CheckArgs,
-    (spec, secrets): (&JobSpec, &Secrets),
+    (spec, extension): (&JobSpec, &JobSpecExtension),
+    secrets: &Secrets,
     global: &GlobalArgs,
     mut signals: Signals,
-) -> Result<Interruptible<(Vec<Check>, Option<Assessment>)>> {
-    let job_file = args
-        .write_job
-        .as_deref()
-        .map(|path| ResolvedJobFile::new(path, &args.job, spec))
-        .transpose()?;
+) -> Result<Interruptible<CheckResults>> {
     let inspected = tokio::select! {
         inspected = Box::pin(assessment_input::inspect(spec, secrets)) => inspected,
         stop = signals.wait_for_stop() => return Ok(Err(stop)),
@@ -82,7 +77,7 @@ pub async fn run(
     let scanning = async {
         let (job, input) = prepared?;
         Ok((
-            Box::pin(scan(args, &job, secrets, global, signals)).await?,
+            Box::pin(scan(args, (&job, extension), secrets, global, signals)).await?,
             job,
             input,
         ))
@@ -96,11 +91,7 @@ pub async fn run(
         }
     };
 
-    let mut assessment = Box::pin(assess((spec, secrets), &input, job, &scanned)).await;
-    if let Some(file) = job_file {
-        file.write(&assessment.decisions)?;
-        assessment.job_file.clone_from(&args.write_job);
-    }
+    let assessment = Box::pin(assess((spec, secrets), &input, job, &scanned)).await;
     checks.retain(|it| it.name != assessment_input::BEHAVIOR_CHECK);
     checks.push(summary(&assessment));
     Ok(Ok((checks, Some(assessment))))
@@ -175,7 +166,7 @@ async fn idle_sequences(spec: &JobSpec, secrets: &Secrets) -> Option<Decision> {
 /// Scans the job's tables and returns the result for each by name.
 async fn scan(
     args: &CheckArgs,
-    job: &ScannableJob,
+    (job, extension): (&ScannableJob, &JobSpecExtension),
     secrets: &Secrets,
     global: &GlobalArgs,
     signals: Signals,
@@ -202,7 +193,7 @@ async fn scan(
         resync: false,
         overrides: Default::default(),
         preview: None,
-        repair: None,
+        repair: Some(extension),
         dashboard_port: None,
         not_migrated: None,
     };

@@ -3,6 +3,7 @@
 
 mod assessment;
 mod findings_output;
+mod group_results;
 mod resolved_job_file;
 mod setting;
 
@@ -14,8 +15,9 @@ use common::status::API_VERSION;
 use worker::preflight;
 
 use self::assessment::Assessment;
+use self::resolved_job_file::ResolvedJobFile;
 use crate::cli::{CheckArgs, GlobalArgs, OutputFormat};
-use crate::config::job_builder;
+use crate::config::{job_builder, job_group};
 use crate::embedded::state_dir;
 use crate::logging;
 use crate::output;
@@ -23,6 +25,7 @@ use crate::output::error::{self, Result};
 use crate::output::html::{self, HtmlCell};
 use crate::signals::{Signals, StopSignal};
 use common::spec::job::JobSpec;
+use common::spec::job_file::JobDefinition;
 use connector_base::shared::connection::secrets::Secrets;
 
 pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Result<u8> {
@@ -30,22 +33,17 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
     if let Some(path) = &args.html {
         html::check_writable(path)?;
     }
-    let (mut spec, secrets) = job_builder::build_spec(&args.job)?;
+    let (mut definition, secrets) = job_builder::build_definition(&args.job, None)?;
     if args.resync {
-        spec.adopt_target();
-        job_builder::validate_job(&spec)?;
+        definition.0.adopt_target();
+        job_builder::validate_job(&definition.0)?;
     }
-    let outcome = if args.data {
-        Box::pin(assessment::run(&args, (&spec, &secrets), global, signals)).await?
-    } else {
-        run_checks(&spec, &secrets, signals)
-            .await
-            .map(|checks| (checks, None))
-    };
-    let (mut checks, assessment) = match outcome {
+    let checking = Box::pin(check_all(&args, (&definition, &secrets), global, signals));
+    let (mut checks, assessment) = match checking.await? {
         Ok(results) => results,
         Err(stop) => return Ok(stop.exit_code()),
     };
+    let [source, target] = shown_urls(&definition);
     let is_selected = |name: &str| {
         let included = include.is_empty() || include.iter().any(|glob| glob.is_match(name));
         included && !skip.iter().any(|glob| glob.is_match(name))
@@ -56,16 +54,15 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
         _ => 0,
     };
     if let Some(path) = &args.html {
-        let (source, target) = (&spec.source.url, &spec.target.url);
-        let page = render_html(&checks, source, target, assessment.as_ref());
+        let page = render_html(&checks, &source, &target, assessment.as_ref());
         html::write_atomically(path, &page)?;
     }
     match global.output {
         OutputFormat::Json => {
             let mut report = serde_json::json!({
                         "api_version": API_VERSION,
-                        "source": spec.source.url,
-                        "target": spec.target.url,
+                        "source": source,
+                        "target": target,
                         "checks": checks,
                         "passed": count_grade(&checks, CheckOutcome::Passed),
                         "warnings": count_grade(&checks, CheckOutcome::Warning),
@@ -97,6 +94,74 @@ pub async fn run(args: CheckArgs, global: &GlobalArgs, signals: Signals) -> Resu
 
 /// The results of the checks, or the signal that interrupted them.
 type Interruptible<T> = std::result::Result<T, StopSignal>;
+
+/// The checks, and the assessment if all rows were scanned.
+type CheckResults = (Vec<Check>, Option<Assessment>);
+
+/// Returns the URLs of the source and target. A side with several databases lists all.
+fn shown_urls((spec, group): &JobDefinition) -> [String; 2] {
+    [("source", &spec.source), ("target", &spec.target)].map(|(role, endpoint)| match group {
+        Some(group) if group.endpoint_role() == Some(role) => {
+            Vec::from_iter(group.endpoints.iter().map(|(_, it)| it.url.as_str())).join(", ")
+        }
+        _ => endpoint.url.clone(),
+    })
+}
+
+/// Checks the job or every member of the group, and writes the file of `--write-job`.
+async fn check_all(
+    args: &CheckArgs,
+    (definition, secrets): (&JobDefinition, &Secrets),
+    global: &GlobalArgs,
+    mut signals: Signals,
+) -> Result<Interruptible<CheckResults>> {
+    let path = args.write_job.as_deref();
+    let job_file = path
+        .map(|path| ResolvedJobFile::new(path, &args.job, definition))
+        .transpose()?;
+    let jobs = job_group::expand(definition, secrets).await?;
+    let mut results = Vec::new();
+    for job in &jobs {
+        let (spec, signals) = (job_group::preview_spec(job, secrets).await, signals.clone());
+        let outcome = if args.data {
+            Box::pin(assessment::run(
+                args,
+                (&spec, &job.1),
+                secrets,
+                global,
+                signals,
+            ))
+            .await?
+        } else {
+            run_checks(&spec, secrets, signals)
+                .await
+                .map(|checks| (checks, None))
+        };
+        match outcome {
+            Ok(result) => results.push(result),
+            Err(stop) => return Ok(Err(stop)),
+        }
+    }
+    let group = jobs
+        .first()
+        .and_then(|(_, extension)| extension.group.as_ref());
+    let (mut checks, mut assessment) = match group {
+        Some(group) => group_results::combine(group, results),
+        None => results.pop().unwrap_or_default(),
+    };
+    if group.is_some() {
+        let checking = Box::pin(preflight::group::check_members(&jobs, secrets, args.data));
+        tokio::select! {
+            found = checking => checks.extend(found),
+            stop = signals.wait_for_stop() => return Ok(Err(stop)),
+        }
+    }
+    if let (Some(file), Some(assessment)) = (job_file, &mut assessment) {
+        file.write(&assessment.decisions)?;
+        assessment.job_file.clone_from(&args.write_job);
+    }
+    Ok(Ok((checks, assessment)))
+}
 
 async fn run_checks(
     spec: &JobSpec,

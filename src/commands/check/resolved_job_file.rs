@@ -10,7 +10,7 @@ use std::path::Path;
 use common::assessment::decision::Decision;
 use common::base::error_code::{Code, Failure};
 use common::spec::cast::Cast;
-use common::spec::job::JobSpec;
+use common::spec::job_file::JobDefinition;
 use toml::{Table, Value};
 
 use super::setting::{Section, Setting};
@@ -195,7 +195,7 @@ pub struct ResolvedJobFile<'a> {
 
 impl<'a> ResolvedJobFile<'a> {
     /// Fails if the file cannot be written, so that no scan is wasted.
-    pub fn new(path: &'a Path, args: &JobArgs, spec: &JobSpec) -> Result<ResolvedJobFile<'a>> {
+    pub fn new(path: &'a Path, args: &JobArgs, job: &JobDefinition) -> Result<ResolvedJobFile<'a>> {
         let refuse = |why: &str| {
             Err(
                 Failure::new(Code::Usage, format!("{} {why}", path.display()))
@@ -218,7 +218,7 @@ impl<'a> ResolvedJobFile<'a> {
                 .map(|(key, value)| (key, value.into()))
                 .collect()
         };
-        let (mut job, mut sections) = (export_job(args, spec)?, BTreeMap::new());
+        let (mut job, mut sections) = (export_job(args, job)?, BTreeMap::new());
         if let Some(Value::Array(rules)) = job.remove("table") {
             for mut rule in rules.iter().filter_map(Value::as_table).cloned() {
                 if let Some(Value::String(name)) = rule.remove("name") {

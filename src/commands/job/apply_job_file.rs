@@ -1,12 +1,15 @@
-//! `sterna apply`: submits a job file, or updates the existing job to match it.
+//! `sterna apply`: submits a job file, or updates the existing job or group to match it.
 //!
 //! Applying an unchanged file has no effect, so the command can run on a schedule. An existing job
 //! with the same name but other database names is an error, because it may belong to another user.
 //! Its hosts and accounts can change.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::{Code, Failure};
 use common::engine::server_url::names_same_database;
 use common::engine::url_encoding::equal_ignoring_tls;
+use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::job::{JobSpec, OptionChange, diff_specs, is_same_migration};
 use common::state::{Intent, Phase};
 use common::status::{JobStatus, SpecStatus};
@@ -14,10 +17,11 @@ use serde_json::{Value, json};
 
 use crate::cli::{ApplyArgs, GlobalArgs, OutputFormat};
 use crate::cluster_client::{ClusterClient, new_uid};
-use crate::config::job_file_reader;
+use crate::config::{job_builder, job_file_reader, job_group};
 use crate::output;
 use crate::output::error::Result;
 use crate::signals::Signals;
+use crate::submitted_group::{SubmittedGroup, is_finished};
 
 /// The result of applying a job file, with a hint for the next command.
 struct ApplyOutcome {
@@ -32,11 +36,14 @@ pub async fn run(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let spec = job_file_reader::read_job(&args.file)?;
+    let (spec, group) = job_file_reader::read_definition(&args.file, &[])?;
     let name = &spec.name;
-    let done = match find_existing_job(client, &spec).await? {
-        None => submit(client, &spec, "submitted").await?,
-        Some((job, known)) => reconcile_job(client, &spec, (&job, &known), args.again).await?,
+    let done = match &group {
+        Some(group) => Box::pin(apply_group(client, &spec, group, args.again)).await?,
+        None => match find_existing_job(client, &spec).await? {
+            None => submit(client, &spec, "submitted").await?,
+            Some((job, known)) => reconcile_job(client, &spec, (&job, &known), args.again).await?,
+        },
     };
     match (global.output, args.wait_for) {
         // With --wait-for, print only the final status, so that stdout holds one JSON document.
@@ -72,6 +79,18 @@ async fn find_existing_job(
         return Ok(None);
     };
     let known = client.spec_status(&spec.name).await?;
+    // A group answers with the options of its primary.
+    if known.spec.name != spec.name {
+        let what = format!(
+            "{:?} is a job group, but the file describes one job",
+            spec.name
+        );
+        return if is_finished(&job) {
+            Ok(None)
+        } else {
+            Err(Failure::new(Code::JobExists, what))
+        };
+    }
     let is_same = job.phase != Phase::Cancelled && is_same_migration(&known.spec, spec);
     let is_active = !matches!(job.phase, Phase::Completed | Phase::Cancelled);
     if is_active && !is_same && known.spec.purpose.is_migration() {
@@ -195,6 +214,141 @@ async fn reconcile_job(
         message,
         hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
     })
+}
+
+async fn apply_group(
+    client: &ClusterClient,
+    template: &JobSpec,
+    group: &GroupSpec,
+    again: bool,
+) -> Result<ApplyOutcome> {
+    let name = &template.name;
+    group.validate(template)?;
+    let listed = list_databases(template, group).await;
+    let before = SubmittedGroup::find(client, name).await?;
+    let mut message = None;
+    if let Some(before) = &before {
+        // The source may be retired by now.
+        let wanted = before.expand(template, group, listed.as_deref().unwrap_or_default());
+        if before.unfinished().next().is_some() {
+            if let Err(failure) = &listed {
+                output::print_note(
+                    false,
+                    &format!(
+                        "warning: could not look for new databases: {}",
+                        failure.what
+                    ),
+                );
+            }
+            let updated = Box::pin(update_group(client, before, &wanted?)).await;
+            message = Some(updated.map_err(add_restart_remedies)?);
+        } else if before.is_completed()
+            && !again
+            && Box::pin(is_as_copied(client, before, &wanted?)).await?
+        {
+            message = Some(
+                "unchanged: the group has already completed; --again runs it again".to_owned(),
+            );
+        }
+    }
+    let message = match message {
+        Some(message) => message,
+        None => {
+            let members = group.expand(template, &listed?)?;
+            client.submit_group(&members, &new_uid()).await?;
+            format!(
+                "submitted with {}",
+                output::plural(members.len() as u64, "member")
+            )
+        }
+    };
+    let (status, extension) = client.extended_status(name).await?;
+    Ok(ApplyOutcome {
+        response: json!(extension.beside(status)),
+        message,
+        hint: format!("next: sterna status -j {name}   or   sterna wait -j {name}"),
+    })
+}
+
+/// Lists a server's databases from this host, which may lack the workers' secrets.
+async fn list_databases(template: &JobSpec, group: &GroupSpec) -> Result<Vec<String>> {
+    if group.endpoint_role().is_some() {
+        return Ok(Vec::new());
+    }
+    let mut local = (template.clone(), None);
+    let reference = local.0.source.password.take();
+    let secrets = job_builder::find_passwords(&mut local);
+    let (mut local, _) = local;
+    if let Some(reference) = reference
+        && (local.source.password.is_none() || secrets.find(&reference).is_ok())
+    {
+        local.source.password = Some(reference);
+    }
+    let listed = job_group::list_databases(&local, group, &secrets).await;
+    listed.map_err(|failure| {
+        failure.fix(
+            "`sterna apply` lists the databases from this host: set STERNA_SOURCE_PASSWORD, or name \
+             each database in `databases.include`, which needs no connection",
+        )
+    })
+}
+
+/// Returns whether the file still describes the copy that a completed group has made. A database that
+/// was created since then does not make a scheduled `sterna apply` copy all others again.
+async fn is_as_copied(
+    client: &ClusterClient,
+    before: &SubmittedGroup,
+    wanted: &[MemberJob],
+) -> Result<bool> {
+    for job in &before.members {
+        let Some((spec, _)) = wanted.iter().find(|(spec, _)| spec.name == job.job) else {
+            return Ok(false);
+        };
+        let known = find_existing_job(client, spec).await?;
+        if !known
+            .is_some_and(|(_, known)| file_changes(&known, spec).iter().all(|it| it.at_any_time))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Updates an unfinished group, and describes the result.
+async fn update_group(
+    client: &ClusterClient,
+    before: &SubmittedGroup,
+    wanted: &[MemberJob],
+) -> Result<String> {
+    let pairs = before.pair_with(wanted)?;
+    let mut known = Vec::new();
+    for (_, spec) in &pairs {
+        known.extend(
+            find_existing_job(client, spec)
+                .await?
+                .map(|(_, known)| (known, *spec)),
+        );
+    }
+    let mut changed = BTreeSet::new();
+    for (known, spec) in &known {
+        let changes = file_changes(known, spec);
+        if !changes.is_empty() {
+            amend(client, known, spec).await?;
+            changed.extend(changes.iter().map(ToString::to_string));
+        }
+    }
+    if before.update_members(client, wanted).await? {
+        changed.insert("members".to_owned());
+    }
+    if changed.is_empty() {
+        return Ok("unchanged".to_owned());
+    }
+    let mut message = format!("changed: {}", Vec::from_iter(changed).join(", "));
+    for (job, _) in pairs.iter().filter(|(job, _)| job.phase == Phase::Failed) {
+        client.set_intent(&job.job, "run").await?;
+        message += &format!("; {} was resumed", job.job);
+    }
+    Ok(message)
 }
 
 fn add_restart_remedies(failure: Failure) -> Failure {

@@ -8,37 +8,132 @@ mod plan_and_blockers;
 mod scope_output;
 mod text_output;
 
+use common::base::error_code::Failure;
 use common::plan::objects::omission_script::OmissionScript;
+use common::plan::preflight_result::CheckOutcome;
+use common::spec::group::GroupKind;
+use common::spec::group::expansion::MemberJob;
 use common::spec::job::JobSpec;
-use worker::preflight::plan_preview;
+use common::status::API_VERSION;
+use connector_base::shared::connection::secrets::Secrets;
+use serde_json::json;
+use worker::preflight::{self, plan_preview};
 
 use self::plan_and_blockers::PlanReport;
 use crate::cli::{GlobalArgs, OutputFormat, PlanArgs};
-use crate::config::job_builder;
+use crate::config::job_group;
 use crate::logging;
 use crate::output::error::{self, Result};
 use crate::output::{self, omission_file};
 use crate::signals::Signals;
 
 pub async fn run(args: PlanArgs, global: &GlobalArgs, mut signals: Signals) -> Result<u8> {
-    let (spec, secrets) = job_builder::build_spec(&args.job)?;
-    let slots = args.job.workers * args.job.slots;
-    let previewing = Box::pin(plan_preview::preview(&spec, &secrets, slots));
-    let seen = tokio::select! {
-        seen = previewing => seen.map_err(|error| error.failure)?,
+    let previewing = async {
+        let (jobs, secrets) = job_group::build_jobs(&args.job).await?;
+        let reports = preview_all(&jobs, &secrets, args.job.workers * args.job.slots).await?;
+        Ok::<_, Failure>((jobs, reports))
+    };
+    let (jobs, reports) = tokio::select! {
+        seen = Box::pin(previewing) => seen?,
         stop = signals.wait_for_stop() => return Ok(stop.exit_code()),
     };
-    let mut outcome = PlanReport::from_preview(seen, &spec, slots);
-    if let Some(plan) = &outcome.plan {
-        let ddl = plan_preview::ddl(&spec, &secrets, plan).map_err(|error| error.failure)?;
-        outcome.ddl = ddl;
-        if let Some(path) = &args.not_migrated {
-            omission_file::write(path, &OmissionScript::from_plan(plan))?;
-            output::print_note(global.quiet, &omission_file::describe(path));
+    let group = jobs
+        .first()
+        .and_then(|(_, extension)| extension.group.as_ref());
+    let plans = Vec::from_iter(reports.iter().zip(jobs.iter().map(|(spec, _)| spec)));
+    if let Some(path) = &args.not_migrated
+        && reports.iter().any(|report| report.plan.is_some())
+    {
+        let is_server = group.is_some_and(|group| matches!(group.kind, GroupKind::Server(_)));
+        let mut all = OmissionScript::default();
+        for (report, spec) in &plans {
+            if let Some(plan) = &report.plan {
+                omission_file::append(
+                    &mut all,
+                    OmissionScript::from_plan(plan),
+                    is_server.then_some(spec.name.as_str()),
+                );
+            }
         }
+        omission_file::write(path, &all)?;
+        output::print_note(global.quiet, &omission_file::describe(path));
     }
-    print_plan(&outcome, &spec, &args, global)?;
-    Ok(report_problems(&outcome, global))
+    let mut failures = Vec::from_iter(
+        plans
+            .iter()
+            .filter_map(|(report, spec)| Some((report.combined_failure()?, &spec.name))),
+    );
+    failures.dedup_by(|a, b| a.0 == b.0);
+    let exit = failures
+        .first()
+        .map_or(0, |(failure, _)| failure.code.exit());
+    match group {
+        Some(group) => print_group((&group.name, exit), &plans, &args, global)?,
+        None => plans
+            .iter()
+            .try_for_each(|(report, spec)| print_plan(report, spec, &args, global))?,
+    }
+    // JSON output already includes the problems in the plan.
+    for (mut failure, job) in failures {
+        if group.is_some() {
+            failure.what.insert_str(0, &format!("{job}: "));
+        }
+        error::print_to_stderr(&failure, logging::use_color(global));
+    }
+    Ok(exit)
+}
+
+/// Plans each job. The primary's report has the findings about a whole group.
+async fn preview_all(jobs: &[MemberJob], secrets: &Secrets, slots: u32) -> Result<Vec<PlanReport>> {
+    let mut reports = Vec::new();
+    for job in jobs {
+        let spec = job_group::preview_spec(job, secrets).await;
+        let previewing = Box::pin(plan_preview::preview(&spec, secrets, slots));
+        let mut seen = previewing.await.map_err(|error| error.failure)?;
+        if job.1.group.iter().any(|member| member.is_primary()) {
+            let checks = Box::pin(preflight::group::check_members(jobs, secrets, false)).await;
+            seen.problems
+                .extend(preflight::blocking_error(&checks).map(|error| error.failure));
+            seen.warnings.extend(
+                checks
+                    .into_iter()
+                    .filter(|it| it.grade == CheckOutcome::Warning),
+            );
+        }
+        let mut report = PlanReport::from_preview(seen, &spec, slots);
+        if let Some(plan) = &report.plan {
+            report.ddl = plan_preview::ddl(&spec, secrets, plan).map_err(|error| error.failure)?;
+        }
+        reports.push(report);
+    }
+    Ok(reports)
+}
+
+fn print_group(
+    (name, exit): (&str, u8),
+    plans: &[(&PlanReport, &JobSpec)],
+    args: &PlanArgs,
+    global: &GlobalArgs,
+) -> Result<()> {
+    if global.output == OutputFormat::Json {
+        let members = Vec::from_iter(
+            plans
+                .iter()
+                .map(|(report, spec)| json_output::render_json(report, spec)),
+        );
+        return output::print_json(&json!({
+            "api_version": API_VERSION, "job": name, "members": members, "exit_code": exit,
+        }));
+    }
+    if args.ddl && exit != 0 {
+        return Ok(());
+    }
+    for (index, (report, spec)) in plans.iter().enumerate() {
+        let gap = if index == 0 { "" } else { "\n" };
+        output::print_line(&format!("{gap}-- {}", spec.name))?;
+        print_plan(report, spec, args, global)?;
+    }
+    Ok(())
 }
 
 fn print_plan(
@@ -58,20 +153,4 @@ fn print_plan(
             output::print_line(&text_output::render_text(outcome, spec, args.all_columns))
         }
     }
-}
-
-/// Prints the plan's blocking problems on stderr and returns the exit status. JSON output already
-/// includes them in the plan.
-fn report_problems(outcome: &PlanReport, global: &GlobalArgs) -> u8 {
-    let Some(failure) = outcome.combined_failure() else {
-        return 0;
-    };
-    let exit = failure.code.exit();
-    error::report_failure(
-        &failure,
-        exit,
-        OutputFormat::Table,
-        logging::use_color(global),
-    );
-    exit
 }

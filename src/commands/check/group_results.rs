@@ -1,0 +1,103 @@
+//! Combines the check results of a group's members. An identical result appears once, and names its
+//! members unless all have it.
+
+use std::collections::BTreeSet;
+
+use common::assessment::decision::Decision;
+use common::plan::preflight_result::{Check, CheckOutcome};
+use common::spec::group::{GroupKind, GroupMember};
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+
+use super::CheckResults;
+use super::assessment::Assessment;
+
+/// Combines one result per member. There is an assessment only if every member has one.
+pub fn combine(group: &GroupMember, results: Vec<CheckResults>) -> CheckResults {
+    let (checks, assessments): (Vec<_>, Vec<_>) = results.into_iter().unzip();
+    let mut checks = merge(group, checks, Check::eq, |check| &mut check.found);
+    // The details of passed checks differ for nearly every database, and would bury the problems.
+    if matches!(group.kind, GroupKind::Server(_)) {
+        summarize_passed(&mut checks);
+    }
+    let assessments: Option<Vec<Assessment>> = assessments.into_iter().collect();
+    (
+        checks,
+        assessments.map(|all| combine_assessments(group, all)),
+    )
+}
+
+/// Keeps the first passed result of each check, as an example.
+fn summarize_passed(checks: &mut Vec<Check>) {
+    let mut seen = BTreeSet::new();
+    checks.retain(|check| {
+        check.grade != CheckOutcome::Passed
+            || check.name == super::assessment::CHECK_NAME
+            || seen.insert((check.name.clone(), check.end.word()))
+    });
+}
+
+fn combine_assessments(group: &GroupMember, all: Vec<Assessment>) -> Assessment {
+    let tables = all.iter().map(|it| it.tables).sum();
+    let rows = all.iter().map(|it| it.rows).sum();
+    let (findings, mut decisions): (Vec<_>, Vec<_>) = all
+        .into_iter()
+        .map(|it| (it.findings, it.decisions))
+        .unzip();
+    require_agreement(&mut decisions);
+    let mut findings = merge(group, findings, |a, b| a == b, |it| &mut it.description);
+    findings.sort_by_key(|finding| finding.severity);
+    let decisions = merge(group, decisions, is_same_decision, |it| &mut it.description);
+    Assessment {
+        tables,
+        rows,
+        findings,
+        decisions,
+        job_file: None,
+    }
+}
+
+/// Turns a fix into a choice unless every member proposes it. A setting applies to all members, and
+/// could lose data in the others.
+fn require_agreement(by_member: &mut [Vec<Decision>]) {
+    let proposed = by_member.to_vec();
+    for decision in by_member.iter_mut().flatten() {
+        let agrees = |other: &Decision| other.is_active && other.settings == decision.settings;
+        let is_agreed = proposed.iter().all(|list| list.iter().any(agrees));
+        decision.is_active &= is_agreed;
+    }
+}
+
+/// Ignores the descriptions, whose row counts differ among shards.
+fn is_same_decision(a: &Decision, b: &Decision) -> bool {
+    (a.code, a.severity, a.is_active) == (b.code, b.severity, b.is_active)
+        && a.subjects == b.subjects
+        && a.settings == b.settings
+}
+
+/// Merges one list per member, and prefixes the `text` of each item that some members lack.
+fn merge<T>(
+    group: &GroupMember,
+    lists: Vec<Vec<T>>,
+    is_same: fn(&T, &T) -> bool,
+    text: fn(&mut T) -> &mut String,
+) -> Vec<T> {
+    let mut merged: Vec<(T, Vec<String>)> = Vec::new();
+    for (member, list) in group.members.iter().zip(lists) {
+        for item in list {
+            match merged
+                .iter_mut()
+                .find(|(known, members)| is_same(known, &item) && !members.contains(member))
+            {
+                Some((_, members)) => members.push(member.clone()),
+                None => merged.push((item, vec![member.clone()])),
+            }
+        }
+    }
+    let labelled = merged.into_iter().map(|(mut item, members)| {
+        if members.len() < group.members.len() {
+            text(&mut item).insert_str(0, &format!("[{}] ", format_name_list(&members)));
+        }
+        item
+    });
+    labelled.collect()
+}
