@@ -645,10 +645,10 @@ pub fn new_uid() -> String {
     uuid::Uuid::now_v7().simple().to_string()
 }
 
-/// Derives a member's uid. It keeps the timestamp at the start of the group's uid.
+/// Derives a member's uid, so that a repeated submission has the same one.
 pub fn member_uid(group_uid: &str, job: &str) -> String {
     let hash = hash_token(&format!("{group_uid}/{job}"));
-    format!("{group_uid:.12}{hash:.20}")
+    format!("{hash:.32}")
 }
 
 /// Converts a gRPC error from the coordinator at `address` to a user-facing failure.

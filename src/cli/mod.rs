@@ -400,7 +400,7 @@ pub struct ApplyArgs {
 
 #[derive(Clone, Debug, Args)]
 pub struct JobArg {
-    /// Name of the job
+    /// Name of the job or group
     #[arg(short, long, env = "STERNA_JOB")]
     pub job: String,
 }

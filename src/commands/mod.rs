@@ -56,7 +56,7 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         Command::Apply(args) => apply_job_file::run(args, &client()?, &global, signals).await,
         Command::Jobs => list_jobs::run(&client()?, &global).await,
         Command::Status(args) => status::run(args, &client()?, &global, signals).await,
-        Command::Wait(args) => wait::run(args, &client()?, &global, signals).await,
+        Command::Wait(args) => Box::pin(wait::run(args, &client()?, &global, signals)).await,
         Command::Events(args) => event_history::run(args, &client()?, &global, signals).await,
         Command::Pause(arg) => {
             pause_resume_cancel::run(&arg.job, "pause", &client()?, &global).await
@@ -66,21 +66,21 @@ pub async fn run(cli: Cli, signals: Signals) -> Result<u8> {
         }
         Command::Set(args) => set_throttle::run(&args, &client()?, &global).await,
         Command::Reload(args) => reload_tables::run(&args, &client()?, &global).await,
-        Command::Resync(args) => resync::run(&args, &client()?, &global, signals).await,
+        Command::Resync(args) => Box::pin(resync::run(&args, &client()?, &global, signals)).await,
         Command::Complete(args) => complete::run(args, &client()?, &global).await,
         Command::Cutover(args) => {
-            cutover_and_reverse::run(args, &client()?, &global, signals).await
+            Box::pin(cutover_and_reverse::run(args, &client()?, &global, signals)).await
         }
         Command::Reverse(args) => {
             let to = Side::Source;
-            cutover_and_reverse::switch_to(
+            Box::pin(cutover_and_reverse::switch_to(
                 &args.job.job,
                 to,
                 &args.how,
                 &client()?,
                 &global,
                 signals,
-            )
+            ))
             .await
         }
         Command::Cancel(arg) => {

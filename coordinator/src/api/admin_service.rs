@@ -173,10 +173,6 @@ impl AdminService {
         extension: JobSpecExtension,
     ) -> Reply {
         let (uid, spec) = self.admit_job(&request)?;
-        if extension.group.is_some() && spec.purpose.is_migration() {
-            let what = "the members of a group must be submitted together";
-            return Err(invalid_request(Code::Usage, what.to_owned()));
-        }
         let submit = if extension.is_default() {
             Command::SubmitJob { uid, spec }.into()
         } else {
@@ -257,7 +253,7 @@ impl AdminService {
         let command: ExtendedCommand = match command(job) {
             Command::SetIntent { intent, .. } if self.is_group(&request.job) => {
                 ExtendedCommand::SetGroupIntent {
-                    group: request.job.clone(),
+                    name: request.job.clone(),
                     intent,
                 }
             }
@@ -407,12 +403,12 @@ impl AdminService {
         }
         self.shared.confirm_leadership().await?;
         let read = |state: &State| {
-            if let Some(retired) = state.retired_job(&request.job) {
-                return Some(json_reply(&retired.spec.redacted()));
-            }
             let member = unfinished_members(state, &request.job)
                 .first()
                 .map(|(id, _)| *id);
+            if let Some(retired) = state.retired_job(&request.job).filter(|_| member.is_none()) {
+                return Some(json_reply(&retired.spec.redacted()));
+            }
             let job = state.job(member.or_else(|| find_job_id(state, &request.job))?)?;
             let status = status::SpecStatus {
                 spec: job.spec.redacted(),

@@ -9,7 +9,7 @@ use common::base::error_code::{Code, Failure};
 use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::state::{CutoverStep, cutover_refusal, with_failback_remedy};
-use common::status::{CutoverStatus, JobStatus};
+use common::status::{CutoverStatus, JobStatus, JobStatusExtension};
 use proto::v1::CutOverRequest;
 use tokio::time::sleep;
 
@@ -18,6 +18,9 @@ use crate::cluster_client::{ClusterClient, poll_interval};
 use crate::output::error::Result;
 use crate::output::{self, cdc_status, confirmation};
 use crate::signals::Signals;
+
+/// The status of a job or group, with its extension.
+type Polled = (JobStatus, JobStatusExtension);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Duration of a step after which the reason for its wait is printed.
@@ -34,10 +37,10 @@ pub async fn run(
         None => switch_to(job, Side::Target, &args.how, client, global, signals).await,
         Some(CutoverAction::Status) => {
             let status = client
-                .job_status(job)
+                .extended_status(job)
                 .await
                 .map_err(|error| active_side_unknown(job, error))?;
-            print_status(&status, global)
+            print_status(status, global)
         }
         Some(CutoverAction::Stopped) => {
             client.control_cutover(job, "stopped").await?;
@@ -60,7 +63,7 @@ pub async fn run(
                 }
             };
             let status = wait_for_cutover(job, client, on_progress).await?;
-            print_status(&status, global)
+            print_status(status, global)
         }
     }
 }
@@ -97,7 +100,7 @@ pub async fn switch_to(
         return Ok(0);
     }
     let quiet = global.quiet || global.output == OutputFormat::Json;
-    let status = tokio::select! {
+    let (status, extension) = tokio::select! {
         status = wait_for_cutover(job, client, progress_printer(quiet)) => status?,
         stop = signals.wait_for_stop() => {
             output::print_note(global.quiet, &format!("the cutover continues in the background; see: sterna cutover status -j {job}"));
@@ -121,7 +124,7 @@ pub async fn switch_to(
             to,
         ));
     }
-    print_status(&status, global)
+    print_status((status, extension), global)
 }
 
 /// Extends a cutover refusal with all other blocking problems, which it finds with a dry run.
@@ -134,7 +137,7 @@ async fn with_all_blockers(
         return first;
     }
     let status = request_dry_run(dry_run, client).await.ok();
-    match status.and_then(|status| status.cutover) {
+    match status.and_then(|(status, _)| status.cutover) {
         Some(cutover) if has_blockers(&cutover) => {
             with_failback_remedy(cutover_refusal(&cutover.checks), cutover.to)
         }
@@ -142,7 +145,7 @@ async fn with_all_blockers(
     }
 }
 
-async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<JobStatus> {
+async fn request_dry_run(dry_run: CutOverRequest, client: &ClusterClient) -> Result<Polled> {
     let job = dry_run.job.clone();
     client.cut_over(dry_run).await?;
     wait_for_cutover(&job, client, |_, _| {}).await
@@ -198,10 +201,13 @@ fn retry_lines(failure: &Failure) -> Vec<String> {
     [why].into_iter().chain(fixes).collect()
 }
 
-fn print_status(status: &JobStatus, global: &GlobalArgs) -> Result<u8> {
+fn print_status((status, extension): Polled, global: &GlobalArgs) -> Result<u8> {
     match global.output {
-        OutputFormat::Json => output::print_json(status)?,
-        OutputFormat::Table => output::print_line(&render_status(status))?,
+        OutputFormat::Json if extension.members.is_empty() => output::print_json(&status)?,
+        OutputFormat::Json => output::print_json(&extension.beside(status))?,
+        OutputFormat::Table => {
+            output::print_line(&render_status(&status, extension.group.as_deref()))?
+        }
     }
     Ok(0)
 }
@@ -221,7 +227,7 @@ async fn report_dry_run(
     client: &ClusterClient,
     global: &GlobalArgs,
 ) -> Result<u8> {
-    let status = request_dry_run(dry_run, client).await?;
+    let (status, _) = request_dry_run(dry_run, client).await?;
     let Some(cutover) = &status.cutover else {
         return Err(Failure::new(
             Code::Internal,
@@ -291,20 +297,20 @@ async fn wait_for_cutover(
     job: &str,
     client: &ClusterClient,
     mut on_progress: impl FnMut(&JobStatus, &CutoverStatus),
-) -> Result<JobStatus> {
+) -> Result<Polled> {
     loop {
-        let status = client
-            .job_status(job)
+        let (status, extension) = client
+            .extended_status(job)
             .await
             .map_err(|error| active_side_unknown(job, error))?;
         match &status.cutover {
             Some(cutover) => {
                 on_progress(&status, cutover);
                 if cutover.step.is_over() {
-                    return Ok(status);
+                    return Ok((status, extension));
                 }
             }
-            None => return Ok(status),
+            None => return Ok((status, extension)),
         }
         sleep(poll_interval(&status, POLL_INTERVAL)).await;
     }
@@ -375,12 +381,12 @@ pub fn status_lines(status: &JobStatus) -> Vec<String> {
     lines
 }
 
-fn render_status(status: &JobStatus) -> String {
+fn render_status(status: &JobStatus, group: Option<&str>) -> String {
     let mut lines = status_lines(status);
     if lines.is_empty() {
         lines.push("active side source: no cutover has been requested".to_owned());
     }
-    let job = &status.job;
+    let job = group.unwrap_or(&status.job);
     lines.extend(status.cutover_wait().map(|it| format!("waiting for {it}")));
     lines.extend(super::status::stall_line(status));
     lines.extend(
