@@ -7,7 +7,7 @@ use test_support::test_env::Kind;
 use super::fixture::{LIVE, RunningGroup, Server, query_strings, with_job_file};
 
 /// Creates a database with ten orders, and returns the job file that splits it into two shards.
-async fn split(server: &Server) -> String {
+pub async fn split(server: &Server) -> String {
     let orders = [
         "CREATE TABLE orders (id int PRIMARY KEY, total int)",
         "INSERT INTO orders SELECT n, n FROM generate_series(1, 10) n",
@@ -83,7 +83,8 @@ async fn commands_reach_every_member() {
 
     let (shard, plan) = (server.database("s1"), group.dir.file("plan.json"));
     let damage = async || shard.exec(&["DELETE FROM orders WHERE id = 3"]).await;
-    let is_whole = async || query_strings(&shard, "SELECT sum(total) FROM orders").await == ["25"];
+    let is_whole =
+        async || query_strings(&shard, "SELECT sum(total)::text FROM orders").await == ["25"];
     damage().await;
     let verified = group
         .run(&["verify", "--plan", &plan, "-o", "json"])
@@ -138,7 +139,11 @@ async fn one_plan_repairs_all_shards_of_a_job_file() {
     verify().ok().await;
     for (shard, sum) in [("s0", "30"), ("s1", "25")] {
         assert_eq!(
-            query_strings(&server.database(shard), "SELECT sum(total) FROM orders").await,
+            query_strings(
+                &server.database(shard),
+                "SELECT sum(total)::text FROM orders"
+            )
+            .await,
             [sum]
         );
     }

@@ -10,13 +10,15 @@ use proto::v1;
 use serde_json::Value;
 use test_support::data::dataset;
 use test_support::processes::cluster::Cluster;
-use test_support::processes::sterna_command::{Sterna, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::servers::mariadb::MariadbServer;
+use test_support::test_env::Kind;
 use test_support::wait::until;
 
 use super::{LIVE, STALL_AFTER_MS, apply, job_file, sqlite_job_file, wait_in_sync, wait_stalled};
 use crate::cutover::engine_pairs::DatabasePair;
 use crate::faults::fixture::server_pool::Engine;
+use crate::groups::{commands, fixture};
 
 const TOKEN: &str = "token-4f9Qx";
 
@@ -269,4 +271,15 @@ async fn http_hooks_and_the_cutover_alert_need_no_ca_certificates() {
     let calls = Vec::from_iter(bodies.iter().map(|body| body["hook"].clone()));
     assert_eq!(calls, ["check", "check", "hold", "switch"]);
     assert_eq!(bodies[0]["check"], "switch");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_reports_once_that_it_has_caught_up() {
+    let receiver = Receiver::start(StatusCode::OK).await;
+    let server = fixture::Server::start(Kind::Postgres, &[]).await;
+    let job = commands::split(&server).await + fixture::LIVE + &receiver.notify_section();
+    let group = fixture::RunningGroup::start(TestDir::new(), &job).await;
+    assert_eq!(receiver.expect(&["caught-up"]).await["job"], "shop");
+    group.complete().await;
+    receiver.expect(&["caught-up"]).await;
 }

@@ -2,6 +2,7 @@
 
 mod api;
 mod browser;
+mod group;
 mod live_job;
 mod protection;
 
