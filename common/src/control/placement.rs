@@ -149,6 +149,8 @@ impl ClusterView {
             let Some(job) = state.job(id) else { continue };
             let is_stranded = job.snapshot_capacity().is_some_and(|holders| {
                 holders.contains_key(&worker)
+// A worker that has not reported to this leader yet may be suitable.
+&& self.report_extensions().contains_key(&worker)
                     && !holders.keys().any(|holder| self.may_run(*holder, id))
             });
             let tasks = job.tasks_of_worker(worker).filter(|_| is_stranded);

@@ -225,8 +225,8 @@ impl State {
         self.atomically(|state| state.replace_members(&known, group, members))
     }
 
-    /// Keeps the listed members that are not cancelled, and submits the others. The databases of a
-    /// server keep their order, so that the primary stays the same.
+    /// Keeps the listed members that are not cancelled, submits the others, and cancels the unlisted.
+    /// The databases of a server keep their order, so that the primary stays the same.
     fn replace_members(
         &mut self,
         known: &[JobId],
@@ -260,8 +260,8 @@ impl State {
             });
             listed.push((id, label));
         }
-        for id in unlisted.into_values() {
-            let job = self.existing_job(id);
+        for id in unlisted.values() {
+            let job = self.existing_job(*id);
             (job.membership, job.extension.group) = (None, None);
         }
         if matches!(group.kind, GroupKind::Server(_)) {
@@ -273,6 +273,11 @@ impl State {
             if let Some(index) = listed.iter().position(|(member, _)| *member == owner) {
                 group.index = index;
                 job.set_group(&group);
+            }
+        }
+        for id in unlisted.into_values() {
+            if self.job(id).is_some_and(|job| !job.is_finished()) {
+                self.request_intent(id, Intent::Cancel)?;
             }
         }
         Ok(Applied::Job(listed[0].0))
@@ -368,6 +373,7 @@ fn check_regrouping(
     };
     let is_unchanged = !has_cancelled
         && BTreeSet::from_iter(&known.members) == BTreeSet::from_iter(&group.members);
+    let is_excluded = matches!(&group.kind, GroupKind::Server(it) if !it.selects(known.label()));
     let what = if !is_same_layout {
         format!(
             "the shards or sources of group {} cannot change; cancel it first",
@@ -380,8 +386,11 @@ fn check_regrouping(
             "group {} was cut over, so its members cannot change; exclude a new database, and move it with a separate job",
             group.name
         )
-    } else if !job.is_finished() && members.iter().all(|(_, spec, _)| spec.name != *name) {
-        format!("job {name} would leave its group; first run `sterna cancel -j {name}`")
+    } else if !job.is_finished()
+        && !is_excluded
+        && members.iter().all(|(_, spec, _)| spec.name != *name)
+    {
+        format!("job {name} is missing from its group; to drop it, exclude its database")
     } else {
         return Ok(());
     };

@@ -7,7 +7,7 @@ use crate::simulation::CutoverWorld;
 use crate::support::cluster_model::JOB;
 
 impl CutoverWorld {
-    fn run_until(&mut self, what: &str, done: impl Fn(&CutoverWorld) -> bool) {
+    pub fn run_until(&mut self, what: &str, done: impl Fn(&CutoverWorld) -> bool) {
         for _ in 0..4_000 {
             if !self.violations.is_empty() || done(self) {
                 return;
@@ -62,9 +62,10 @@ impl CutoverWorld {
             }
         }
         self.faults_disabled = true;
-        (self.source.unreachable, self.target.unreachable) = (false, false);
+        self.on_each_member(|it| (it.source.unreachable, it.target.unreachable) = (false, false));
         self.run_until("end of a cutover", |world| !world.is_cutting_over());
-        if self.violations.is_empty() && !self.database(self.active_side()).accepts_writes() {
+        let open = self.on_each_member(|it| it.database(it.active_side()).accepts_writes());
+        if self.violations.is_empty() && open.contains(&false) {
             self.violations
                 .push("liveness: writes are blocked, but no cutover is in progress".to_owned());
         }
@@ -88,13 +89,15 @@ impl CutoverWorld {
         self.complete()
     }
 
-    fn complete(&mut self) -> Option<String> {
+    pub fn complete(&mut self) -> Option<String> {
         let complete = Command::Complete {
             job: JOB,
             lift: false,
         };
         drop(self.model.apply(complete));
-        self.run_until("end", |world| world.phase() == Phase::Completed);
+        self.run_until("end", |world| {
+            world.all_members(|job| job.phase == Phase::Completed)
+        });
         self.violations.pop()
     }
 }

@@ -20,8 +20,11 @@ use common::protocol::messages::{
 use common::protocol::session_extension::ReportExtension;
 use common::protocol::task::{TaskKind, TaskResult};
 use common::schema::{InspectedTable, KeySample};
-use common::spec::job::{Endpoint, JobSpec};
-use common::state::{Command, Entry, Intent, Job, PartitionStage, Phase, SwitchRequest};
+use common::spec::group::{DatabaseSelection, GroupKind, GroupMember};
+use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
+use common::state::{
+    Command, CutoverStep, Entry, ExtendedCommand, Intent, Job, PartitionStage, Phase, SwitchRequest,
+};
 use common::status::{overcommit_status, queue_status, queue_statuses, stall};
 use common::throttle::{ConnectionReport, ThrottleReport};
 
@@ -102,7 +105,7 @@ impl World {
             .add_worker(&format!("w{}", self.rng.next()), SLOTS);
     }
 
-    fn submit(&mut self, follow: FollowMode) -> JobId {
+    fn new_job(&mut self, follow: FollowMode) -> (JobUid, Box<JobSpec>) {
         let name = format!("{:016x}{:016x}", self.rng.next(), self.rng.next());
         let endpoint = |side| match self.budget {
             Some(_) => Endpoint::new(format!("postgres://user@{side}/{name}").as_str()),
@@ -113,7 +116,32 @@ impl World {
         spec.throttle.governor = false;
         spec.stall_after_ms = 4 * TICK_MS;
         spec.cutover.max_write_stop_ms = 200 * TICK_MS;
-        let uid = JobUid::parse(&name).expect("32 hex digits");
+        (JobUid::parse(&name).expect("32 hex digits"), spec)
+    }
+
+    fn submit_group(&mut self, size: usize) {
+        let labels = Vec::from_iter((0..size).map(|index| index.to_string()));
+        let members = Vec::from_iter((0..size).map(|index| {
+            let (uid, spec) = self.new_job(FollowMode::Live);
+            let kind = GroupKind::Server(DatabaseSelection::default());
+            let mut extension = JobSpecExtension::default();
+            extension.group = Some(GroupMember::new(
+                "all".to_owned(),
+                index,
+                labels.clone(),
+                kind,
+            ));
+            (uid, *spec, extension)
+        }));
+        let command = ExtendedCommand::SubmitGroup { members };
+        self.model
+            .state
+            .apply_commands(self.model.view.now, [command]);
+    }
+
+    fn submit(&mut self, follow: FollowMode) -> JobId {
+        let (uid, spec) = self.new_job(follow);
+        let name = spec.name.clone();
         self.apply(Command::SubmitJob { uid, spec });
         self.model.state.job_named(&name).expect("submitted").0
     }
@@ -193,6 +221,7 @@ impl World {
             seq: 1,
         };
         let mut extension = ReportExtension::default();
+        extension.supports_groups = worker != WorkerId(1);
         for job in self.restricted.iter().filter(|_| worker != WorkerId(1)) {
             let refusal = Refusal::new(Obstacle::DeniedData, "denied".to_owned());
             extension.refused_jobs.insert(*job, refusal);
@@ -244,8 +273,23 @@ impl World {
 
     /// Returns the connections to a server if all intermittent sessions are open.
     fn peak_connections(&self) -> usize {
-        let working = self.working_migrations().into_values();
-        2 * self.admitted.len() + working.map(|units| units + 2).sum::<usize>()
+        // Setting a switch takes one connection, so the members of a group all do that at once.
+        let sets_switch = |job: &Job| {
+            job.is_group_member()
+                && job
+                    .cutover
+                    .iter()
+                    .any(|it| matches!(it.step, CutoverStep::Closing | CutoverStep::Opening))
+        };
+        let working = self.working_migrations().into_iter();
+        let sessions = working.map(|(id, units)| {
+            if sets_switch(self.job(id)) {
+                1
+            } else {
+                units + 2
+            }
+        });
+        2 * self.admitted.len() + sessions.sum::<usize>()
     }
 
     fn cut_over(&mut self, job: JobId) {
@@ -319,7 +363,11 @@ impl World {
         let is_in_budget = self.budget.is_none_or(|it| self.peak_connections() <= it);
         require(is_in_budget, "connections_fit")?;
         for id in queue_statuses(state, view).into_keys() {
-            require(!state.is_waited_for(id), "started_cutovers_never_wait")?;
+            let takes_turns = self.job(id).group().is_some();
+            require(
+                takes_turns || !state.is_waited_for(id),
+                "started_cutovers_never_wait",
+            )?;
             // The work of a started job can wait for connections.
             if self.budget.is_some() {
                 continue;
@@ -356,7 +404,10 @@ impl World {
                     require(fits && restricted <= SLOTS as usize, "admitted_jobs_fit")?;
                     let mut passed = queued.range(..id);
                     let is_next = passed.all(|(older, _)| self.restricted.contains(older));
-                    require(is_next, "admission_is_in_order")?;
+                    require(
+                        is_next || self.job(id).is_group_member(),
+                        "admission_is_in_order",
+                    )?;
                 }
             }
             if let Command::AssignPartition { job, .. } = command {
@@ -586,4 +637,40 @@ fn simultaneous_work_stays_within_the_connection_budget() {
     for seed in 0..SEEDS {
         assert_eq!(finish_jobs_on_full_servers(seed), Ok(()), "seed {seed}");
     }
+}
+
+#[test]
+fn a_group_is_admitted_whole_and_switches_on_a_default_server() -> Result<(), &'static str> {
+    let mut world = World::new(0, None);
+    world.submit_group(20);
+    // Worker 1 does not support groups, so its slots do not count.
+    world.model.add_worker("large", 16);
+    world.run(20)?;
+    let (state, view) = (&world.model.state, &world.model.view);
+    assert_eq!(
+        (world.admitted.len(), queue_statuses(state, view).len()),
+        (0, 20)
+    );
+
+    let mut world = World::new(0, None);
+    world.budget = Some(50);
+    world.model.add_worker("large", 24);
+    world.submit_group(20);
+    world.run(20)?;
+    let queued = queue_status(&world.model.state, JobId(20), &world.model.view);
+    assert!(
+        queued.is_some_and(|it| it.remedy.contains("by at least 6")) && world.admitted.is_empty()
+    );
+    world.budget = Some(90);
+    for phase in [Phase::Following, Phase::CutOver] {
+        for _ in 0..400 {
+            if (1..=20).all(|id| world.job(JobId(id)).phase == phase) {
+                break;
+            }
+            world.tick()?;
+        }
+        assert_eq!(world.job(JobId(20)).phase, phase);
+        world.cut_over(JobId(1));
+    }
+    Ok(())
 }

@@ -157,6 +157,10 @@ impl State {
             CutoverStep::Draining | CutoverStep::Sealing | CutoverStep::Disarming => {
                 job.shares_new_side()
             }
+            // The primary stops the writers of all members.
+            CutoverStep::Holding if job.needs_late_write_check() && !job.leads_cutover() => {
+                return !self.has_finished_step(members[0], CutoverStep::Closing);
+            }
             CutoverStep::Settling => job.needs_late_write_check(),
             CutoverStep::Undoing => return behind.any(|id| !self.jobs[id].fails_to_reopen()),
             CutoverStep::Resuming => return behind.any(|id| self.jobs[id].leads_cutover()),
@@ -184,17 +188,17 @@ impl State {
                 .filter(|(_, job)| job.is_group_member() && job.is_cutting_over())
             {
                 if self.idle_attempt(id).is_some() {
-                    idle.entry((job.group_run(), self.cutover_stage(id)))
+                    idle.entry((job.group_run(), job.leads_cutover(), self.cutover_stage(id)))
                         .or_default()
                         .push(id);
                 }
             }
             let mut has_advanced = false;
-            for ((_, stage), members) in idle {
+            for ((.., stage), members) in idle {
                 for id in members {
                     self.advance_cutover(id);
                     self.resume_clients_early(id);
-                    // The same barrier holds all members at this stage.
+                    // The same barrier holds the remaining members.
                     if self.cutover_stage(id) == stage {
                         break;
                     }

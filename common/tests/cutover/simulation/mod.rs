@@ -1,11 +1,12 @@
 //! The simulated environment of the cutover state machine: leader, workers, applications and fault
 //! injection.
 
+mod groups;
 mod option_changes;
 mod server_loss;
 mod worker_and_leader_loss;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{JobId, WorkerId};
@@ -54,6 +55,10 @@ pub struct CutoverWorld {
     pub random: u64,
     pub source: ModelDatabase,
     pub target: ModelDatabase,
+    /// The job to which `source` and `target` belong at the moment.
+    member: JobId,
+    /// The source and target of each further member of a group.
+    other_members: BTreeMap<JobId, (ModelDatabase, ModelDatabase)>,
     pub running: Vec<RunningTask>,
     /// Whether a proxy in front of the databases is holding clients.
     pub clients_held: bool,
@@ -103,6 +108,12 @@ fn required_sides(kind: &TaskKind, from: Side, to: Side) -> Vec<Side> {
 
 impl CutoverWorld {
     pub fn new(seed: u64, bug: InjectedBug) -> CutoverWorld {
+        let mut world = CutoverWorld::without_jobs(seed, bug);
+        world.model.submit("shop").expect("a new job");
+        world
+    }
+
+    fn without_jobs(seed: u64, bug: InjectedBug) -> CutoverWorld {
         let mut model = ClusterModel::new(true);
         model.log = Some(CdcAvailability::Usable);
         model.configure = |spec| {
@@ -125,6 +136,8 @@ impl CutoverWorld {
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
             source: ModelDatabase::default(),
             target: ModelDatabase::default(),
+            member: JOB,
+            other_members: BTreeMap::new(),
             running: Vec::new(),
             clients_held: false,
             workers: 0,
@@ -136,7 +149,6 @@ impl CutoverWorld {
         };
         world.add_worker();
         world.add_worker();
-        world.model.submit("shop").expect("a new job");
         world
     }
 
@@ -176,10 +188,7 @@ impl CutoverWorld {
     }
 
     pub fn is_cutting_over(&self) -> bool {
-        self.model
-            .state
-            .job(JOB)
-            .is_some_and(|job| job.is_cutting_over())
+        !self.all_members(|job| !job.is_cutting_over())
     }
 
     pub fn active_side(&self) -> Side {
@@ -223,7 +232,7 @@ impl CutoverWorld {
     /// Simulates a client that bypasses a write block without triggers at the worst moment: after
     /// all changes were replicated.
     fn bypass_write_block(&mut self) {
-        let job = self.model.state.job(JOB);
+        let job = self.model.state.job(self.member);
         let step = { job.and_then(|job| job.cutover.as_deref()) }.map(|cutover| cutover.step);
         let loose = !self.write_block_method(Side::Source).is_triggers()
             && self.active_side() == Side::Source;
@@ -295,6 +304,7 @@ impl CutoverWorld {
                     .iter()
                     .any(|work| work.lease == directive.lease);
                 if !known && let WorkOrder::Run { task } = directive.order {
+                    self.check_lockstep(directive.lease.job, &task);
                     self.running.push(RunningTask {
                         worker,
                         lease: directive.lease,
@@ -340,7 +350,16 @@ impl CutoverWorld {
             }
             let (lease, kind) = (self.running[at].lease, self.running[at].kind.clone());
             let stale = self.running[at].stale;
-            let Some(outcome) = self.step_task(lease, &kind, stale) else {
+            let job = self
+                .model
+                .state
+                .job(lease.job)
+                .filter(|job| job.group().is_some());
+            let member = job.map_or(JOB, |job| {
+                job.spec.reverse.as_ref().map_or(lease.job, |it| it.of)
+            });
+            let Some(outcome) = self.on_member(member, |it| it.step_task(lease, &kind, stale))
+            else {
                 continue;
             };
             let work = self.running.remove(at);
@@ -398,7 +417,7 @@ impl CutoverWorld {
             TaskKind::Secure => {
                 // The bulk copy is not modeled: the first stream replays the source's entire change
                 // log.
-                let offset = if lease.job == JOB {
+                let offset = if lease.job == self.member {
                     0
                 } else {
                     self.database(from).log.len() as u64
@@ -441,7 +460,7 @@ impl CutoverWorld {
     /// Compares both sides, which must be equal during the verification step of a cutover.
     fn compare_sides(&mut self, asleep: bool) -> CompareResult {
         let mut compared = CompareResult::default();
-        let step = { self.model.state.job(JOB) }.and_then(|job| job.cutover.as_deref());
+        let step = { self.model.state.job(self.member) }.and_then(|job| job.cutover.as_deref());
         let writes_blocked =
             !asleep && step.is_some_and(|cutover| cutover.step == CutoverStep::Proving);
         if writes_blocked && self.source.rows != self.target.rows {
@@ -476,11 +495,14 @@ impl CutoverWorld {
             let some = self.model.state.workers().next().map(|(id, _)| id);
             some.into_iter().for_each(|worker| self.kill_worker(worker));
         }
-        for side in [Side::Source, Side::Target] {
-            let away = self.database(side).unreachable;
-            let flips = self.chance(if away { 50 } else { 3 });
-            self.database(side).unreachable = away != flips;
-        }
+        let outages = 3 / self.members().len() as u64;
+        self.on_each_member(|world| {
+            for side in [Side::Source, Side::Target] {
+                let away = world.database(side).unreachable;
+                let flips = world.chance(if away { 50 } else { outages });
+                world.database(side).unreachable = away != flips;
+            }
+        });
         if self.chance(2) {
             self.model.view.now = self.model.view.now.plus(6_000);
         }
@@ -488,12 +510,12 @@ impl CutoverWorld {
 
     pub fn tick(&mut self) {
         self.model.view.now = self.model.view.now.plus(TICK_MS);
-        self.run_applications();
+        self.on_each_member(CutoverWorld::run_applications);
         self.tick_leader();
         self.deliver_directives();
         self.run_tasks();
         self.simulate_manual_block();
-        self.bypass_write_block();
-        self.run_applications();
+        self.on_each_member(CutoverWorld::bypass_write_block);
+        self.on_each_member(CutoverWorld::run_applications);
     }
 }

@@ -1,0 +1,307 @@
+//! Job groups in the cutover simulation. Each member has its own two databases, which fail
+//! independently, and all share the hooks.
+
+use common::base::error_code::Code;
+use common::base::id::{JobId, JobUid};
+use common::cutover::{CutoverOperation, Hook, HookKind, HookRun, Side, WriteBlockMethod};
+use common::protocol::task::TaskKind;
+use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap};
+use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
+use common::state::{
+    Applied, Command, CutoverStep, ExtendedCommand, Intent, Job, OperatorRequest, Phase, Rejected,
+    SwitchRequest,
+};
+
+use super::{CutoverWorld, InjectedBug};
+use crate::support::cluster_model::JOB;
+
+const MEMBERS: [&str; 3] = ["b", "c", "d"];
+const LAST: JobId = JobId(3);
+
+fn server() -> GroupKind {
+    GroupKind::Server(DatabaseSelection::default())
+}
+
+impl CutoverWorld {
+    /// Returns a world in which all members of a group replicate.
+    fn with_group(seed: u64, kind: &GroupKind, stop: &WriteBlockMethod) -> CutoverWorld {
+        let mut world = CutoverWorld::without_jobs(seed, InjectedBug::None);
+        world
+            .submit_group(&MEMBERS, kind, stop)
+            .expect("a new group");
+        world.until_all(|job| job.phase == Phase::Following);
+        world
+    }
+
+    fn with_server_group() -> CutoverWorld {
+        CutoverWorld::with_group(1, &server(), &WriteBlockMethod::Triggers)
+    }
+
+    fn submit_group(
+        &mut self,
+        names: &[&str],
+        kind: &GroupKind,
+        stop: &WriteBlockMethod,
+    ) -> Result<Applied, Rejected> {
+        let labels = Vec::from_iter(names.iter().map(|name| (*name).to_owned()));
+        let member = |(index, name): (usize, &String)| {
+            let endpoint = |side: Side| Endpoint::new(format!("sqlite:{name}-{side}").as_str());
+            let mut spec = JobSpec::new(
+                format!("shop.{name}").as_str(),
+                endpoint(Side::Source),
+                endpoint(Side::Target),
+            );
+            (self.model.configure)(&mut spec);
+            let hook = Hook {
+                run: HookRun::Http("http://proxy.example".to_owned()),
+                timeout_ms: 1_000,
+            };
+            spec.cutover.hold = Some(hook.clone());
+            spec.cutover.switch = Some(hook.clone());
+            spec.cutover.release = Some(hook);
+            spec.cutover.stop = stop.clone();
+            spec.cutover.max_write_stop_ms = 10_000;
+            let mut extension = JobSpecExtension::default();
+            extension.group = Some(GroupMember::new(
+                "shop".to_owned(),
+                index,
+                labels.clone(),
+                kind.clone(),
+            ));
+            (
+                JobUid::parse(&name.repeat(32)).expect("32 hex digits"),
+                spec,
+                extension,
+            )
+        };
+        let members = labels.iter().enumerate().map(member).collect();
+        self.apply_extended(ExtendedCommand::SubmitGroup { members })
+    }
+
+    fn apply_extended(&mut self, command: ExtendedCommand) -> Result<Applied, Rejected> {
+        let before = self.model.state.clone();
+        let result = self
+            .model
+            .state
+            .apply_commands(before.now(), [command])
+            .remove(0);
+        assert!(
+            result.is_ok() || self.model.state == before,
+            "{result:?} changed the state"
+        );
+        assert_eq!(self.model.state.check(), []);
+        result
+    }
+
+    /// Returns the members of the group, or the only job.
+    pub fn members(&self) -> Vec<JobId> {
+        let members = self.model.state.group_members("shop");
+        if members.is_empty() {
+            return vec![JOB];
+        }
+        members.into_iter().map(|(id, _)| id).collect()
+    }
+
+    pub fn all_members(&self, test: impl Fn(&Job) -> bool) -> bool {
+        self.members()
+            .into_iter()
+            .filter_map(|id| self.model.state.job(id))
+            .all(test)
+    }
+
+    /// Runs `action` with the databases of `member` as `source` and `target`.
+    pub fn on_member<T>(
+        &mut self,
+        member: JobId,
+        action: impl FnOnce(&mut CutoverWorld) -> T,
+    ) -> T {
+        let exchange = |world: &mut CutoverWorld| {
+            if member != JOB {
+                let (source, target) = world.other_members.entry(member).or_default();
+                std::mem::swap(source, &mut world.source);
+                std::mem::swap(target, &mut world.target);
+            }
+        };
+        exchange(self);
+        self.member = member;
+        let result = action(self);
+        self.member = JOB;
+        exchange(self);
+        result
+    }
+
+    pub fn on_each_member<T>(&mut self, action: impl Fn(&mut CutoverWorld) -> T) -> Vec<T> {
+        self.members()
+            .into_iter()
+            .map(|member| self.on_member(member, &action))
+            .collect()
+    }
+
+    /// Checks `lockstep` for a newly assigned task: only the primary calls hooks, no member drains before
+    /// all are blocked, and clients are not switched before all new databases accept writes.
+    pub(super) fn check_lockstep(&mut self, job: JobId, task: &TaskKind) {
+        if self.members().len() == 1 {
+            return;
+        }
+        let side = self.active_side();
+        let blocked = self.on_each_member(|it| {
+            it.database(side)
+                .write_block
+                .is_some_and(|block| block.closed)
+        });
+        let is_early = match task {
+            TaskKind::Drain(_) => blocked.contains(&false),
+            TaskKind::Cutover(step) => matches!(
+                step.act,
+                CutoverOperation::Hook { hook, .. }
+                    if job != JOB || (hook == HookKind::Switch && blocked.contains(&true))
+            ),
+            _ => false,
+        };
+        if is_early {
+            self.violations.push(format!(
+                "lockstep: {job} runs {task:?} with the write blocks {blocked:?}"
+            ));
+        }
+    }
+
+    fn until_all(&mut self, test: impl Fn(&Job) -> bool) {
+        self.run_until("progress", |world| world.all_members(&test));
+        assert_eq!(self.violations.pop(), None);
+    }
+
+    fn until_all_at(&mut self, step: CutoverStep) {
+        self.until_all(|job| job.cutover.iter().any(|it| it.step == step));
+    }
+
+    fn switch_group(&mut self) -> Result<Applied, Rejected> {
+        let to = self.active_side().other();
+        let request = SwitchRequest {
+            job: JOB,
+            to,
+            dry_run: false,
+            without_reverse: false,
+        };
+        self.apply_extended(Command::Switch(request).into())
+    }
+}
+
+#[test]
+fn members_switch_together_under_faults() {
+    let seeds = match crate::env_number("SEED") {
+        Some(seed) => seed..seed + 1,
+        None => 0..crate::env_number("SEEDS").unwrap_or(crate::SEEDS),
+    };
+    for seed in seeds {
+        let (kind, stop) = match seed % 3 {
+            0 => (server(), WriteBlockMethod::Triggers),
+            1 => (server(), WriteBlockMethod::ReadOnly),
+            _ => (
+                GroupKind::Split(ShardMap::default()),
+                WriteBlockMethod::Triggers,
+            ),
+        };
+        assert_eq!(
+            CutoverWorld::with_group(seed, &kind, &stop).run(),
+            None,
+            "SEED={seed}"
+        );
+    }
+}
+
+#[test]
+fn one_lost_database_does_not_keep_the_clients_paused() {
+    for (member, side) in [
+        (JOB, Side::Target),
+        (LAST, Side::Target),
+        (JOB, Side::Source),
+        (LAST, Side::Source),
+    ] {
+        let mut world = CutoverWorld::with_server_group();
+        world.switch_group().expect("all members replicate");
+        world.until_all_at(CutoverStep::Closing);
+        assert!(world.clients_held);
+        world.on_member(member, |it| it.database(side).unreachable = true);
+        world.run_until("release", |it| !it.clients_held);
+        let open = world.on_each_member(|it| it.source.accepts_writes() || it.source.unreachable);
+        assert_eq!(
+            (open, world.violations.pop()),
+            (vec![true; 3], None),
+            "{member} {side}"
+        );
+        world.on_member(member, |it| it.database(side).unreachable = false);
+        world.until_all_at(CutoverStep::Undone);
+    }
+}
+
+#[test]
+fn emergency_failback_needs_all_new_databases_to_be_blocked() {
+    for loses_all in [false, true] {
+        let mut world = CutoverWorld::with_server_group();
+        world.switch_group().expect("all members replicate");
+        world.until_all_at(CutoverStep::Ready);
+        world.on_each_member(|it| it.target.unreachable = loses_all || it.member == LAST);
+        world.until_all(|job| job.lacks_new_side() || (!loses_all && job.spec.name != "shop.d"));
+        assert_eq!(world.switch_group().is_ok(), loses_all);
+        world.on_each_member(|it| it.target.unreachable = loses_all);
+        world.until_all_at(CutoverStep::Done);
+        assert_eq!(
+            (world.active_side().is_source(), world.clients_held),
+            (loses_all, false)
+        );
+    }
+}
+
+#[test]
+fn members_change_only_before_the_cutover() {
+    let mut world = CutoverWorld::with_server_group();
+    let submit = |world: &mut CutoverWorld, names: &[&str]| {
+        world.submit_group(names, &server(), &WriteBlockMethod::Triggers)
+    };
+    let delete = |name: &str| {
+        Command::Operator(OperatorRequest::DeleteJob {
+            name: name.to_owned(),
+            force: true,
+        })
+    };
+    assert!(matches!(
+        world.model.submit("shop"),
+        Err(Rejected::JobExists(_))
+    ));
+    for intent in [Intent::Pause, Intent::Cancel] {
+        world
+            .model
+            .apply(Command::SetIntent { job: LAST, intent })
+            .expect("a running job");
+        assert!(world.switch_group().is_err());
+    }
+    world.until_all(|job| job.ending.is_none());
+    assert!(world.model.apply(delete("shop.d")).is_err() && world.switch_group().is_err());
+    assert!(
+        submit(&mut world, &["b"]).is_err(),
+        "database c is still selected"
+    );
+    for _ in 0..2 {
+        assert_eq!(
+            submit(&mut world, &["a", "b", "c", "d"]),
+            Ok(Applied::Job(JOB))
+        );
+        assert_eq!(world.members(), [1, 2, 4, 5].map(JobId));
+    }
+    world.until_all(|job| job.phase == Phase::Following);
+    world.switch_group().expect("all members replicate");
+    world.until_all_at(CutoverStep::Done);
+    let late = submit(&mut world, &["a", "b", "c", "d", "e"]);
+    assert!(matches!(late, Err(Rejected::Refused(it)) if it.code == Code::OptionFixed));
+    let cancel = ExtendedCommand::SetGroupIntent {
+        name: "shop".to_owned(),
+        intent: Intent::Cancel,
+    };
+    assert!(world.apply_extended(cancel).is_err());
+    assert_eq!(world.complete(), None);
+    world
+        .model
+        .apply(delete("shop"))
+        .expect("a completed group");
+    assert_eq!(world.model.state.jobs().count(), 0);
+}
