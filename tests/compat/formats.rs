@@ -21,6 +21,7 @@ use common::protocol::task::{TaskKind, TaskResult};
 use common::row::conversion::{Conversion, Converter};
 use common::row::digest::Digest;
 use common::schema::{CanonicalType, StoredForm, TableSchema};
+use common::spec::group::GroupMember;
 use common::spec::job::{DroppedTablePolicy, JobPurpose, JobSpec, SpecProblem};
 use common::state::{
     Applied, CutoverStep, Entry, EventKind, ExtendedCommand, Phase, Rejected, State,
@@ -55,6 +56,7 @@ fn serialized_formats_match_golden_files() {
         .json::<TableRange>("values/table_range")
         .json::<JobSpec>("values/job_spec")
         .json::<Plan>("values/plan")
+        .message_pack::<GroupMember>("values/group_member")
         .json::<Limits>("values/limits")
         .json::<ChangeOp>("values/change_operation")
         .json::<SequenceValue>("values/sequence_value")
