@@ -62,20 +62,25 @@ impl PredicateSyntax for MysqlDialect {
         if hashed != HashedType::Integer {
             return None;
         }
-        let mut state = initial_state(4).map(|word| word.to_string());
-        state[0] = format!(
-            "((({name}^({name}>>32)^-({name}<0))&{MASK})+{}&{MASK})",
-            state[0]
-        );
-        for (x, y, bits) in FINAL_ROUNDS {
+        // The first round and half of the second do not depend on the key.
+        let ([a, b, c], [(.., first), (.., second), rounds @ ..]) =
+            (initial_state(4), FINAL_ROUNDS);
+        let c = (c ^ b).wrapping_sub(b.rotate_left(first));
+        let key = format!("({name}^({name}>>32)^-({name}<0)&{MASK})");
+        let a = format!("(({key}+{a})^{c})+{}", c.rotate_left(second).wrapping_neg());
+        let mut state = [format!("({a}&{MASK})"), b.to_string(), c.to_string()];
+        for (x, y, bits) in rounds {
             // The product repeats the word, so that a shift rotates it. The added 2^57 prevents an underflow.
-            let rotated = format!("({}|0)*4294967297>>{}", state[y], 32 - bits);
+            let rotated = format!("{}*4294967297>>{}", state[y], 32 - bits);
             state[x] = format!(
                 "(({}^{})+{}-({rotated})&{MASK})",
                 state[x],
                 state[y],
                 1_u64 << 57
             );
+        }
+        if (1_i64 << 32) % modulus == 0 {
+            return Some(format!("({} + {}) % {modulus}", state[2], OFFSET as u32));
         }
         let [_, high, low] = state;
         Some(format!(

@@ -33,11 +33,6 @@ pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), 
         ..TableRule::default()
     };
     spec.rules.insert(0, rule);
-    if spec.source.is_archive() || spec.target.is_archive() {
-        return Err(invalid_map(
-            "a backup cannot be split or merged; restore it first",
-        ));
-    }
     if spec.fills_shard() && spec.shares_tables() {
         let failure = invalid_map("a shard owns all rows of its tables, so a split cannot append");
         return Err(failure.fix("to load tables that exist, use --target-mode truncate"));
