@@ -3,6 +3,7 @@
 //! A member that holds a usable copy is never cancelled because a description omits it.
 
 use common::base::error_code::{Code, Failure};
+use common::cutover::Side;
 use common::engine::server_url::ServerUrl;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::group::{GroupKind, GroupMember};
@@ -51,6 +52,19 @@ impl SubmittedGroup {
         self.members.iter().filter(|job| !is_finished(job))
     }
 
+    /// Returns whether the group is switching, has switched or is completing, so that it takes no new member.
+    pub fn is_closed(&self) -> bool {
+        self.members.iter().any(|job| {
+            job.phase == Phase::CutOver
+                || job.authority == Some(Side::Target)
+                || job.follow.iter().any(|it| it.completing)
+                || job
+                    .cutover
+                    .iter()
+                    .any(|it| !it.step.is_over() || it.reverse.is_some())
+        })
+    }
+
     /// Returns the members that the description gives this group. The databases of existing members
     /// keep their places, and the other `listed` ones follow.
     pub fn expand(
@@ -59,6 +73,7 @@ impl SubmittedGroup {
         group: &GroupSpec,
         listed: &[String],
     ) -> Result<Vec<MemberJob>> {
+        let listed = if self.is_closed() { &[] } else { listed };
         let mut databases = Vec::new();
         if let GroupKind::Server(selection) = &group.kind {
             let urls = self

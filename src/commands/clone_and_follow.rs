@@ -96,6 +96,7 @@ pub fn run_options<'a>(
     RunOptions {
         spec,
         secrets: secrets.clone(),
+        group: None,
         workers: args.job.workers,
         slots: args.job.slots,
         state_dir: args.state_dir.as_deref(),

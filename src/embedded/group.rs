@@ -93,13 +93,17 @@ impl GroupStart<'_> {
             match Box::pin(self.update(dir, &before, submitted, template)).await {
                 Ok(()) => return Box::pin(self.resume(&before)).await,
                 Err(failure) if failure.code != Code::OptionFixed => return Err(failure),
-                Err(_) if spec.is_destructive() && !self.options.resync => {}
+                Err(_) if self.may_overwrite(&before) => {}
                 Err(failure) => {
                     return Err(resume::advise_original_options(failure).fix(START_OVER));
                 }
             }
         }
         Box::pin(self.submit(dir, Some(name))).await
+    }
+
+    fn may_overwrite(&self, before: &SubmittedGroup) -> bool {
+        self.options.spec.is_destructive() && !self.options.resync && !before.is_closed()
     }
 
     fn starts_over(&self, before: &SubmittedGroup, known: &JobSpec) -> bool {
@@ -112,10 +116,9 @@ impl GroupStart<'_> {
                 && job.intent != Intent::Cancel
                 && resume::choose_start_action(Some(job), Some(known), spec) == StartAction::Replace
         };
-        let may_overwrite = spec.is_destructive() && !self.options.resync;
         before.members.iter().all(is_unplanned)
             || before.unfinished().all(|job| job.intent == Intent::Cancel)
-            || (may_overwrite
+            || (self.may_overwrite(before)
                 && (known.target_mode != spec.target_mode
                     || before.unfinished().any(needs_new_job)))
     }
@@ -212,18 +215,10 @@ impl GroupStart<'_> {
                 retry_while_stopping(async || self.client.amend(&job.job, spec).await).await?;
             }
         }
-        match before.update_members(self.client, &wanted).await {
-            // After a cutover, the existing members must run even though the source has a new database.
-            Err(failure) if failure.code == Code::WrongState && self.group.is_server() => {
-                self.progress
-                    .print_message(&format!("warning: {}", failure.what));
-            }
-            Err(failure) => return Err(failure),
-            Ok(true) => self.progress.print_message(&format!(
-                "the group has {}",
-                plural(wanted.len() as u64, "member")
-            )),
-            Ok(false) => {}
+        if before.update_members(self.client, &wanted).await? {
+            let count = plural(wanted.len() as u64, "member");
+            self.progress
+                .print_message(&format!("the group has {count}"));
         }
         self.record(dir, SubmittedJob::new(&submitted.uid, &template), &wanted)
             .await
@@ -234,29 +229,15 @@ impl GroupStart<'_> {
         let (client, options) = (self.client, self.options);
         self.progress
             .print_message("resuming the group from the previous run");
-        let names = client.member_names(&options.spec.name).await?;
-        let mut reloads = Vec::new();
-        for job in before
-            .members
-            .iter()
-            .filter(|job| resume::can_resync(job) && names.contains(&job.job))
-        {
-            if options.resync {
+        let name = &options.spec.name;
+        if options.resync {
+            for job in before.members.iter().filter(|job| resume::can_resync(job)) {
                 retry_while_stopping(async || client.resync(&job.job, options.overrides).await)
                     .await?;
-            } else if !options.reload.is_empty() {
-                if job.phase != Phase::Failed {
-                    resume::resume(client, &job.job).await?;
-                }
-                reloads.push(resume::reload(client, &job.job, options.reload).await);
             }
         }
-        // The databases of a server have different tables.
-        if reloads.iter().any(Result::is_ok) {
-            reloads.retain(|result| result.as_ref().is_err_and(|it| it.code != Code::NoTables));
-        }
-        reloads.into_iter().collect::<Result<()>>()?;
-        resume::resume(client, &options.spec.name).await
+        resume::reload(client, name, options.reload).await?;
+        resume::resume(client, name).await
     }
 }
 
@@ -326,12 +307,13 @@ pub(super) async fn poll(
 }
 
 /// Gives a group's status the tables of all members, each as `MEMBER/TABLE`.
-pub(super) async fn add_tables(
+async fn add_tables(
     client: &ClusterClient,
     status: &mut JobStatus,
     summary: &JobStatusExtension,
 ) -> Result<()> {
     let prefix = format!("{}.", status.job);
+    status.tables.clear();
     for member in &summary.members {
         let label = member.job.strip_prefix(&prefix).unwrap_or(&member.job);
         for mut table in Box::pin(client.job_status(&member.job)).await?.tables {

@@ -31,6 +31,7 @@ use crate::output::error::{self, Result};
 use crate::output::progress::ProgressDisplay;
 use crate::output::{self, cdc_status, cluster_address_in_hints, confirmation, omission_file};
 use crate::signals::{Signals, StopSignal};
+use crate::submitted_group::{SubmittedGroup, is_finished};
 
 /// Initial interval between status polls. Polling slows down if computing the status is slow.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(40);
@@ -283,9 +284,7 @@ async fn start_and_watch(
     }
     if options.complete {
         if !options.yes {
-            let (mut status, summary) = client.extended_status(&spec.name).await?;
-            group::add_tables(&client, &mut status, &summary).await?;
-            confirmation::confirm_completion(&status).await?;
+            confirmation::confirm_completion(&client.job_status(&spec.name).await?).await?;
         }
         // The job may have ended in the meantime. In that case its result is reported instead.
         match client.set_intent(&spec.name, "complete").await {
@@ -435,16 +434,18 @@ pub async fn cancel_job(
     let ending = async {
         let client = ClusterClient::new(&embedded.addresses())?;
         let name = dir.submitted().map_or(&options.spec.name, |s| &s.spec.name);
-        match client.find_job(name).await? {
-            Some(job) if !matches!(job.phase, Phase::Completed | Phase::Cancelled) => {
-                output::print_note(global.quiet, "cancelling the job …");
-                resume::cancel(&client, name).await.map(|()| true)
-            }
-            _ => Ok(false),
+        let jobs = match SubmittedGroup::find(&client, name).await? {
+            Some(group) => group.members,
+            None => Vec::from_iter(client.find_job(name).await?),
+        };
+        if jobs.iter().all(is_finished) {
+            return Ok(false);
         }
+        output::print_note(global.quiet, "cancelling the job …");
+        resume::cancel(&client, name).await.map(|()| true)
     };
     let ended = tokio::select! {
-        ended = ending => ended,
+        ended = Box::pin(ending) => ended,
         failure = embedded.wait_for_failure() => Err(failure),
         stop = signals.wait_for_stop() => Err(interrupted(stop)),
     };

@@ -2,4 +2,5 @@
 
 pub(crate) mod commands;
 pub(crate) mod fixture;
+mod job_files;
 mod shard_maps;

@@ -182,6 +182,7 @@ async fn scan(
             ..one_time_copy(&job.spec)
         },
         secrets: secrets.clone(),
+        group: None,
         workers: args.job.workers,
         slots: args.job.slots,
         state_dir: Some(state.path()),

@@ -155,6 +155,7 @@ async fn run_repair_job(
     let options = RunOptions {
         spec,
         secrets,
+        group: None,
         workers: args.workers,
         slots: args.slots,
         state_dir: args.state_dir.as_deref(),

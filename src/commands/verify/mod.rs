@@ -71,6 +71,7 @@ async fn run_embedded(
     let options = RunOptions {
         spec: &spec,
         secrets,
+        group: None,
         workers: args.job.workers,
         slots: args.job.slots,
         state_dir: state_dir.as_deref(),
