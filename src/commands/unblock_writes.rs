@@ -2,25 +2,25 @@
 //! a cutover. It connects directly to both databases.
 
 use common::status::API_VERSION;
-use worker::task::cutover::recovery::BlockedPair;
+use worker::task::cutover::recovery::BlockedJobs;
 
 use crate::cli::{GlobalArgs, OutputFormat, UnblockArgs};
-use crate::config::job_builder;
+use crate::config::job_group;
 use crate::output::error::Result;
 use crate::output::{self, confirmation};
 
 pub async fn run(args: UnblockArgs, global: &GlobalArgs) -> Result<u8> {
-    let (spec, secrets) = job_builder::build_spec(&args.job)?;
-    let pair = BlockedPair::inspect(&spec, &secrets).await;
-    let pair = pair.map_err(|error| error.failure)?;
-    let (active, is_blocked) = (pair.active_side(), pair.are_both_blocked());
+    let (jobs, secrets) = Box::pin(job_group::build_jobs(&args.job)).await?;
+    let blocks = Box::pin(BlockedJobs::inspect(&jobs, &secrets)).await;
+    let blocks = blocks.map_err(|error| error.failure)?;
+    let (active, is_blocked) = (blocks.active_side(), blocks.is_active_side_blocked());
     let reopens = is_blocked && !args.dry_run;
     if reopens {
         if !args.yes {
             let question = "No Sterna process may be running this job. Continue? Type yes:";
             confirmation::ask_confirmation(question).await?;
         }
-        pair.reopen().await.map_err(|error| error.failure)?;
+        blocks.reopen().await.map_err(|error| error.failure)?;
     }
     if global.output == OutputFormat::Json {
         output::print_json(&serde_json::json!({

@@ -1,7 +1,8 @@
 //! Decides which rows a write block covers, and reports whose writes it rejects.
 //!
 //! The old side blocks at least the job's rows, because a later write there would be lost. The first
-//! cutover blocks at most the job's rows on the target, because others may be writing there.
+//! cutover blocks at most the job's rows on the target, because others may be writing there. The
+//! shards of a group switch together, so they block whole tables.
 
 use std::collections::BTreeMap;
 
@@ -21,6 +22,10 @@ const CHECK_NAME: &str = "write-stop-scope";
 pub struct BlockScope {
     /// The tables in which others keep writing. One without a predicate is not blocked at all.
     shared: BTreeMap<TableRef, Option<RowPredicate>>,
+    /// Whether other members of the job's group advance the same counters.
+    pub has_siblings: bool,
+    /// Whether sequences must keep their offsets, which set the merged databases apart.
+    pub keeps_series: bool,
 }
 
 impl BlockScope {
@@ -29,21 +34,32 @@ impl BlockScope {
         if !plan.strategy.scopes_write_blocks {
             return BlockScope::default();
         }
-        let shared = plan.tables.iter().filter_map(|table| {
-            let scope = plan.scope(spec, table);
-            let rows = match side {
-                Side::Source => scope.source,
-                Side::Target => scope.target,
-            };
-            let predicate = match rows {
-                RowScope::Matching(predicate) => Some(predicate),
-                RowScope::Unknown | RowScope::Evaluated if side == Side::Target && is_first => None,
-                _ => return None,
-            };
-            Some((table_on_side(table, side).place(), predicate))
-        });
+        let group = plan.strategy.group.as_ref();
+        let shared_side = group.and_then(|it| it.shared_side());
+        let owns_tables = group.is_some_and(|it| it.has_shards());
+        let shared = plan
+            .tables
+            .iter()
+            .filter(|_| !owns_tables)
+            .filter_map(|table| {
+                let scope = plan.scope(spec, table);
+                let rows = match side {
+                    Side::Source => scope.source,
+                    Side::Target => scope.target,
+                };
+                let predicate = match rows {
+                    RowScope::Matching(predicate) => Some(predicate),
+                    RowScope::Unknown | RowScope::Evaluated if side == Side::Target && is_first => {
+                        None
+                    }
+                    _ => return None,
+                };
+                Some((table_on_side(table, side).place(), predicate))
+            });
         BlockScope {
             shared: shared.collect(),
+            has_siblings: shared_side == Some(side),
+            keeps_series: shared_side == Some(Side::Target),
         }
     }
 
@@ -124,6 +140,10 @@ pub fn check_block_scope(
     side: Side,
     scope: &BlockScope,
 ) -> Option<Check> {
+    if plan.strategy.group.iter().any(|it| it.has_shards()) {
+        let found = "the group blocks whole tables, whatever their row filters";
+        return Some(Check::passed(CHECK_NAME, side.end(), found));
+    }
     let has_filter = plan.tables.iter().any(TablePlan::has_filter);
     if !has_filter && (side == Side::Source || !spec.shares_tables()) {
         return None;

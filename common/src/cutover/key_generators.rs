@@ -5,6 +5,7 @@
 
 use super::Side;
 use super::block_scope::{BlockScope, table_on_side};
+use super::group::KeySeries;
 use super::reverse_replication_plan::abbreviate_list;
 use super::sequence_values::column_name_on_side;
 use crate::base::error_code::Code;
@@ -124,6 +125,39 @@ pub fn check_generated_keys(
     Check::failed(name, both, Code::CutoverRefused, found)
         .means(impact)
         .fix("-- let one side generate odd and the other even values, as docs/guides/move-a-tenant.md shows")
+}
+
+/// Warns if a shard, whose auto-increment columns have the `actual` offset and increment, could generate
+/// the keys of another shard.
+pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) -> Option<Check> {
+    let KeySeries { offset, shards } = series;
+    if actual == (offset, shards) {
+        return None;
+    }
+    let colliding = plan.tables.iter().filter_map(|planned| {
+        let table = &planned.target;
+        let column = table.columns.iter().find(|it| it.auto_increment)?;
+        let predicate = planned.target_predicate(plan.target.engine)?;
+        is_in_common_key(table, &column.name, &predicate.columns())
+            .then(|| format!("{}.{}", table.full_name(), column.name))
+    });
+    let found = format!(
+        "several shards could generate the same values for {}",
+        abbreviate_list(&Vec::from_iter(colliding))?
+    );
+    let check = Check::warning(
+        "shard-counters",
+        CheckScope::Target,
+        Code::CheckFound,
+        found,
+    )
+    .means("such rows could not be merged again, so a cutover with failback is refused");
+    Some(if plan.target.engine.facts().is_file {
+        check.fix("-- let the application generate these keys")
+    } else {
+        check.fix(format!("SET GLOBAL auto_increment_increment = {shards}, GLOBAL auto_increment_offset = {offset}"))
+            .fix("-- add both settings to the option file; each shard needs a server of its own")
+    })
 }
 
 #[cfg(test)]

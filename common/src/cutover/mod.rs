@@ -7,6 +7,7 @@
 pub mod block_scope;
 mod downtime_estimate;
 pub mod downtime_measurement;
+pub mod group;
 pub mod key_generators;
 mod lag_and_timeout_decisions;
 pub mod mirrored_objects;

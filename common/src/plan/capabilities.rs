@@ -192,7 +192,9 @@ impl Plan {
         let is_rejection = matches!(failure.code, Code::TargetRejected | Code::ReplayMismatch);
         let is_converted =
             table.form == CellForm::Canonical || flavors_differ(&self.source, &self.target);
-        spec.reverse.is_some() && (failure.names_a_value() || (is_rejection && is_converted))
+        // Two shards accept rows with the same key.
+        let may_reject = is_converted || self.merges_shard(spec);
+        spec.reverse.is_some() && (failure.names_a_value() || (is_rejection && may_reject))
     }
 
     /// Returns whether the job uses CDC but cannot replicate the table's changes. Such a table is

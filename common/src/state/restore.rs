@@ -243,8 +243,11 @@ impl Job {
             return records.write_blocks.is_empty();
         }
         let inactive = self.authority.other();
-        let is_blocked_externally =
-            inactive == Side::Source && !self.spec.cutover.stop.is_triggers();
+        let is_blocked_externally = (inactive == Side::Source
+            && !self.spec.cutover.stop.is_triggers())
+            || self
+                .group()
+                .is_some_and(|it| it.leaves_to_primary(inactive));
         records.is_blocked(self.authority) != Some(true)
             && (is_blocked_externally || records.is_blocked(inactive) == Some(true))
     }

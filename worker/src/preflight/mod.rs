@@ -50,6 +50,7 @@ pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;
+use crate::task::cutover::shards::check_counters;
 use crate::task::inspect::foreign_keys::{check_outside_cascades, check_outside_parents};
 use crate::task::inspect::planned_catalog::PlannedCatalog;
 use crate::task::inspect::shard_checks;
@@ -211,7 +212,13 @@ pub(crate) async fn check_catalog(
     let old_rows = change_ownership::check(source, spec, planned).await;
     let hazards = Box::pin(cdc_hazards::check(source, target, spec, planned)).await;
     let shards = Box::pin(shard_checks::check(source, spec, planned)).await;
-    let mut ties = None;
+    let (mut ties, mut counters) = (None, None);
+    if spec.loads_live_database()
+        && spec.fills_shard()
+        && let Some(plan) = planned.plan()
+    {
+        counters = Box::pin(check_counters(target, &plan)).await;
+    }
     let changes_engine = spec.source.engine() != spec.target.engine();
     if spec.loads_live_database()
         && (!spec.sequence_ties().is_empty() || (changes_engine && !spec.makes_tables()))
@@ -223,6 +230,7 @@ pub(crate) async fn check_catalog(
     definitions
         .into_iter()
         .chain(ties)
+        .chain(counters)
         .chain(oids)
         .chain(large_objects::check_cdc(spec, catalog))
         .chain(scope)

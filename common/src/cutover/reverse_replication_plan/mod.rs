@@ -66,6 +66,7 @@ pub fn can_mirror_schema(spec: &JobSpec, plan: &Plan) -> bool {
     has_same_names
         && plan.strategy.overlaps_phases
         && !spec.shares_tables()
+        && !spec.is_sharded()
         && has_same_values
         && !flavors_differ(&plan.source, &plan.target)
 }
@@ -98,6 +99,18 @@ pub fn failback_obstacles(spec: &JobSpec, plan: &Plan) -> Vec<String> {
         let is_excluded = || plan.strategy.syncs_tables && spec.excludes(&table.source.full_name());
         if !changes.is_empty() && !is_excluded() {
             obstacles.extend(changes);
+        }
+    }
+    if let Some(group) = plan
+        .strategy
+        .group
+        .as_ref()
+        .filter(|it| it.shared_side().is_some())
+    {
+        if !group.has_shards() {
+            obstacles.push("no shard key assigns the merged rows to their sources".to_owned());
+        } else if plan.copies_large_objects(spec) {
+            obstacles.push("large objects have no shard key".to_owned());
         }
     }
     obstacles
@@ -208,7 +221,11 @@ pub fn replication_job_spec(
     reverse: ReverseReplication,
 ) -> JobSpec {
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
-    let tables = tables.filter(|(no, _)| is_included(*no));
+    let omitted = match &plan.strategy.group {
+        Some(group) if group.leaves_to_primary(reverse.feeds) => plan.reference_tables(),
+        _ => BTreeSet::new(),
+    };
+    let tables = tables.filter(|(no, _)| is_included(*no) && !omitted.contains(no));
     let tables: Vec<&TablePlan> = tables.map(|(_, table)| table).collect();
     let to_source = reverse.feeds == Side::Source;
     let name = if to_source { "reverse" } else { "forward" };
@@ -249,6 +266,25 @@ pub fn replication_job_spec(
         replicate_ddl(&mut stream, spec);
     }
     stream
+}
+
+/// Lets `stream`, which feeds a source of a merge, also replicate the reference tables. Only the
+/// `primary`, whose plan is `plan`, has copied them.
+pub(crate) fn add_reference_tables(
+    stream: &mut JobSpec,
+    primary: &JobSpec,
+    plan: &Plan,
+    tables: &BTreeSet<TableNo>,
+) {
+    let Some(reverse) = stream.reverse.as_mut().filter(|it| it.feeds.is_source()) else {
+        return;
+    };
+    let added = replication_job_spec(primary, plan, |no| tables.contains(&no), reverse.clone());
+    reverse
+        .unlike
+        .extend(added.reverse.into_iter().flat_map(|it| it.unlike));
+    stream.include.extend(added.include);
+    stream.rules.extend(added.rules);
 }
 
 /// Lets `stream`, which replicates a fixed list of tables for job `main`, apply schema changes.

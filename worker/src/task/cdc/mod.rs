@@ -10,6 +10,7 @@
 
 mod apply;
 pub(super) mod incremental_backup;
+pub(super) mod merged_shard;
 mod progress;
 pub(super) mod resync;
 pub(super) mod row_transform;
@@ -42,6 +43,7 @@ pub(super) use self::apply::cascade_tracker::unfiltered_changes;
 pub(super) use self::apply::missed_cascades::explain_difference;
 pub(super) use self::apply::target_session::lane_session;
 pub use self::apply::unique_conflicts::DisplacingApplier;
+use self::merged_shard::SiblingConflicts;
 use self::progress::CdcProgressReporter;
 use self::schema_change::alteration::releasable_tables;
 use self::schema_change::backup_history::BackupHistory;
@@ -108,6 +110,7 @@ struct CdcTask<'a> {
     /// Passed from one stream of a replay to the next, if all of its changes were committed.
     vacated_keys: Option<VacatedKeys>,
     snapshot: Weak<ReplaySnapshot>,
+    conflicts: SiblingConflicts,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -204,6 +207,7 @@ impl<'a> CdcTask<'a> {
             spool_end: None,
             vacated_keys: None,
             snapshot: Weak::new(),
+            conflicts: SiblingConflicts::default(),
         }
     }
 
@@ -228,6 +232,10 @@ impl<'a> CdcTask<'a> {
             };
             // The recovery from any other error may change table definitions.
             kept = kept.filter(|_| error.class == ErrorClass::Transient);
+            if let Some(delay) = self.conflicts.retry_delay(self.ctx, &error) {
+                sleep(delay).await;
+                continue;
+            }
             if error.class != ErrorClass::Transient || self.last_progress.elapsed() > wait_limit {
                 Box::pin(self.recover_table(error)).await?;
                 continue;
@@ -560,7 +568,9 @@ impl<'a> CdcTask<'a> {
             }
             within = !matches!(event, ChangeEvent::Commit { .. } | ChangeEvent::Idle { .. });
             self.buffer_event(buffer, event).await?;
-            next = if !within && (buffer.is_full() || self.is_done(buffer)) {
+            next = if !within
+                && (buffer.is_full() || self.is_done(buffer) || self.conflicts.prevents_batching())
+            {
                 None
             } else if let Some(event) = reading.try_recv() {
                 // The background commit may be waiting for this thread.
@@ -674,6 +684,7 @@ impl<'a> CdcTask<'a> {
             return Ok(());
         };
         self.last_progress = Instant::now();
+        self.conflicts.record_commit();
         reading.confirm(&buffer.checkpoint().position);
         self.progress.record_applied(buffer.checkpoint());
         self.progress.set_warning(None);

@@ -20,6 +20,7 @@ use common::schema::TableSchema;
 use common::transform::Transform;
 use connector_base::{Error, Result};
 
+use super::merged_shard::MergedShard;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::copy::transforming_reader;
 
@@ -70,6 +71,7 @@ pub struct ReplicatedTable {
     relies_on_filter: bool,
     /// Whether a change has not shown if its old row passed the filter.
     lacks_old_rows: bool,
+    shard: Option<Box<MergedShard>>,
     pub is_archived: bool,
     /// Whether the batches that arrive are results of [`ReplicatedTable::pretransform`].
     pub is_pretransformed: bool,
@@ -116,6 +118,7 @@ impl ReplicatedTable {
             relies_on_filter: scope.target_bound.is_some()
                 && !job_plan.strategy.scopes_write_blocks,
             lacks_old_rows: false,
+            shard: MergedShard::of_table(ctx, &plan)?.map(Box::new),
             is_pretransformed: false,
             is_archived: ctx.job.spec.target.is_archive(),
             is_unordered: dialect.logs_net_changes()
@@ -260,6 +263,9 @@ impl ReplicatedTable {
                 unchanged,
                 unknown,
             }));
+        }
+        if let Some((shard, row)) = self.shard.as_ref().zip(new.as_ref()) {
+            shard.check_row(row)?;
         }
         let old = match &old {
             None => None,

@@ -12,6 +12,7 @@ use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::schema::TableSchema;
+use common::spec::group::GroupMember;
 use connector_base::api::external_write_check;
 use connector_base::{Connector, CutoverRole, ExternalWrites, Result, WriteBlockRequest};
 
@@ -21,13 +22,29 @@ use crate::runtime::work_unit_context::TaskContext;
 /// A name that no table has.
 const UNWATCHED_TABLE: &str = "sterna_unwatched";
 
+pub(super) fn group_of(ctx: &TaskContext) -> Option<&GroupMember> {
+    ctx.job.extension.options.group.as_ref()
+}
+
+/// Returns whether the job calls its hooks. In a group, only the primary does.
+pub(super) fn runs_hooks(ctx: &TaskContext) -> bool {
+    group_of(ctx).is_none_or(GroupMember::is_primary)
+}
+
+/// Returns the name by which users switch the job.
+fn command_name(ctx: &TaskContext) -> String {
+    group_of(ctx)
+        .map_or(&ctx.job.spec.name, |group| &group.name)
+        .clone()
+}
+
 pub(super) async fn call_hook(
     ctx: &TaskContext,
     step: &CutoverTask,
     kind: HookKind,
     authority: Side,
 ) -> Result<()> {
-    let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
+    let Some(hook) = ctx.job.spec.cutover.hook(kind).filter(|_| runs_hooks(ctx)) else {
         return Ok(());
     };
     let call = hook_call(ctx, step, kind, authority).await;
@@ -53,7 +70,7 @@ pub(super) async fn hook_call(
     }
     let spec = &ctx.job.spec;
     HookCall {
-        job: spec.name.clone(),
+        job: command_name(ctx),
         hook,
         round: step.round,
         authority,
@@ -80,6 +97,37 @@ fn schemas_on_side(side: Side, tables: Vec<TablePlan>) -> Vec<TableSchema> {
     tables.into_iter().map(schema).collect()
 }
 
+pub(super) fn write_block_request(
+    ctx: &TaskContext,
+    tables: Vec<TablePlan>,
+    side: Side,
+) -> WriteBlockRequest {
+    let task = match ctx.lease.unit {
+        WorkUnit::Task(no) => u64::from(no.0),
+        WorkUnit::Partition(_) => 0,
+    };
+    let is_delegated =
+        group_of(ctx).is_some_and(|it| it.delegates_write_block(&ctx.job.spec, side));
+    WriteBlockRequest {
+        job: ctx.job.uid.clone(),
+        name: command_name(ctx),
+        end: side.end(),
+        turn: task << 32 | u64::from(ctx.lease.epoch.0),
+        tables: schemas_on_side(side, tables),
+        stop: match side {
+            Side::Source if is_delegated => WriteBlockMethod::ByHand,
+            Side::Source => ctx.job.spec.cutover.stop.clone(),
+            Side::Target => WriteBlockMethod::Triggers,
+        },
+        current: ctx.lease_check(),
+    }
+}
+
+/// Returns whether the primary of the job's group checks, blocks and opens `side` instead.
+pub(super) fn leaves_to_primary(ctx: &TaskContext, side: Side) -> bool {
+    group_of(ctx).is_some_and(|it| it.leaves_to_primary(side))
+}
+
 /// One side of a cutover: its connector and the parameters of its write block.
 pub(super) struct CutoverEndpoint {
     pub side: Side,
@@ -100,22 +148,7 @@ impl CutoverEndpoint {
         };
         let scope = BlockScope::from_plan(ctx.plan()?, &ctx.job.spec, side, step.is_first);
         connector.set_block_scope(scope.clone());
-        let task = match ctx.lease.unit {
-            WorkUnit::Task(no) => u64::from(no.0),
-            WorkUnit::Partition(_) => 0,
-        };
-        let work = WriteBlockRequest {
-            job: ctx.job.uid.clone(),
-            name: ctx.job.spec.name.clone(),
-            end: side.end(),
-            turn: task << 32 | u64::from(ctx.lease.epoch.0),
-            tables: schemas_on_side(side, plan_without_dropped(ctx, step)?.tables),
-            stop: match side {
-                Side::Source => ctx.job.spec.cutover.stop.clone(),
-                Side::Target => WriteBlockMethod::Triggers,
-            },
-            current: ctx.lease_check(),
-        };
+        let work = write_block_request(ctx, plan_without_dropped(ctx, step)?.tables, side);
         Ok(CutoverEndpoint {
             side,
             connector,
@@ -152,6 +185,9 @@ impl CutoverEndpoint {
     }
 
     pub(super) async fn block_writes(&self, ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+        if leaves_to_primary(ctx, self.side) {
+            return Ok(());
+        }
         self.call_write_block_hook(ctx, step, HookKind::Close)
             .await?;
         self.connector.guardable()?.close(&self.work).await
@@ -177,7 +213,10 @@ impl CutoverEndpoint {
         &self,
         ctx: &TaskContext,
         coverage: VerificationCoverage,
-    ) -> Result<Check> {
+    ) -> Result<Option<Check>> {
+        if leaves_to_primary(ctx, self.side) {
+            return Ok(None);
+        }
         let found = self
             .find_external_writes(ctx, |table| !self.scope.shares(table))
             .await?;
@@ -186,12 +225,15 @@ impl CutoverEndpoint {
                 let why = "in a shared table, writes to the job's rows cannot be told from others";
                 ExternalWrites::Unknown(why.to_owned())
             }
+            ExternalWrites::Wrote { .. } if self.scope.has_siblings => {
+                ExternalWrites::Unknown("other members of the group write to them too".to_owned())
+            }
             found => found,
         };
         let (end, job) = (self.work.end, &self.work.name);
-        Ok(external_write_check::check_external_writes(
+        Ok(Some(external_write_check::check_external_writes(
             end, job, found, coverage,
-        ))
+        )))
     }
 
     /// Looks for other clients' writes to the tables that `is_watched` selects.
@@ -228,7 +270,14 @@ impl CutoverEndpoint {
         Ok(found.unwrap_or_else(|error| ExternalWrites::Unknown(error.failure.what)))
     }
 
-    pub(super) async fn run_checks(&self, role: CutoverRole) -> Result<Vec<Check>> {
+    pub(super) async fn run_checks(
+        &self,
+        ctx: &TaskContext,
+        role: CutoverRole,
+    ) -> Result<Vec<Check>> {
+        if leaves_to_primary(ctx, self.side) {
+            return Ok(Vec::new());
+        }
         let blocker = self.connector.guardable()?;
         Ok(blocker.findings(&self.work, role).await)
     }

@@ -20,8 +20,8 @@ use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
-use super::endpoint::{CutoverEndpoint, call_hook, plan_without_dropped};
-use super::{definitions, prechecks, probe, recovery};
+use super::endpoint::{CutoverEndpoint, call_hook, leaves_to_primary, plan_without_dropped};
+use super::{definitions, prechecks, probe, recovery, shards};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -100,6 +100,11 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
         }
         CutoverOperation::Settle => finalize_new_side(ctx, &step).await?,
         CutoverOperation::TakeBack => Box::pin(create_objects::drop_active_objects(ctx)).await?,
+        CutoverOperation::Open { side } | CutoverOperation::Disarm { side }
+            if leaves_to_primary(ctx, side) =>
+        {
+            TaskResult::Done
+        }
         CutoverOperation::Open { side } => {
             let end = CutoverEndpoint::open(ctx, &step, side)?;
             recovery::ensure_not_abandoned(&*end.connector, &end.work).await?;
@@ -183,7 +188,10 @@ async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
 
 /// Refreshes the new side's materialized views and installs the write blocks.
 async fn arm(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
-    let outdated = existing_objects::refresh_before_switch(ctx, step).await?;
+    let mut outdated = Vec::new();
+    if !leaves_to_primary(ctx, step.to) {
+        outdated = existing_objects::refresh_before_switch(ctx, step).await?;
+    }
     let installed = Box::pin(install_blocks(ctx, step)).await?;
     Ok(ctx
         .plan()?
@@ -211,6 +219,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         // No check can tell whether every server allows this, and a refusal must not cost a write stop.
         let plan = plan_without_dropped(ctx, step)?;
         Box::pin(named_sequences::advance(ctx, &plan, step.to)).await?;
+        Box::pin(shards::interleave_sequences(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
     let mut unrelated_tables = Vec::new();
@@ -257,7 +266,8 @@ async fn sync_sequences(
         guard.continue_counters(&new.work, &numbers)
     };
     ctx.meter.timed(WaitOn::Target, raising).await?;
-    Box::pin(named_sequences::advance(ctx, plan, new.side)).await
+    Box::pin(named_sequences::advance(ctx, plan, new.side)).await?;
+    Box::pin(shards::interleave_sequences(ctx, plan, new.side)).await
 }
 
 /// Advances the sequences of the `inactive` side to those of the active one, whose last rows may still
@@ -293,13 +303,15 @@ async fn catch_up_sequences(
 async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
     let new = CutoverEndpoint::open(ctx, step, step.to)?;
-    let (children, ..) = tokio::try_join!(
+    let (children, references, ..) = tokio::try_join!(
         prechecks::unreplicated_children(ctx, step, &old),
+        Box::pin(shards::compare_reference_tables(ctx, step)),
         sync_sequences(ctx, step, &old, &new),
         Box::pin(extension_data::finish_cutover(ctx, step)),
         recovery::ensure_not_abandoned(&*new.connector, &new.work)
     )?;
-    preflight::blocking_error(children.as_slice()).map_or(Ok(()), Err)?;
+    preflight::blocking_error(&Vec::from_iter(children.into_iter().chain(references)))
+        .map_or(Ok(()), Err)?;
     add_keys(ctx, step, true).await?;
     if step.is_first {
         Box::pin(comment_on_postponed_keys(ctx)).await?;

@@ -24,7 +24,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::Url;
 
-use super::endpoint::hook_call;
+use super::endpoint::{hook_call, runs_hooks};
 use super::hooks::{self, CallMode};
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -66,7 +66,7 @@ pub(super) async fn run(ctx: &TaskContext, step: &CutoverTask) -> Vec<Check> {
         (HookKind::Switch, step.to),
         (HookKind::Release, step.to),
     ] {
-        let Some(hook) = ctx.job.spec.cutover.hook(kind) else {
+        let Some(hook) = ctx.job.spec.cutover.hook(kind).filter(|_| runs_hooks(ctx)) else {
             continue;
         };
         let name = format!("hook-{}", kind.name());

@@ -13,3 +13,4 @@ mod measure_downtime;
 mod prechecks;
 mod probe;
 pub mod recovery;
+pub(crate) mod shards;

@@ -19,7 +19,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, plan_without_dropped};
-use super::{continuity, hook_checks, probe};
+use super::{continuity, hook_checks, probe, shards};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -42,13 +42,13 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let hooks = Box::pin(hook_checks::run(ctx, step));
     let sides = async {
         tokio::join!(
-            old.run_checks(CutoverRole::Old),
-            new.run_checks(CutoverRole::New)
+            old.run_checks(ctx, CutoverRole::Old),
+            new.run_checks(ctx, CutoverRole::New)
         )
     };
     let (sides, reverse, unreplicated, scope, others, hooks) =
         tokio::join!(sides, reverse, unreplicated, scope, others, hooks);
-    let others = [others?].into_iter().chain(hooks).collect();
+    let others = others?.into_iter().chain(hooks).collect();
     let mut found = [sides.0?, sides.1?, others, reverse?, unreplicated, scope?].concat();
     if needs_reverse(ctx, step) {
         let compared = Box::pin(check_same_columns(ctx, step, &old, &new)).await;
@@ -59,6 +59,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
         );
     }
     found.extend(doubt);
+    found.extend(Box::pin(shards::check(ctx, step, needs_reverse(ctx, step))).await?);
     found.extend(continuity::check(ctx, &new, None).await);
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);

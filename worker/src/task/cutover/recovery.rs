@@ -4,10 +4,14 @@
 //! If both sides are blocked, the side that was blocked last is the old side. It has every write,
 //! because the new side has not been opened since. The new side's fencing token is first marked as
 //! abandoned, so that a job that resumes later cannot open that side too.
+//!
+//! The members of a group switch in lockstep, so a side that is open for one is the active side of all.
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cutover::{Side, WriteBlockMethod};
+use common::spec::group::GroupMember;
+use common::spec::group::expansion::MemberJob;
 use common::spec::job::JobSpec;
 use connector_base::api::write_block::{InstalledWriteBlock, WriteBlockListing};
 use connector_base::shared::connection::secrets::Secrets;
@@ -48,7 +52,7 @@ struct BlockedSide {
 }
 
 impl BlockedSide {
-    /// Connects to one side and lists its enabled write blocks.
+    /// Connects to one side and lists its write blocks.
     async fn list_blocks(
         spec: &JobSpec,
         secrets: &Secrets,
@@ -59,11 +63,10 @@ impl BlockedSide {
             Side::Target => (&spec.target, Role::Target),
         };
         let connector = connector::open(endpoint, secrets)?;
-        let mut blocks = match connector.guardable()?.gates(role).await? {
+        let blocks = match connector.guardable()?.gates(role).await? {
             WriteBlockListing::Known(blocks) => blocks,
             WriteBlockListing::Unknown(failure) => return Err(Error::refused(failure)),
         };
-        blocks.retain(|block| !block.is_open);
         Ok((connector, blocks))
     }
 
@@ -91,6 +94,21 @@ impl BlockedSide {
         }
         Ok(BlockedSide { connector, block })
     }
+
+    async fn abandon(&self) -> Result<()> {
+        let Some(mut work) = self.block.clone() else {
+            return Ok(());
+        };
+        work.turn |= ABANDONED_EPOCH;
+        self.connector.guardable()?.raise_fencing_token(&work).await
+    }
+
+    async fn open(&self) -> Result<()> {
+        match &self.block {
+            Some(work) => self.connector.guardable()?.open(work).await,
+            None => Ok(()),
+        }
+    }
 }
 
 fn several_jobs_error() -> Error {
@@ -103,8 +121,24 @@ fn several_jobs_error() -> Error {
 impl BlockedPair {
     /// Reads the write blocks of both databases, without changing anything.
     pub async fn inspect(spec: &JobSpec, secrets: &Secrets) -> Result<BlockedPair> {
+        BlockedPair::inspect_member(spec, None, secrets).await
+    }
+
+    async fn inspect_member(
+        spec: &JobSpec,
+        group: Option<&GroupMember>,
+        secrets: &Secrets,
+    ) -> Result<BlockedPair> {
         let (source, mut at_source) = BlockedSide::list_blocks(spec, secrets, Side::Source).await?;
         let (target, mut at_target) = BlockedSide::list_blocks(spec, secrets, Side::Target).await?;
+        if group.is_some_and(|it| it.delegates_write_block(spec, Side::Source)) {
+            at_source.clear();
+        } else if group.is_some_and(|it| it.shared_side() == Some(Side::Target)) {
+            // The other blocks belong to the other sources.
+            at_target.retain(|block| at_source.iter().any(|own| own.job == block.job));
+        }
+        at_source.retain(|block| !block.is_open);
+        at_target.retain(|block| !block.is_open);
         // Tenants that moved earlier stay blocked on one side. Only an interrupted job blocks both.
         let jobs = at_source.iter().map(|block| block.job.clone());
         let interrupted =
@@ -140,20 +174,79 @@ impl BlockedPair {
 
     /// Allows writes on the active side if both sides are blocked. Idempotent.
     pub async fn reopen(&self) -> Result<()> {
-        let (active, inactive) = match self.active_side() {
-            Some(Side::Source) => (&self.source, &self.target),
-            _ => (&self.target, &self.source),
-        };
-        let (Some(open), Some(abandoned)) = (&active.block, &inactive.block) else {
+        let Some(active) = self.active_side().filter(|_| self.are_both_blocked()) else {
             return Ok(());
         };
-        let abandoned = WriteBlockRequest {
-            turn: abandoned.turn | ABANDONED_EPOCH,
-            ..abandoned.clone()
+        self.side(active.other()).abandon().await?;
+        self.side(active).open().await
+    }
+
+    fn side(&self, side: Side) -> &BlockedSide {
+        match side {
+            Side::Source => &self.source,
+            Side::Target => &self.target,
+        }
+    }
+}
+
+/// The write blocks of one job, or of all members of a group.
+pub struct BlockedJobs {
+    pairs: Vec<BlockedPair>,
+    active: Option<Side>,
+}
+
+impl BlockedJobs {
+    /// Reads the write blocks of all databases, without changing anything. The primary comes first.
+    pub async fn inspect(jobs: &[MemberJob], secrets: &Secrets) -> Result<BlockedJobs> {
+        let (mut pairs, mut open, mut blocked_last) =
+            (Vec::<BlockedPair>::new(), Vec::new(), Vec::new());
+        for (spec, extension) in jobs {
+            let group = extension.group.as_ref();
+            let pair = BlockedPair::inspect_member(spec, group, secrets).await?;
+            let is_delegated = group.is_some_and(|it| it.delegates_write_block(spec, Side::Source));
+            let owner = pairs.first().filter(|_| is_delegated).unwrap_or(&pair);
+            match (&owner.source.block, &pair.target.block) {
+                (None, Some(_)) => open.push(Side::Source),
+                (Some(_), None) => open.push(Side::Target),
+                _ if pair.are_both_blocked() => blocked_last.extend(pair.active_side()),
+                _ => {}
+            }
+            pairs.push(pair);
+        }
+        let mut sides = if open.is_empty() { blocked_last } else { open };
+        sides.dedup();
+        if sides.len() > 1 {
+            return Err(several_jobs_error());
+        }
+        Ok(BlockedJobs {
+            pairs,
+            active: sides.pop(),
+        })
+    }
+
+    /// Returns the side that has every write, or `None` if nothing is blocked.
+    pub fn active_side(&self) -> Option<Side> {
+        self.active
+    }
+
+    /// Returns whether a database of the active side rejects writes.
+    pub fn is_active_side_blocked(&self) -> bool {
+        self.active
+            .is_some_and(|side| self.pairs.iter().any(|it| it.side(side).block.is_some()))
+    }
+
+    /// Allows writes in every database of the active side. Idempotent.
+    pub async fn reopen(&self) -> Result<()> {
+        let Some(active) = self.active.filter(|_| self.is_active_side_blocked()) else {
+            return Ok(());
         };
-        let guard = inactive.connector.guardable()?;
-        guard.raise_fencing_token(&abandoned).await?;
-        active.connector.guardable()?.open(open).await
+        for pair in &self.pairs {
+            pair.side(active.other()).abandon().await?;
+        }
+        for pair in &self.pairs {
+            pair.side(active).open().await?;
+        }
+        Ok(())
     }
 }
 

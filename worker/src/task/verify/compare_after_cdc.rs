@@ -57,6 +57,7 @@ pub async fn run(
     }
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
+    Box::pin(range.check_placement()).await?;
     let plan = ctx.plan()?;
     if plan.follow == FollowMode::Off && !plan.is_shared(&range.table) {
         let compared = Box::pin(generated_values::compare(&range)).await?;

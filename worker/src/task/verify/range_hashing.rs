@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use super::mismatch_list::MismatchList;
 use super::throttled_range_reader::RangeScan;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::cdc::merged_shard::MergedShard;
 use crate::task::copy::row_digest::DigestBuilder;
 use crate::task::copy::{read_ahead, transforming_reader};
 use crate::task::row_scope;
@@ -117,6 +118,15 @@ impl<'a> RangeReader<'a> {
             range.key = copied.map(|column| column.name.clone()).collect();
         }
         Some(range)
+    }
+
+    /// Fails if the source has a row on the wrong shard, which the filter hides from a comparison.
+    pub async fn check_placement(&self) -> Result<()> {
+        let Some(shard) = MergedShard::of_table(self.ctx, &self.table)? else {
+            return Ok(());
+        };
+        let rows = ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone());
+        shard.check_stored_rows(self.ctx, rows).await
     }
 
     pub fn hasher(&self) -> RowChecksummer {

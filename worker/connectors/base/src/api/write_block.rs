@@ -15,6 +15,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
+use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
@@ -136,6 +137,29 @@ pub trait WriteBlocker: Send + Sync {
     /// Describes the values that the sequences and auto-increment columns of the tables generate.
     async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
         Ok(KeyGenerator::for_auto_increment(&work.tables, 1, 1))
+    }
+
+    /// Returns the offset and increment of a target's auto-increment columns, or `None` if each of them
+    /// has a sequence.
+    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
+        Ok(Some((1, 1)))
+    }
+
+    /// Returns the size of each source sequence's increment, in the form of [`WriteBlocker::numbers`].
+    async fn sequence_increments(&self, _work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        Ok(Vec::new())
+    }
+
+    /// Confines the job's sequences, except cycling ones, to `series`. `increments` are the source's.
+    /// No application may use the sequences meanwhile.
+    async fn interleave_sequences(
+        &self,
+        work: &WriteBlockRequest,
+        series: KeySeries,
+        increments: &[SequenceValue],
+    ) -> Result<()> {
+        let _ = (work, series, increments);
+        Ok(())
     }
 
     /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with

@@ -16,6 +16,7 @@ mod foreign_keys;
 mod read_only_mode;
 mod readiness_checks;
 pub(crate) mod sequences;
+mod shard_sequences;
 mod target_write_detection;
 mod trigger_ddl;
 
@@ -27,6 +28,7 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cutover::block_scope::BlockScope;
+use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
@@ -557,7 +559,10 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
         return Ok(());
     }
     // Lock the table, because another job may be installing its write block.
-    session.run(&format!("LOCK TABLES {control} WRITE")).await?;
+    match session.run(&format!("LOCK TABLES {control} WRITE")).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => return Ok(()),
+        locked => locked?,
+    };
     let dropped = metadata_tables::drop_if_empty(&mut session, &[&control]).await;
     session.run("UNLOCK TABLES").await?;
     dropped?;
@@ -720,12 +725,33 @@ impl WriteBlocker for MysqlConnector {
         sequences::read_key_generators(&self.host, work).await
     }
 
+    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
+        shard_sequences::read_series(&self.host).await.map(Some)
+    }
+
+    async fn sequence_increments(&self, _: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        shard_sequences::read_increments(&self.host).await
+    }
+
+    async fn interleave_sequences(
+        &self,
+        work: &WriteBlockRequest,
+        series: KeySeries,
+        increments: &[SequenceValue],
+    ) -> Result<()> {
+        shard_sequences::interleave(&self.host, work, series, increments).await
+    }
+
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
         sequences::read_next_values(&self.host, work).await
     }
 
     async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
-        sequences::advance_next_values(&self.host, work, numbers).await
+        let (scope, mut numbers) = (&self.block_scope, numbers.to_vec());
+        if scope.keeps_series {
+            shard_sequences::round_to_series(&self.host, work, &mut numbers).await?;
+        }
+        sequences::advance_next_values(&self.host, work, &numbers, scope.has_siblings).await
     }
 
     async fn watch(

@@ -123,7 +123,7 @@ fn qualified_name(host: &MysqlHost, relation: &TableRef) -> String {
 }
 
 /// Runs queries that return one row each, and returns the rows in the same order.
-async fn query_each(
+pub(super) async fn query_each(
     session: &mut MysqlSession,
     queries: &[String],
 ) -> Result<Vec<Vec<Option<String>>>> {
@@ -308,6 +308,7 @@ pub async fn advance_next_values(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     values: &[SequenceValue],
+    has_siblings: bool,
 ) -> Result<()> {
     let mut session = super::open_session(host, work).await?;
     let counters = values.iter();
@@ -315,6 +316,9 @@ pub async fn advance_next_values(
     let counters: BTreeMap<TableNo, u64> = counters.collect();
     let behind = lagging_counters(&mut session, host, work, &counters).await?;
     if !behind.is_empty() {
+        if has_siblings {
+            lock_counters(&mut session, host, work).await?;
+        }
         work.current.still_ours().await?;
         let wanted = Vec::from_iter(
             behind
@@ -364,6 +368,21 @@ pub async fn advance_next_values(
         session.run(&format!("DO {}", chunk.join(", "))).await?;
     }
     Ok(())
+}
+
+/// Excludes the other members of a group until the session ends. Their placeholder rows could deadlock,
+/// and `ALTER TABLE` would lower a counter that one of them has just advanced.
+async fn lock_counters(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+) -> Result<()> {
+    let database = text_literal(&host.database);
+    let sql = format!("SELECT GET_LOCK(CONCAT('sterna_counters_', CRC32({database})), 5)");
+    match session.query_value(&sql).await?.as_deref() {
+        Some("1") => Ok(()),
+        _ => Err(work.in_the_way("advancing AUTO_INCREMENT", &["another job".to_owned()])),
+    }
 }
 
 /// Returns the entries of `counters` whose `AUTO_INCREMENT` counter is still too low.

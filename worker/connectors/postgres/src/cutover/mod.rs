@@ -24,6 +24,7 @@ use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cutover::block_scope::BlockScope;
+use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
@@ -642,6 +643,23 @@ impl WriteBlocker for Postgres {
 
     async fn key_generators(&self, work: &WriteBlockRequest) -> Result<Vec<KeyGenerator>> {
         sequences::read_key_generators(&self.host, work).await
+    }
+
+    async fn auto_increment_series(&self) -> Result<Option<(u64, u64)>> {
+        Ok(None)
+    }
+
+    async fn sequence_increments(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+        sequences::read_increments(&self.host, work).await
+    }
+
+    async fn interleave_sequences(
+        &self,
+        work: &WriteBlockRequest,
+        series: KeySeries,
+        increments: &[SequenceValue],
+    ) -> Result<()> {
+        sequences::interleave(&self.host, work, series, increments).await
     }
 
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {

@@ -168,6 +168,9 @@ impl CdcTask<'_> {
             }
             _ if is_older => StaleCause::SchemaChange,
             _ if is_unfit_row(ctx, &table, failure, is_conflict)? => StaleCause::UnfitValue,
+            _ if is_conflict && ctx.plan()?.merges_shard(&ctx.job.spec) => {
+                StaleCause::UniqueConflict
+            }
             _ => return Err(error),
         };
         if cause == StaleCause::FailedReread && is_altered(ctx, &table).await {

@@ -237,6 +237,16 @@ pub async fn insert_missing_settings(ctx: &TaskContext) -> bool {
 
 /// An extension that was created after the first cutover is not in the plan.
 fn merges_at_cutover(ctx: &TaskContext, step: &CutoverTask) -> Result<bool> {
+    if ctx
+        .job
+        .extension
+        .options
+        .group
+        .iter()
+        .any(|it| it.leaves_to_primary(step.to))
+    {
+        return Ok(false);
+    }
     let may_be_new = step.mirrored
         && !step.is_first
         && ctx.source()?.extension_data().is_ok()

@@ -6,6 +6,8 @@
 //! compared, all rows are rewritten. A repair job instead writes only the differences that a
 //! verification reports, and only in the ranges of its plan.
 
+use std::time::Duration;
+
 use common::base::error_code::{Code, Failure};
 use common::cdc::StaleCause;
 use common::protocol::context_extension::RewriteStage;
@@ -38,6 +40,9 @@ use crate::task::verify::mismatch_list::MismatchList;
 use crate::task::verify::range_comparison::{FirstPass, compare_range, hash_side};
 use crate::task::verify::range_hashing::{RangeReader, TargetHashing};
 use crate::task::verify::table_split;
+
+/// The time that other shards get to delete the rows that have moved to a rejected part.
+const SIBLING_WAIT: Duration = Duration::from_millis(250);
 
 pub async fn run(ctx: &TaskContext, part: ResyncPart) -> Result<TaskResult> {
     let table = ctx.table(part.table)?;
@@ -151,6 +156,7 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
     {
         return Ok(TaskResult::Cut(split));
     }
+    Box::pin(prepare_shard_part(range, part)).await?;
     let is_comparing = ctx.job.extension.rewrite_stage == RewriteStage::Comparing;
     // The only part of a repair job knows the totals, which saves a pass.
     let checks_limit = is_comparing && is_only_part(ctx, part);
@@ -202,6 +208,14 @@ async fn repair(range: &mut RangeReader<'_>, part: &ResyncPart) -> Result<TaskRe
         true => rewrite::comparison_report(at_target, counts, Some(result)),
         false => rewrite::rewrite_report(ctx, note, result),
     })
+}
+
+/// Lets the other shards go first if the part was rejected, and looks for rows on the wrong shard.
+async fn prepare_shard_part(range: &RangeReader<'_>, part: &ResyncPart) -> Result<()> {
+    if range.ctx.plan()?.merges_shard(&range.ctx.job.spec) {
+        tokio::time::sleep(SIBLING_WAIT * part.rejections).await;
+    }
+    range.check_placement().await
 }
 
 fn is_only_part(ctx: &TaskContext, part: &ResyncPart) -> bool {

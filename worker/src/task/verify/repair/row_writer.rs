@@ -215,9 +215,10 @@ impl<'a> RepairWriter<'a> {
     }
 
     /// Commits the deletions of a resync, whose other parts may need the unique values even if this
-    /// part's inserts are rejected. Without a replay, a rejected part must keep its rows.
+    /// part's inserts are rejected. Without a replay, a rejected part must keep its rows, unless they
+    /// may have moved to another shard.
     pub async fn release_unique_values(&mut self) -> Result<()> {
-        if self.strict {
+        if self.strict && !self.ctx.plan()?.merges_shard(&self.ctx.job.spec) {
             Ok(())
         } else {
             self.commit().await
