@@ -31,12 +31,6 @@ pub async fn run(
         return run_spec(args, (spec, secrets), global, signals).await;
     };
     group.validate(&spec)?;
-    if args.rewrite.dry_run {
-        let what = "--dry-run previews the resync of one job, not of a group";
-        return Err(Failure::new(Code::Usage, what).fix(
-            "to list the rows that differ, run `sterna verify` with the same URLs or job file",
-        ));
-    }
     let databases = job_group::list_databases(&spec, &group, &secrets).await;
     let group = GroupRun {
         spec: group,
@@ -178,7 +172,7 @@ fn report_group(ended: &FinishedJob, template: &JobSpec, global: &GlobalArgs) ->
             template.verify,
         ));
         let report = migration_report::render_text(status, states, template.verify);
-        text += &format!("-- {}\n{report}\n\n", status.job);
+        text += &format!("== {}\n{report}\n\n", status.job);
     }
     text += &output::group::render_members(&ended.states.members);
     let mut json = serde_json::json!(ended.status);

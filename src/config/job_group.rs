@@ -1,5 +1,7 @@
 //! Finds the member jobs of a group that the arguments or a job file describe.
 
+use common::base::error_code::Failure;
+use common::plan::preflight_result::{Check, CheckScope};
 use common::spec::group::GroupKind;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::job::{JobSpec, JobSpecExtension};
@@ -40,6 +42,16 @@ pub async fn list_databases(
         secrets,
     ));
     listing.await.map_err(|error| error.failure)
+}
+
+/// Returns the error for failed checks of a whole group. Unlike a job's checks of one change log, none
+/// of them is left to the planner.
+pub fn refusal(checks: &[Check]) -> Option<Failure> {
+    let binding = checks.iter().map(|check| Check {
+        end: CheckScope::Both,
+        ..check.clone()
+    });
+    worker::preflight::blocking_error(&Vec::from_iter(binding)).map(|error| error.failure)
 }
 
 /// Returns the job for inspection by this process: a target database that its group has yet to

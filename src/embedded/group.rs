@@ -91,7 +91,7 @@ impl GroupStart<'_> {
         }
         if !self.starts_over(&before, &submitted.spec) {
             match Box::pin(self.update(dir, &before, submitted, template)).await {
-                Ok(()) => return Box::pin(self.resume(&before)).await,
+                Ok(()) => return Box::pin(self.resume()).await,
                 Err(failure) if failure.code != Code::OptionFixed => return Err(failure),
                 Err(_) if self.may_overwrite(&before) => {}
                 Err(failure) => {
@@ -225,16 +225,13 @@ impl GroupStart<'_> {
     }
 
     /// Resumes all members, after requesting their resync or reload.
-    async fn resume(&self, before: &SubmittedGroup) -> Result<()> {
+    async fn resume(&self) -> Result<()> {
         let (client, options) = (self.client, self.options);
         self.progress
             .print_message("resuming the group from the previous run");
         let name = &options.spec.name;
         if options.resync {
-            for job in before.members.iter().filter(|job| resume::can_resync(job)) {
-                retry_while_stopping(async || client.resync(&job.job, options.overrides).await)
-                    .await?;
-            }
+            retry_while_stopping(async || client.resync(name, options.overrides).await).await?;
         }
         resume::reload(client, name, options.reload).await?;
         resume::resume(client, name).await
@@ -249,8 +246,8 @@ async fn require_checks(
     secrets: &Secrets,
 ) -> Result<()> {
     let checks = Box::pin(preflight::group::check_members(members, secrets, false)).await;
-    if let Some(error) = preflight::blocking_error(&checks) {
-        return Err(error.failure);
+    if let Some(failure) = job_group::refusal(&checks) {
+        return Err(failure);
     }
     for spec in previews {
         let checks = Box::pin(preflight::run_with(spec, secrets, &[])).await;
@@ -263,6 +260,24 @@ async fn require_checks(
         }
     }
     Ok(())
+}
+
+/// Returns the members that `--resync` would resync or adopt.
+pub(super) async fn resynced_members(
+    client: &ClusterClient,
+    template: &JobSpec,
+    group: &GroupRun,
+) -> Result<Vec<MemberJob>> {
+    match SubmittedGroup::find(client, &template.name).await? {
+        Some(before) if before.unfinished().next().is_some() => {
+            before.expand(template, &group.spec, &[])
+        }
+        _ => {
+            let mut adopting = template.clone();
+            adopting.adopt_target();
+            group.spec.expand(&adopting, &group.databases.clone()?)
+        }
+    }
 }
 
 /// Returns the complete status of each member.

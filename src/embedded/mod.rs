@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use common::base::error_code::{Code, Failure};
 use common::cdc::FollowMode;
+use common::spec::group::expansion::MemberJob;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::Phase;
 use common::status::{JobStatus, JobStatusExtension, NO_WORKER};
@@ -73,7 +74,7 @@ pub struct RunOptions<'a> {
     pub overrides: RewriteOverrides,
     /// Makes a verification job the dry run of a resync.
     pub preview: Option<RewritePreview>,
-    /// The further options of a repair.
+    /// The further options of a repair, or of another job that serves a member of a group.
     pub repair: Option<&'a JobSpecExtension>,
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
@@ -453,14 +454,27 @@ pub async fn cancel_job(
     ended
 }
 
-/// Returns the options of the job that `--resync` would run, and what its dry run must check. No
-/// worker is started, so the previous run's job does not continue.
-pub async fn resync_preview(options: &RunOptions<'_>) -> Result<(JobSpec, RewritePreview)> {
+/// Returns each job that `--resync` would run, with what its dry run must check. No worker is started,
+/// so the previous run's job does not continue.
+pub async fn resync_preview(options: &RunOptions<'_>) -> Result<Vec<MemberJob>> {
     let dir = options.open_state_dir()?;
     let embedded =
         EmbeddedCluster::start(&dir.coordinator_dir(), 0, 0, Secrets::default(), None).await?;
     let client = ClusterClient::new(&embedded.addresses())?;
-    let preview = resume::resync_preview(&client, &dir, options.spec).await;
+    let previewing = async {
+        let mut jobs = match options.group {
+            Some(group) => group::resynced_members(&client, options.spec, group).await?,
+            None => vec![(options.spec.clone(), JobSpecExtension::default())],
+        };
+        let earlier = dir.submitted().filter(|job| !job.is_group());
+        for (spec, extension) in &mut jobs {
+            let name = earlier.map_or(&spec.name, |job| &job.spec.name);
+            let (resynced, preview) = resume::resync_preview(&client, name, spec).await?;
+            (*spec, extension.preview) = (resynced, Some(preview));
+        }
+        Ok(jobs)
+    };
+    let preview = Box::pin(previewing).await;
     let _ = timeout(STOP_DEADLINE, embedded.stop()).await;
     preview
 }

@@ -235,7 +235,7 @@ fn has_read_source(job: &JobStatus) -> bool {
     }
 }
 
-pub(super) fn can_resync(job: &JobStatus) -> bool {
+fn can_resync(job: &JobStatus) -> bool {
     !matches!(job.phase, Phase::Completed | Phase::Cancelled)
         && job.intent != Intent::Cancel
         && !job.tables.is_empty()
@@ -244,10 +244,9 @@ pub(super) fn can_resync(job: &JobStatus) -> bool {
 /// Returns the options of the job that [`resync_or_adopt`] would run, and what its dry run must check.
 pub async fn resync_preview(
     client: &ClusterClient,
-    dir: &StateDir,
+    name: &str,
     spec: &JobSpec,
 ) -> Result<(JobSpec, RewritePreview)> {
-    let name = dir.submitted().map_or(&spec.name, |job| &job.spec.name);
     if !client
         .find_job(name)
         .await?

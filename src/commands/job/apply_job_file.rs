@@ -23,6 +23,8 @@ use crate::output::error::Result;
 use crate::signals::Signals;
 use crate::submitted_group::{SubmittedGroup, is_finished};
 
+const COMPLETED_GROUP: &str = "unchanged: the group has already completed; --again runs it again";
+
 /// The result of applying a job file, with a hint for the next command.
 struct ApplyOutcome {
     response: Value,
@@ -244,17 +246,26 @@ async fn apply_group(
             message = Some(updated.map_err(add_restart_remedies)?);
         } else if before.is_completed()
             && !again
-            && Box::pin(is_as_copied(client, before, &wanted?)).await?
+            && Box::pin(find_completed(client, &wanted?)).await?.is_some()
         {
-            message = Some(
-                "unchanged: the group has already completed; --again runs it again".to_owned(),
-            );
+            message = Some(COMPLETED_GROUP.to_owned());
         }
     }
     let message = match message {
         Some(message) => message,
         None => {
             let members = group.expand(template, &listed?)?;
+            // The cluster keeps only a summary of each member of a group that completed long ago.
+            if before.is_none()
+                && !again
+                && let Some(job) = Box::pin(find_completed(client, &members)).await?
+            {
+                return Ok(ApplyOutcome {
+                    response: json!(job),
+                    message: COMPLETED_GROUP.to_owned(),
+                    hint: "next: sterna jobs".to_owned(),
+                });
+            }
             client.submit_group(&members, &new_uid()).await?;
             format!(
                 "submitted with {}",
@@ -293,25 +304,25 @@ async fn list_databases(template: &JobSpec, group: &GroupSpec) -> Result<Vec<Str
     })
 }
 
-/// Returns whether the file still describes the copy that a completed group has made. A database that
-/// was created since then does not make a scheduled `sterna apply` copy all others again.
-async fn is_as_copied(
-    client: &ClusterClient,
-    before: &SubmittedGroup,
-    wanted: &[MemberJob],
-) -> Result<bool> {
-    for job in &before.members {
-        let Some((spec, _)) = wanted.iter().find(|(spec, _)| spec.name == job.job) else {
-            return Ok(false);
-        };
-        let known = find_existing_job(client, spec).await?;
-        if !known
-            .is_some_and(|(_, known)| file_changes(&known, spec).iter().all(|it| it.at_any_time))
-        {
-            return Ok(false);
+/// Returns a completed member, if the file still describes the copies that the known members have made.
+/// A database that was created since then does not make a scheduled `sterna apply` copy all again.
+async fn find_completed(client: &ClusterClient, wanted: &[MemberJob]) -> Result<Option<JobStatus>> {
+    let mut completed = None;
+    for (spec, _) in wanted {
+        if client.find_job(&spec.name).await?.is_none() {
+            continue;
+        }
+        match find_existing_job(client, spec).await? {
+            Some((job, known))
+                if job.phase == Phase::Completed
+                    && file_changes(&known, spec).iter().all(|it| it.at_any_time) =>
+            {
+                completed = Some(job)
+            }
+            _ => return Ok(None),
         }
     }
-    Ok(true)
+    Ok(completed)
 }
 
 /// Updates an unfinished group, and describes the result.

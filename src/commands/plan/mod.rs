@@ -92,8 +92,7 @@ async fn preview_all(jobs: &[MemberJob], secrets: &Secrets, slots: u32) -> Resul
         let mut seen = previewing.await.map_err(|error| error.failure)?;
         if job.1.group.iter().any(|member| member.is_primary()) {
             let checks = Box::pin(preflight::group::check_members(jobs, secrets, false)).await;
-            seen.problems
-                .extend(preflight::blocking_error(&checks).map(|error| error.failure));
+            seen.problems.extend(job_group::refusal(&checks));
             seen.warnings.extend(
                 checks
                     .into_iter()

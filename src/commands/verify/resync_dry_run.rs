@@ -13,6 +13,7 @@ use serde_json::json;
 use super::{on_cluster, to_verify_spec};
 use crate::cli::{GlobalArgs, OutputFormat, ProgressMode, ResyncArgs};
 use crate::cluster_client::ClusterClient;
+use crate::commands::job::group::for_each_member;
 use crate::embedded::{self, RunOptions, RunOutcome};
 use crate::output;
 use crate::output::error::Result;
@@ -55,11 +56,27 @@ pub async fn run_embedded(
     global: &GlobalArgs,
     signals: Signals,
 ) -> Result<u8> {
-    let (spec, preview) = Box::pin(embedded::resync_preview(&options)).await?;
+    let jobs = Box::pin(embedded::resync_preview(&options)).await?;
+    let dry_run = async |at: usize| {
+        Box::pin(compare(&jobs[at], options.clone(), global, signals.clone())).await
+    };
+    if options.group.is_none() {
+        return dry_run(0).await;
+    }
+    let names = Vec::from_iter(jobs.iter().map(|(spec, _)| spec.name.clone()));
+    for_each_member(&options.spec.name, &names, global, dry_run).await
+}
+
+async fn compare(
+    (spec, extension): &(JobSpec, JobSpecExtension),
+    options: RunOptions<'_>,
+    global: &GlobalArgs,
+    signals: Signals,
+) -> Result<u8> {
     if let Some(obstacle) = spec.resync_obstacle() {
         return Err(Failure::new(Code::Usage, obstacle));
     }
-    let spec = comparison_spec(spec);
+    let spec = comparison_spec(spec.clone());
     let state_dir = tempfile::tempdir().map_err(|error| {
         Failure::new(
             Code::StateDirDamaged,
@@ -71,7 +88,9 @@ pub async fn run_embedded(
         state_dir: Some(state_dir.path()),
         complete: false,
         resync: false,
-        preview: Some(preview),
+        group: None,
+        preview: extension.preview.clone(),
+        repair: Some(extension),
         not_migrated: None,
         dashboard_port: None,
         ..options
