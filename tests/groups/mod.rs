@@ -1,6 +1,7 @@
 //! Job groups: moving a server, splitting a database into shards, and merging databases.
 
 pub(crate) mod commands;
+mod failback;
 pub(crate) mod fixture;
 mod job_files;
 mod shard_maps;

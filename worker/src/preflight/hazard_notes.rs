@@ -19,6 +19,7 @@ const HAZARDS: &[&str] = &[
     "row-security-lost",
     "scope",
     "shard-consistency",
+    "shard-counters",
     "shard-foreign-keys",
     "shard-unique-keys",
     "similar-tables",

@@ -86,9 +86,22 @@ pub(super) async fn compare_reference_tables(
         return Ok(None);
     };
     let (plan, mut names, mut differs) = (ctx.plan()?, Vec::new(), false);
-    for no in &plan.reference_tables() - &step.dropped {
+    let (tables, mut current) = (&plan.reference_tables() - &step.dropped, Vec::new());
+    if step.act == CutoverOperation::Look && !tables.is_empty() {
+        current = ctx.target()?.writable()?.definitions().await?;
+    }
+    for no in tables {
         let table = plan.table(no);
         let name = table.target.full_name();
+        let now = current
+            .iter()
+            .filter(|it| it.place() == table.target.place());
+        let added = now
+            .flat_map(|it| &it.columns)
+            .filter(|it| table.target.column(&it.name).is_none());
+        names.extend(
+            added.map(|it| format!("{name}.{} (a new column, which is not compared)", it.name)),
+        );
         match Box::pin(count_differing_rows(ctx, table.clone())).await {
             Ok(0) => {}
             Ok(_) => {
@@ -107,7 +120,7 @@ pub(super) async fn compare_reference_tables(
     }
     let (shard, first) = (group.label(), &group.members[0]);
     let found = format!(
-        "reference tables of shard {shard} differ from those replicated from shard {first}: {}",
+        "reference tables of shard {shard} may differ from those replicated from shard {first}: {}",
         format_name_list(&names)
     );
     let mut check = Check::warning("reference-copies", CheckScope::Target, Code::Differences, found)

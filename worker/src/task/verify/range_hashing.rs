@@ -125,7 +125,7 @@ impl<'a> RangeReader<'a> {
         let Some(shard) = MergedShard::of_table(self.ctx, &self.table)? else {
             return Ok(());
         };
-        let rows = ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone());
+        let rows = self.unfiltered_request(MonitoredSide::Source);
         shard.check_stored_rows(self.ctx, rows).await
     }
 
@@ -155,7 +155,7 @@ impl<'a> RangeReader<'a> {
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
     }
 
-    fn request(&self, end: MonitoredSide) -> ReadRequest {
+    fn unfiltered_request(&self, end: MonitoredSide) -> ReadRequest {
         let mut request = match end {
             MonitoredSide::Source => {
                 ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
@@ -170,7 +170,11 @@ impl<'a> RangeReader<'a> {
         {
             (request.key, request.ranges) = (vec![split::CONDITION_KEY.to_owned()], slices);
         }
-        request.matching(match end {
+        request
+    }
+
+    fn request(&self, end: MonitoredSide) -> ReadRequest {
+        self.unfiltered_request(end).matching(match end {
             MonitoredSide::Source => row_scope::source_condition(self.ctx, &self.scope),
             MonitoredSide::Target => row_scope::target_condition(&self.scope),
         })
