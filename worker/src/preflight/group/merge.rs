@@ -1,0 +1,149 @@
+//! Checks that the sources of a merge fit together: tables of one name have one definition, and
+//! reference tables have the same rows everywhere.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use common::base::error_code::Code;
+use common::plan::naming;
+use common::plan::preflight_result::{Check, CheckScope};
+use common::row::batch::DigestColumn;
+use common::row::digest::{Digest, RowHasher};
+use common::schema::{CellForm, PartitionRole, TableSchema};
+use common::spec::group::{GroupMember, ShardMap};
+use common::spec::job::{Endpoint, JobSpec};
+use connector_base::shared::connection::secrets::Secrets;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Connector, Error, ReadRequest, Result, TargetTableState};
+
+use crate::connector;
+
+/// One member of a merge.
+pub(crate) struct MergedSource<'a> {
+    pub spec: &'a JobSpec,
+    pub member: &'a GroupMember,
+    pub map: &'a ShardMap,
+    /// The sources of all members, in order.
+    pub sources: &'a [Endpoint],
+    pub secrets: &'a Secrets,
+}
+
+/// Returns the tables that the job selects in `source`, by full name.
+pub(crate) async fn selected_tables(source: &dyn Connector, spec: &JobSpec) -> Result<BTreeMap<String, TableSchema>> {
+    let Some((from, to)) = spec.source.engine().zip(spec.target.engine()) else {
+        return Ok(BTreeMap::new());
+    };
+    let tables = naming::selectable_tables(source.source_tables(spec).await?, from, to);
+    let chosen = spec.choose(from, &tables);
+    let named = tables.into_iter().map(|table| (table.full_name(), table));
+    Ok(named.filter(|(name, _)| chosen.contains(name)).collect())
+}
+
+impl MergedSource<'_> {
+    fn open(&self, index: usize) -> Result<Box<dyn Connector>> {
+        let missing = || Error::permanent(Code::Internal, "a member of the merge is missing");
+        connector::open(self.sources.get(index).ok_or_else(missing)?, self.secrets)
+    }
+
+    /// Compares this source with the earlier ones and with the target.
+    pub(super) async fn check(&self) -> Result<Vec<Check>> {
+        let own = selected_tables(&*self.open(self.member.index)?, self.spec).await?;
+        let mut checks = Vec::from_iter(self.check_target_empty(&own).await?);
+        let (mut pending, mut differences) = (Vec::from_iter(&own), Vec::new());
+        for index in 0..self.member.index {
+            if pending.is_empty() {
+                break;
+            }
+            let earlier = selected_tables(&*self.open(index)?, self.spec).await?;
+            for (name, table) in &pending {
+                let difference = match earlier.get(*name) {
+                    Some(other) => find_difference(table, other),
+                    None => (index == 0 && self.map.is_reference(name)).then(|| "a missing reference table".to_owned()),
+                };
+                let other = &self.member.members[index];
+                differences.extend(difference.map(|it| format!("from {other} in {name} ({it})")));
+            }
+            pending.retain(|(name, _)| !earlier.contains_key(*name));
+        }
+        let (name, end) = ("merge-schemas", CheckScope::Source);
+        if differences.is_empty() {
+            let tables = Vec::from_iter(own.values());
+            checks.extend(self.check_reference_tables(&tables).await?);
+        } else {
+            let found = format!("{} differs {}", self.member.label(), format_name_list(&differences));
+            checks.push(
+                Check::failed(name, end, Code::TargetDiffers, found)
+                    .means("one target table cannot have both definitions")
+                    .fix("-- give these tables the same definition in all sources, or exclude them"),
+            );
+        }
+        Ok(checks)
+    }
+
+    /// Every member appends, so its own checks accept the rows of an earlier run.
+    async fn check_target_empty(&self, own: &BTreeMap<String, TableSchema>) -> Result<Option<Check>> {
+        let engines = self.spec.source.engine().zip(self.spec.target.engine());
+        let Some((from, to)) = engines.filter(|_| !self.map.keeps_target_rows) else {
+            return Ok(None);
+        };
+        let names = Vec::from_iter(own.values().map(|it| naming::target_table_ref(self.spec, it, from, to)));
+        let target = connector::open(&self.spec.target, self.secrets)?;
+        let states = target.writable()?.occupied(&names).await?;
+        let filled = names.iter().zip(states).filter(|it| it.1 == TargetTableState::HoldsRows);
+        let filled = Vec::from_iter(filled.map(|(name, _)| name.to_string()));
+        let found = format!("the target has rows in {}", format_name_list(&filled));
+        let check = Check::failed("merge-target", CheckScope::Target, Code::TargetNotEmpty, found)
+            .means("the merge could add some of these rows a second time")
+            .fix("-- empty these tables, or keep their rows with --target-mode append");
+        Ok((!filled.is_empty()).then_some(check))
+    }
+
+    /// Compares the reference tables among this source's `tables` with those of the primary.
+    pub(crate) async fn check_reference_tables(&self, tables: &[&TableSchema]) -> Result<Option<Check>> {
+        if self.member.is_primary() || self.map.reference.is_empty() {
+            return Ok(None);
+        }
+        let (primary, own, mut names) = (self.open(0)?, self.open(self.member.index)?, Vec::new());
+        for table in tables {
+            if self.map.is_reference(&table.full_name()) {
+                let (expected, actual) =
+                    tokio::try_join!(Box::pin(digest(&*primary, table)), Box::pin(digest(&*own, table)))?;
+                names.extend((expected != actual).then(|| table.full_name()));
+            }
+        }
+        let (own, primary) = (self.member.label(), &self.member.members[0]);
+        let found = format!("{own} and {primary} have different rows in {}", format_name_list(&names));
+        let check = Check::failed("reference-tables", CheckScope::Source, Code::CheckFailed, found)
+            .means(format!("the target gets the rows of a reference table only from {primary}"))
+            .fix("-- make the tables equal; `sterna verify` with the two sources lists the rows");
+        Ok((!names.is_empty()).then_some(check))
+    }
+}
+
+async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest> {
+    let mut request = ReadRequest::all_rows(table);
+    request.form = CellForm::Native;
+    // This includes the rows of a partitioned table's partitions.
+    request.canonical.member.take_if(|role| *role == PartitionRole::Root);
+    let columns = Vec::from_iter(table.copied_columns().map(|it| DigestColumn::as_it_is(&it.canonical)));
+    let (mut reader, mut digest) = (database.read(request).await?, Digest::default());
+    while let Some(batch) = reader.next().await? {
+        batch.digest_into(&columns, &mut RowHasher::default(), &mut digest);
+    }
+    Ok(digest)
+}
+
+/// Names the first column or key that the two tables do not share. The order of columns may differ.
+fn find_difference(one: &TableSchema, other: &TableSchema) -> Option<String> {
+    let parts = |table: &TableSchema| {
+        let columns = table.columns.iter().map(|it| {
+            let definition = (&it.native_type, it.nullable, &it.collation, &it.generated);
+            (format!("column {}", it.name), format!("{definition:?}"))
+        });
+        let unique = table.indexes.iter().filter(|it| it.unique);
+        let unique = unique.map(|it| (format!("unique key {}", it.name), format!("{:?}", it.columns)));
+        let key = ("primary key".to_owned(), table.primary_key.join(","));
+        BTreeSet::from_iter(columns.chain(unique).chain([key]))
+    };
+    let (one, other) = (parts(one), parts(other));
+    one.symmetric_difference(&other).next().map(|(name, _)| name.clone())
+}
