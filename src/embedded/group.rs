@@ -245,7 +245,7 @@ async fn require_checks(
     previews: &[JobSpec],
     secrets: &Secrets,
 ) -> Result<()> {
-    let checks = Box::pin(preflight::group::check_members(members, secrets, false)).await;
+    let checks = Box::pin(preflight::group::check_members(members, secrets)).await;
     if let Some(failure) = job_group::refusal(&checks) {
         return Err(failure);
     }

@@ -1,15 +1,20 @@
 //! Selects the connector for an endpoint. This is the only module of the worker that lists the
 //! database engines.
 
+mod absent_database;
+
 use common::assessment::scanner::DecoderFactory;
 use common::base::error_code::Code;
+use common::engine::server_url::{ABSENT_OPTION, MAINTENANCE_OPTION};
 use common::plan::Plan;
+use common::protocol::server_capacity::{LimitScope, ServerCapacity};
 use common::schema::Engine;
 use common::spec::job::{Endpoint, ReloadSpec, SecretRef};
 use connector_base::ConnectorDescriptor;
 use connector_base::shared::connection::secrets::Secrets;
 pub use connector_base::{Connector, Error, Result};
 
+use self::absent_database::AbsentDatabase;
 #[doc(hidden)]
 pub use crate::compat::connector::*;
 
@@ -38,7 +43,49 @@ pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>
         );
         return Err(Error::permanent(Code::Usage, what));
     };
+    if endpoint.is_assumed_empty() {
+        let endpoint = endpoint.clone().with_option(ABSENT_OPTION, None);
+        let database = (entry_points(engine).open)(&endpoint, secrets)?;
+        return Ok(Box::new(AbsentDatabase {
+            database,
+            server: open_server(&endpoint, secrets)?,
+        }));
+    }
     (entry_points(engine).open)(endpoint, secrets)
+}
+
+/// Like [`open`], but uses the maintenance database of a target that the job may have yet to create.
+pub(crate) fn open_server(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>> {
+    match endpoint.maintenance_database() {
+        Some(name) => {
+            let server = endpoint
+                .with_database(&name)
+                .with_option(MAINTENANCE_OPTION, None);
+            open(&server.with_option("databases", None), secrets)
+        }
+        None => open(endpoint, secrets),
+    }
+}
+
+/// Returns the room on an endpoint's server, even if the job has yet to create its database.
+pub(crate) async fn server_capacity(
+    endpoint: &Endpoint,
+    secrets: &Secrets,
+) -> Result<ServerCapacity> {
+    let database = open(endpoint, secrets)?;
+    match database.server_capacity().await {
+        Err(error)
+            if error.failure.code == Code::NoSuchDatabase
+                && endpoint.maintenance_database().is_some() =>
+        {
+            let mut capacity = open_server(endpoint, secrets)?.server_capacity().await?;
+            capacity
+                .spare
+                .retain(|(scope, _)| !matches!(scope, LimitScope::Database(_)));
+            Ok(capacity)
+        }
+        capacity => capacity,
+    }
 }
 
 /// Returns the factory of cell decoders if the engine is dynamically typed.

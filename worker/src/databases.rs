@@ -11,7 +11,11 @@ use connector_base::{Connector, Result};
 use crate::connector;
 
 /// Lists the selected databases of a server. Its URL need not name a database.
-pub async fn list(server: &Endpoint, selection: &DatabaseSelection, secrets: &Secrets) -> Result<Vec<String>> {
+pub async fn list(
+    server: &Endpoint,
+    selection: &DatabaseSelection,
+    secrets: &Secrets,
+) -> Result<Vec<String>> {
     if let Some(names) = selection.literal_names() {
         return Ok(names);
     }
@@ -38,7 +42,11 @@ pub async fn list(server: &Endpoint, selection: &DatabaseSelection, secrets: &Se
 
 /// Returns the job to check, plan or assess in place of a member. If the target database is missing,
 /// an empty one stands in for it.
-pub async fn for_preview(spec: &JobSpec, group: Option<&GroupMember>, secrets: &Secrets) -> JobSpec {
+pub async fn for_preview(
+    spec: &JobSpec,
+    group: Option<&GroupMember>,
+    secrets: &Secrets,
+) -> JobSpec {
     // The checks report an unreachable target.
     if group.is_some() && is_missing(spec, secrets).await.unwrap_or(false) {
         with_absent_target(spec)
@@ -68,7 +76,9 @@ pub(crate) async fn is_missing(spec: &JobSpec, secrets: &Secrets) -> Result<bool
 }
 
 pub(crate) fn name_of(endpoint: &Endpoint) -> String {
-    ServerUrl::parse(&endpoint.url).map(|url| url.database()).unwrap_or_default()
+    ServerUrl::parse(&endpoint.url)
+        .map(|url| url.database())
+        .unwrap_or_default()
 }
 
 /// A target database to create.
@@ -85,13 +95,25 @@ impl NewDatabase {
         if spec.source.engine() == spec.target.engine() && spec.source_encoding.is_none() {
             locale = connector::open(&spec.source, secrets)?.locale(spec).await?;
         }
-        let (server, name) = (connector::open_server(&spec.target, secrets)?, name_of(&spec.target));
-        server.database_server()?.check_creation(&name, locale.as_ref()).await?;
-        Ok(NewDatabase { server, name, locale })
+        let (server, name) = (
+            connector::open_server(&spec.target, secrets)?,
+            name_of(&spec.target),
+        );
+        server
+            .database_server()?
+            .check_creation(&name, locale.as_ref())
+            .await?;
+        Ok(NewDatabase {
+            server,
+            name,
+            locale,
+        })
     }
 
     pub(crate) async fn create(&self) -> Result<()> {
         let server = self.server.database_server()?;
-        server.create_database(&self.name, self.locale.as_ref()).await
+        server
+            .create_database(&self.name, self.locale.as_ref())
+            .await
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod compat;
 pub mod connector;
+pub mod databases;
 mod http_client;
 pub mod policy;
 pub mod preflight;

@@ -183,11 +183,13 @@ impl Planner<'_> {
             keys.push((format!("unique key {}", index.name), terms, compares_nulls));
         }
         let keeps_rows = subject.is_existing && self.spec.shares_tables();
+        // The keys of a partitioned table are those of its table partitions.
+        let is_merged = self.spec.is_merged() && self.plan.table(no).form != CellForm::Native;
         for (name, terms, compares_nulls) in keys {
             let is_numbered = table.columns.iter().any(|it| {
                 it.auto_increment && terms.has_key(engine, it) && self.written(no, it).is_none()
             });
-            let is_stricter = keeps_rows || (compares_nulls && subject.is_existing);
+            let is_stricter = keeps_rows || is_merged || (compares_nulls && subject.is_existing);
             if terms.keys.is_empty()
                 || is_numbered
                 || self.is_moot(no, table, &terms)

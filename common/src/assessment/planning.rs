@@ -9,7 +9,7 @@ use crate::plan::{self, Plan, TablePlan, naming};
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
     Catalog, CellForm, Column, EndpointFacts, ExistingObjects, InspectedTable, KeySample,
-    TableSchema,
+    PartitionRole, TableSchema,
 };
 use crate::spec::job::{FollowMode, JobPurpose, JobSpec};
 use crate::spec::transform_rules::TableRule;
@@ -45,11 +45,10 @@ pub fn plan_assessment(
     let mut plan = plan::build_plan(catalog, &one_time_copy(spec), seed, slots)?;
     plan.strategy.table_groups = Default::default();
     // In canonical form, a partitioned table would repeat the rows of its table partitions.
-    for table in plan
-        .tables
-        .iter_mut()
-        .filter(|it| it.source.member.is_none())
-    {
+    for table in plan.tables.iter_mut().filter(|it| {
+        it.source.member.is_none()
+            || (spec.is_merged() && it.source.member == Some(PartitionRole::Leaf))
+    }) {
         table.form = CellForm::Canonical;
     }
     Ok(plan)

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_observations::ClusterView;
+use super::merge_order::awaited_member;
 use super::shortage::Shortage;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
@@ -34,6 +35,10 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
     let (mut connections, mut slots) = (None, None);
     let mut admitted = BTreeSet::new();
     for (id, job) in waiting {
+        if let Some(other) = awaited_member(state, job) {
+            queue.insert(id, Shortage::MergedSource(other.spec.name.clone()));
+            continue;
+        }
         if queue.contains_key(&id) {
             continue;
         }

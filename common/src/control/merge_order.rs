@@ -10,9 +10,14 @@ use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
-    let group = job.group().filter(|it| matches!(it.kind, GroupKind::Merge(_)))?;
+    let group = job
+        .group()
+        .filter(|it| matches!(it.kind, GroupKind::Merge(_)))?;
     let own = stage(job);
-    let defines = matches!(own, (Phase::Creating | Phase::Indexing, _) | (Phase::Following, true));
+    let defines = matches!(
+        own,
+        (Phase::Creating | Phase::Indexing, _) | (Phase::Following, true)
+    );
     if !defines || !job.is_group_member() || job.ending.is_some() || job.is_cutting_over() {
         return None;
     }
@@ -20,13 +25,20 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
     if job.is_resyncing() {
         return None;
     }
-    let mut members = state.group_members(&group.name).into_iter().map(|(_, it)| it);
-    members.find(|other| (stage(other), other.group().map(|it| it.index)) < (own, Some(group.index)))
+    let mut members = state
+        .group_members(&group.name)
+        .into_iter()
+        .map(|(_, it)| it);
+    members
+        .find(|other| (stage(other), other.group().map(|it| it.index)) < (own, Some(group.index)))
 }
 
 /// Returns the job's phase, and whether it has applied its last change and only DDL remains.
 fn stage(job: &Job) -> (Phase, bool) {
-    let phase = job.failed_in.filter(|_| job.phase == Phase::Failed).unwrap_or(job.phase);
+    let phase = job
+        .failed_in
+        .filter(|_| job.phase == Phase::Failed)
+        .unwrap_or(job.phase);
     if phase == Phase::Indexing && job.is_resyncing() {
         return (Phase::Copying, false);
     }
@@ -34,7 +46,10 @@ fn stage(job: &Job) -> (Phase, bool) {
     let is_finishing = phase == Phase::Following
         && job.should_finish()
         && open.any(|(_, task)| {
-            matches!(task.kind.first_member(), TaskKind::Index { .. } | TaskKind::ForeignKeys { .. } | TaskKind::Objects)
+            matches!(
+                task.kind.first_member(),
+                TaskKind::Index { .. } | TaskKind::ForeignKeys { .. } | TaskKind::Objects
+            )
         });
     (phase, is_finishing)
 }

@@ -57,6 +57,16 @@ pub trait Dialect: Sync {
     /// on a server of this `version`.
     fn refuses(&self, loss: Loss, column: &Column, version: &str) -> bool;
 
+    /// Returns the database that every server has, or an empty name for an engine without a server.
+    fn maintenance_database(&self) -> &'static str {
+        ""
+    }
+
+    /// Returns whether transactions, and therefore one change stream, span all databases of a server.
+    fn logs_whole_server(&self) -> bool {
+        false
+    }
+
     /// Returns the default schema of a connection, if the URL determines it.
     fn default_schema(&self, url: &str) -> Option<String>;
 

@@ -10,6 +10,10 @@ use crate::schema::Engine;
 
 /// The URL option that selects among the hosts of a list.
 pub const SESSION_ATTRS_OPTION: &str = "target_session_attrs";
+/// The URL option that names the database through which a job creates this one.
+pub const MAINTENANCE_OPTION: &str = "maintenance_db";
+/// The URL option that makes an empty database stand in for one that has yet to be created.
+pub const ABSENT_OPTION: &str = "assume_empty";
 /// The URL options that replace the host.
 const ADDRESS_OPTIONS: [&str; 3] = ["host", "hostaddr", "socket"];
 

@@ -396,6 +396,7 @@ pub fn build_plan_among(
     strategy.untraced_children = unlogged_cascades::take(&mut catalog);
     strategy.cutover_keys = foreign_keys::CutoverKeys::take(&mut catalog);
     strategy.claimed_tables = scope::take_claims(&mut catalog);
+    strategy.unrelated_databases = scope::unrelated_databases::take(&mut catalog);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
@@ -537,7 +538,7 @@ fn apply_rules(
     others: &[TablePlan],
     omitted: &mut Vec<Item>,
 ) -> Result<table_schema::TransformedTables, Failure> {
-    if others.is_empty() && spec.reload.is_none() {
+    if others.is_empty() && spec.reload.is_none() && !spec.moves_database_of_server() {
         return table_schema::apply_to_tables(catalog, spec, &[], omitted);
     }
     let others = others.iter();

@@ -24,6 +24,9 @@ pub struct PlanStrategy {
     /// The group of the job, for code that has only the plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupMember>,
+    /// For the primary of a server group, the selected databases that the target had at planning.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unrelated_databases: Vec<String>,
     /// Maximum number of hash slices in which a table is compared. Without it, workers split no
     /// comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -111,6 +114,7 @@ impl PlanStrategy {
             scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
+            unrelated_databases: Vec::new(),
             assigned_log_gaps: BTreeMap::new(),
             cutover_keys: None,
             untraced_children: None,

@@ -7,7 +7,7 @@ use super::{Applied, Command, Intent, Job, Phase, Rejected, State};
 use crate::base::id::{JobId, JobUid};
 use crate::protocol::context_extension::JobContextExtension;
 use crate::protocol::table_sync::SyncRequest;
-use crate::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+use crate::spec::job::{Endpoint, JobSpec, JobSpecExtension, RewriteOverrides};
 
 /// Any command of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -70,6 +70,20 @@ impl State {
         }
     }
 
+    fn merged_sources(&self, job: &Job) -> Vec<Endpoint> {
+        match job
+            .group()
+            .filter(|_| job.is_group_member() && job.spec.is_merged())
+        {
+            Some(group) => Vec::from_iter(
+                self.group_members(&group.name)
+                    .iter()
+                    .map(|it| it.1.spec.source.clone()),
+            ),
+            None => job.extension.merged_sources.clone(),
+        }
+    }
+
     /// Returns what the workers of `job` need besides its `JobContext`.
     pub fn context_extension(&self, job: &Job) -> JobContextExtension {
         let opposite = self.jobs.values().filter(|other| {
@@ -85,6 +99,7 @@ impl State {
         JobContextExtension {
             options: JobSpecExtension {
                 overrides: job.rewrite_overrides(),
+                merged_sources: self.merged_sources(job),
                 ..job.extension.clone()
             },
             sync: job.sync_context(),

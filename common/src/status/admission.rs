@@ -60,6 +60,11 @@ impl QueueStatus {
                 };
                 (resource, shortage.to_string(), shortage.remedy())
             }
+            Shortage::MergedSource(job) => (
+                AwaitedResource::Unknown,
+                format!("{job} loads the same tables and must make progress first"),
+                "wait, or resume that job if it has stopped".to_owned(),
+            ),
             Shortage::PolicyReports => (
                 AwaitedResource::Unknown,
                 "the workers are checking whether they may run the job".to_owned(),

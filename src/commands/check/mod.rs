@@ -124,9 +124,15 @@ async fn check_all(
     for job in &jobs {
         let (spec, signals) = (job_group::preview_spec(job, secrets).await, signals.clone());
         let outcome = if args.data {
+            let mut extension = job.1.clone();
+            if spec.is_merged() {
+                extension
+                    .merged_sources
+                    .extend(jobs.iter().map(|it| it.0.source.clone()));
+            }
             Box::pin(assessment::run(
                 args,
-                (&spec, &job.1),
+                (&spec, &extension),
                 secrets,
                 global,
                 signals,
@@ -150,7 +156,7 @@ async fn check_all(
         None => results.pop().unwrap_or_default(),
     };
     if group.is_some() {
-        let checking = Box::pin(preflight::group::check_members(&jobs, secrets, args.data));
+        let checking = Box::pin(preflight::group::check_members(&jobs, secrets));
         tokio::select! {
             found = checking => checks.extend(found),
             stop = signals.wait_for_stop() => return Ok(Err(stop)),

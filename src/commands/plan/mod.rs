@@ -91,7 +91,7 @@ async fn preview_all(jobs: &[MemberJob], secrets: &Secrets, slots: u32) -> Resul
         let previewing = Box::pin(plan_preview::preview(&spec, secrets, slots));
         let mut seen = previewing.await.map_err(|error| error.failure)?;
         if job.1.group.iter().any(|member| member.is_primary()) {
-            let checks = Box::pin(preflight::group::check_members(jobs, secrets, false)).await;
+            let checks = Box::pin(preflight::group::check_members(jobs, secrets)).await;
             seen.problems.extend(job_group::refusal(&checks));
             seen.warnings.extend(
                 checks

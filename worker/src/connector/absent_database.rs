@@ -11,6 +11,7 @@ use common::protocol::lease::TxnId;
 use common::protocol::server_capacity::ServerCapacity;
 use common::schema::{InspectedTable, SchemaObject, TableRef, TableSchema, WriteCounters};
 use common::spec::job::JobSpec;
+use connector_base::api::extension_data::ExtensionData;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::{
     ApplierRequest, CheckRequest, Connector, DatabaseIdentity, DdlRequest, Error, HostInfo,
@@ -20,8 +21,16 @@ use connector_base::{
 
 /// The checks of a target whose results are the same in each of its databases.
 const SERVER_CHECKS: [&str; 10] = [
-    "version", "connections", "read-only", "row-security", "replication-role", "two-phase",
-    "durability", "local-infile", "primary-keys", "table-names",
+    "version",
+    "connections",
+    "read-only",
+    "row-security",
+    "replication-role",
+    "two-phase",
+    "durability",
+    "local-infile",
+    "primary-keys",
+    "table-names",
 ];
 
 pub struct AbsentDatabase {
@@ -32,13 +41,19 @@ pub struct AbsentDatabase {
 }
 
 fn absent<T>() -> Result<T> {
-    Err(Error::permanent(Code::NoSuchDatabase, "the target database has not been created yet"))
+    Err(Error::permanent(
+        Code::NoSuchDatabase,
+        "the target database has not been created yet",
+    ))
 }
 
 #[async_trait]
 impl Connector for AbsentDatabase {
     async fn inspect(&self, _: Role, spec: &JobSpec) -> Result<Inspection> {
-        self.server.database_server()?.inspect_new_database(spec).await
+        self.server
+            .database_server()?
+            .inspect_new_database(spec)
+            .await
     }
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
@@ -47,33 +62,65 @@ impl Connector for AbsentDatabase {
         checks
     }
 
-    async fn default_time_zone(&self) -> Result<Option<String>> { self.server.default_time_zone().await }
+    async fn default_time_zone(&self) -> Result<Option<String>> {
+        self.server.default_time_zone().await
+    }
 
-    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> { self.server.row_evaluator().await }
+    async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {
+        self.server.row_evaluator().await
+    }
 
-    async fn server_capacity(&self) -> Result<ServerCapacity> { self.server.server_capacity().await }
+    async fn server_capacity(&self) -> Result<ServerCapacity> {
+        self.server.server_capacity().await
+    }
 
-    async fn gauge(&self) -> Result<Box<dyn LoadProbe>> { self.server.gauge().await }
+    async fn gauge(&self) -> Result<Box<dyn LoadProbe>> {
+        self.server.gauge().await
+    }
 
-    async fn machine(&self) -> Result<HostInfo> { self.server.machine().await }
+    async fn machine(&self) -> Result<HostInfo> {
+        self.server.machine().await
+    }
 
-    async fn signs(&self) -> Result<DatabaseIdentity> { self.server.signs().await }
+    async fn signs(&self) -> Result<DatabaseIdentity> {
+        self.server.signs().await
+    }
 
-    async fn sees(&self, _: &IdentityMarker) -> Result<bool> { Ok(false) }
+    async fn sees(&self, _: &IdentityMarker) -> Result<bool> {
+        Ok(false)
+    }
 
-    async fn mark(&self) -> Result<Option<WriteCounters>> { Ok(None) }
+    async fn mark(&self) -> Result<Option<WriteCounters>> {
+        Ok(None)
+    }
 
-    async fn sample(&self, _: TableSchema, _: u32) -> Result<InspectedTable> { absent() }
+    async fn sample(&self, _: TableSchema, _: u32) -> Result<InspectedTable> {
+        absent()
+    }
 
-    async fn count(&self, _: &TableRef, _: u64) -> Result<u64> { Ok(0) }
+    async fn count(&self, _: &TableRef, _: u64) -> Result<u64> {
+        Ok(0)
+    }
 
-    async fn read(&self, _: ReadRequest) -> Result<Box<dyn SourceReader>> { absent() }
+    async fn read(&self, _: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        absent()
+    }
 
-    async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> { absent() }
+    async fn refresh(&self, _: &mut Vec<SchemaObject>, _: &JobSpec) -> Result<()> {
+        absent()
+    }
 
-    async fn next_value(&self, _: &TableSchema) -> Result<Option<u64>> { Ok(None) }
+    async fn next_value(&self, _: &TableSchema) -> Result<Option<u64>> {
+        Ok(None)
+    }
 
-    fn writable(&self) -> Result<&dyn TargetConnector> { Ok(self) }
+    fn extension_data(&self) -> Result<&dyn ExtensionData> {
+        self.database.extension_data()
+    }
+
+    fn writable(&self) -> Result<&dyn TargetConnector> {
+        Ok(self)
+    }
 }
 
 #[async_trait]
@@ -83,26 +130,46 @@ impl TargetConnector for AbsentDatabase {
     }
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {
-        self.database.writable().map_or_else(|_| Vec::new(), |it| it.ddl(plan))
+        self.database
+            .writable()
+            .map_or_else(|_| Vec::new(), |it| it.ddl(plan))
     }
 
     fn enforces_access_limits(&self) -> bool {
-        self.database.writable().is_ok_and(|it| it.enforces_access_limits())
+        self.database
+            .writable()
+            .is_ok_and(|it| it.enforces_access_limits())
     }
 
-    async fn fires_triggers(&self) -> Result<bool> { self.server.writable()?.fires_triggers().await }
+    async fn fires_triggers(&self) -> Result<bool> {
+        self.server.writable()?.fires_triggers().await
+    }
 
-    async fn define(&self, _: DdlRequest) -> Result<()> { absent() }
+    async fn define(&self, _: DdlRequest) -> Result<()> {
+        absent()
+    }
 
-    async fn writer(&self, _: TxnId, _: TablePlan) -> Result<Box<dyn TargetWriter>> { absent() }
+    async fn writer(&self, _: TxnId, _: TablePlan) -> Result<Box<dyn TargetWriter>> {
+        absent()
+    }
 
-    async fn resolve(&self, _: ResolveRequest) -> Result<(u32, u32)> { Ok((0, 0)) }
+    async fn resolve(&self, _: ResolveRequest) -> Result<(u32, u32)> {
+        Ok((0, 0))
+    }
 
-    async fn discard(&self, _: &str) -> Result<()> { Ok(()) }
+    async fn discard(&self, _: &str) -> Result<()> {
+        Ok(())
+    }
 
-    async fn applier(&self, _: ApplierRequest) -> Result<Box<dyn TargetApplier>> { absent() }
+    async fn applier(&self, _: ApplierRequest) -> Result<Box<dyn TargetApplier>> {
+        absent()
+    }
 
-    async fn follow_mark(&self, _: &JobUid) -> Result<Option<Checkpoint>> { Ok(None) }
+    async fn follow_mark(&self, _: &JobUid) -> Result<Option<Checkpoint>> {
+        Ok(None)
+    }
 
-    async fn prepared(&self) -> Result<Vec<TxnId>> { Ok(Vec::new()) }
+    async fn prepared(&self) -> Result<Vec<TxnId>> {
+        Ok(Vec::new())
+    }
 }

@@ -4,7 +4,7 @@
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::access_control::{AccessRule, rules_for_job};
+use common::schema::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job};
 use common::schema::{Engine, SchemaObject};
 use common::spec::job::JobSpec;
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
@@ -39,6 +39,15 @@ impl AccessMigration<'_> {
         Ok(rules_for_job(rules, self.engine, self.plan, self.spec))
     }
 
+    /// Reads the rules that the job applies: without `--grants`, only the settings of the database.
+    pub async fn read_migrated_rules(&self) -> Result<Vec<AccessRule>> {
+        let mut rules = self.read_rules().await?;
+        rules.retain(|rule| {
+            self.spec.grants || (rule.kind == AccessKind::Setting && rule.account == PUBLIC)
+        });
+        Ok(rules)
+    }
+
     /// Applies `rules` to the target. Fails unless every rule that is not optional holds afterwards.
     pub async fn apply(&self, rules: Vec<AccessRule>, current: LeaseCheck) -> Result<()> {
         let check = to_check(self.sync(rules, AccessMode::Apply, current).await?);
@@ -53,7 +62,7 @@ impl AccessMigration<'_> {
     pub async fn rehearse(&self, with_rules: bool, objects: Vec<SchemaObject>) -> Check {
         let rehearsal = async {
             let rules = match with_rules {
-                true => self.read_rules().await?,
+                true => self.read_migrated_rules().await?,
                 false => Vec::new(),
             };
             let mode = AccessMode::Rehearse(objects);
@@ -114,7 +123,7 @@ pub(super) async fn check(
 ) -> Option<Check> {
     let creates =
         spec.purpose.is_migration() && spec.reload.is_none() && (spec.adopt || !spec.has_rows());
-    if !spec.grants || !creates || spec.target.is_archive() {
+    if !(spec.grants || spec.migrates_database_settings()) || !creates || spec.target.is_archive() {
         return None;
     }
     if engine != to {

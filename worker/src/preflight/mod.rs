@@ -13,6 +13,7 @@ pub mod ddl_dry_run;
 mod deferred_tables;
 pub(crate) mod direction;
 mod generated_columns;
+pub mod group;
 pub mod hazard_notes;
 mod index_and_key_name_conflicts;
 mod locale;

@@ -156,7 +156,7 @@ impl Measurements {
     async fn read_capacity(&self, endpoint: &Endpoint, secrets: &Secrets) -> ServerCapacity {
         let permit = self.permit_for(&endpoint.url);
         let _turn = permit.acquire().await;
-        let reading = async { connector::open(endpoint, secrets)?.server_capacity().await };
+        let reading = connector::server_capacity(endpoint, secrets);
         let mut capacity = ServerCapacity::default();
         match timeout(MEASURE_TIMEOUT, reading).await {
             Ok(Ok(found)) => capacity = found,

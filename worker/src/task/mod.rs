@@ -397,7 +397,10 @@ async fn with_altered_tables(
 async fn check_catalog(ctx: &TaskContext, mark: Option<WriteCounters>) -> Result<TaskResult> {
     match ctx.job.spec.purpose {
         JobPurpose::Assess => constraint_scan::run(ctx).boxed().await,
-        _ => with_schema_check(ctx, mark).boxed().await,
+        _ => {
+            inspect::group::require_unchanged(ctx, None).boxed().await?;
+            with_schema_check(ctx, mark).boxed().await
+        }
     }
 }
 

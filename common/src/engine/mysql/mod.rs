@@ -237,6 +237,14 @@ impl Dialect for MysqlDialect {
         url_option_translation::translate_option(option)
     }
 
+    fn maintenance_database(&self) -> &'static str {
+        "information_schema"
+    }
+
+    fn logs_whole_server(&self) -> bool {
+        true
+    }
+
     fn default_schema(&self, url: &str) -> Option<String> {
         let path = url.split('?').next().unwrap_or_default();
         let (_, rest) = path.split_once("://")?;

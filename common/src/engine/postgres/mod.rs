@@ -253,6 +253,10 @@ impl Dialect for PostgresDialect {
         url_option_translation::translate_option(option)
     }
 
+    fn maintenance_database(&self) -> &'static str {
+        "postgres"
+    }
+
     fn default_schema(&self, url: &str) -> Option<String> {
         let query = url.split_once('?').map_or("", |(_, query)| query);
         let named = query

@@ -9,6 +9,7 @@ mod predicate;
 mod shard_filters;
 mod target_filter;
 mod translation;
+pub mod unrelated_databases;
 
 use std::borrow::Cow;
 

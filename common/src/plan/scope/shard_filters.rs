@@ -14,6 +14,7 @@ use crate::plan::{Plan, TablePlan};
 use crate::row::partition_hash::HashedType;
 use crate::schema::table_hierarchy::TableHierarchy;
 use crate::schema::{CanonicalType, Column, Engine, TableSchema};
+use crate::spec::group::merge::NO_ROWS;
 use crate::spec::group::{GroupMember, ShardMap, ShardMethod, ShardValue};
 use crate::spec::job::JobSpec;
 
@@ -186,6 +187,7 @@ pub(in crate::plan) fn add_shard_filters(
     sources: &[&TableSchema],
     others: &[TablePlan],
 ) -> Result<(), Failure> {
+    skip_foreign_reference_rows(spec, engine, sources);
     let member = spec.shard_member()?;
     let Some((map, shard)) = member.as_ref().and_then(map_and_index) else {
         return Ok(());
@@ -212,6 +214,20 @@ pub(in crate::plan) fn add_shard_filters(
         problems,
         "give each table a key in `sharding.keys`, list it in `sharding.reference`, or exclude it",
     )
+}
+
+/// Leaves the rows of a merge's reference tables to its primary.
+fn skip_foreign_reference_rows(spec: &mut JobSpec, engine: Engine, sources: &[&TableSchema]) {
+    let patterns = spec.foreign_reference_tables();
+    if patterns.is_empty() {
+        return;
+    }
+    let patterns = PatternSet::stored(&patterns);
+    for (table, root) in sources.iter().zip(root_names(engine, sources)) {
+        if patterns.is_match(&root) {
+            spec.rule_mut(&table.full_name()).filter = Some(NO_ROWS.to_owned());
+        }
+    }
 }
 
 fn map_and_index(member: &GroupMember) -> Option<(&ShardMap, usize)> {

@@ -6,15 +6,17 @@ use crate::schema::{Catalog, ObjectStage, SchemaObject};
 const KIND: &str = "unrelated database";
 
 pub fn record(catalog: &mut Catalog, names: Vec<String>) {
-    catalog.objects.extend(names.into_iter().map(|name| SchemaObject {
-        kind: KIND.to_owned(),
-        name,
-        stage: ObjectStage::BeforeTables,
-        statements: Vec::new(),
-        undo: Vec::new(),
-        optional: true,
-        needs: Vec::new(),
-    }));
+    catalog
+        .objects
+        .extend(names.into_iter().map(|name| SchemaObject {
+            kind: KIND.to_owned(),
+            name,
+            stage: ObjectStage::BeforeTables,
+            statements: Vec::new(),
+            undo: Vec::new(),
+            optional: true,
+            needs: Vec::new(),
+        }));
 }
 
 pub(in crate::plan) fn take(catalog: &mut Catalog) -> Vec<String> {

@@ -41,6 +41,13 @@ impl GroupSpec {
             "a job group cannot read or write an archive: back up or restore each database separately"
         } else if matches!(self.kind, GroupKind::Server(_)) && all.iter().any(is_file) {
             "--all-databases and `databases` require the URLs of two database servers"
+        } else if matches!(self.kind, GroupKind::Merge(_))
+            && self
+                .endpoints
+                .iter()
+                .any(|it| it.1.engine() != template.source.engine())
+        {
+            "the sources of a merge must have one engine: use a job with --target-mode append for each engine"
         } else if template.from.is_some() {
             "the members of a group have no common position: use --resync instead of --from"
         } else {
@@ -64,7 +71,10 @@ impl GroupSpec {
                 server::members(template, selection, databases)?
             }
             GroupKind::Split(_) => self.with_each_endpoint(template, |spec| &mut spec.target),
-            GroupKind::Merge(_) => self.with_each_endpoint(template, |spec| &mut spec.source),
+            GroupKind::Merge(map) => {
+                map.keeps_target_rows = template.shares_tables();
+                self.with_each_endpoint(template, |spec| &mut spec.source)
+            }
         };
         let names = Vec::from_iter(jobs.iter().map(|(name, _)| name.clone()));
         let members = jobs.into_iter().enumerate().map(|(index, (_, spec))| {

@@ -1,5 +1,7 @@
 //! Job groups: ordinary jobs that one job file describes and one cutover switches.
 
+pub mod merge;
+pub mod server;
 pub mod shards;
 
 pub mod expansion;
@@ -61,6 +63,9 @@ pub struct ShardMap {
     pub reference: Vec<String>,
     /// One entry per member.
     pub shards: Vec<ShardBounds>,
+    /// Whether the user has allowed a merge into tables that already have rows.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_target_rows: bool,
 }
 
 /// The function that maps a shard key to a shard.

@@ -6,7 +6,7 @@
 use super::DatabaseSelection;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{self, PatternSet};
-use crate::engine::server_url::{MAINTENANCE_OPTION, ServerUrl};
+use crate::engine::server_url::{ABSENT_OPTION, MAINTENANCE_OPTION, ServerUrl};
 use crate::engine::url_encoding::encode_component;
 use crate::spec::job::{Endpoint, JobSpec};
 
@@ -33,7 +33,10 @@ impl DatabaseSelection {
     fn to_url_option(&self) -> String {
         let all = self.include.is_empty().then_some("*");
         let include = self.include.iter().map(String::as_str).chain(all);
-        let exclude = self.exclude.iter().map(|it| format!("!{}", encode_component(it)));
+        let exclude = self
+            .exclude
+            .iter()
+            .map(|it| format!("!{}", encode_component(it)));
         Vec::from_iter(include.map(encode_component).chain(exclude)).join(",")
     }
 }
@@ -41,7 +44,9 @@ impl DatabaseSelection {
 impl JobSpec {
     /// Returns whether the job is part of a server's move.
     pub fn moves_server(&self) -> bool {
-        [&self.source, &self.target].into_iter().any(|end| end.maintenance_database().is_some())
+        [&self.source, &self.target]
+            .into_iter()
+            .any(|end| end.maintenance_database().is_some())
     }
 
     /// Returns whether a server's move takes one job for each database.
@@ -51,7 +56,9 @@ impl JobSpec {
 
     /// Returns whether the job migrates the settings of its database, which are access rules.
     pub fn migrates_database_settings(&self) -> bool {
-        self.moves_database_of_server() && self.reload.is_none() && self.source.engine() == self.target.engine()
+        self.moves_database_of_server()
+            && self.reload.is_none()
+            && self.source.engine() == self.target.engine()
     }
 
     fn reads_databases_as_schemas(&self) -> bool {
@@ -66,24 +73,39 @@ impl Endpoint {
         ServerUrl::parse(&self.url)?.option(MAINTENANCE_OPTION)
     }
 
+    /// Returns whether an empty database stands in for this one, which has yet to be created.
+    pub fn is_assumed_empty(&self) -> bool {
+        self.url.contains(&format!("&{ABSENT_OPTION}=")) && self.maintenance_database().is_some()
+    }
+
     /// Returns the database that every server of this engine has.
     pub fn default_database(&self) -> &'static str {
-        self.engine().map_or("", |engine| engine.dialect().maintenance_database())
+        self.engine()
+            .map_or("", |engine| engine.dialect().maintenance_database())
     }
 
     /// Returns the endpoint of another database on the same server.
     pub fn with_database(&self, name: &str) -> Endpoint {
         let url = ServerUrl::parse(&self.url).map(|url| url.with_database(&encode_component(name)));
-        Endpoint { url: url.unwrap_or_else(|| self.url.clone()), password: self.password.clone() }
+        Endpoint {
+            url: url.unwrap_or_else(|| self.url.clone()),
+            password: self.password.clone(),
+        }
     }
 
     /// Sets a URL option to a percent-encoded value, or removes it.
     pub fn with_option(mut self, name: &str, value: Option<&str>) -> Endpoint {
         let (address, query) = self.url.split_once('?').unwrap_or((self.url.as_str(), ""));
         let added = value.map(|value| format!("{name}={value}"));
-        let kept = query.split('&').filter(|it| !it.is_empty() && it.split('=').next() != Some(name));
+        let kept = query
+            .split('&')
+            .filter(|it| !it.is_empty() && it.split('=').next() != Some(name));
         let query = Vec::from_iter(kept.chain(added.as_deref())).join("&");
-        self.url = if query.is_empty() { address.to_owned() } else { format!("{address}?{query}") };
+        self.url = if query.is_empty() {
+            address.to_owned()
+        } else {
+            format!("{address}?{query}")
+        };
         self
     }
 }
@@ -100,12 +122,27 @@ pub fn members(
     }
     let maintenance = selection.maintenance_database.as_deref();
     let maintenance = encode_component(maintenance.unwrap_or(template.target.default_database()));
-    let patterns = template.reads_databases_as_schemas().then(|| selection.to_url_option());
-    let jobs = if patterns.is_some() { &databases[..1] } else { databases };
+    let patterns = template
+        .reads_databases_as_schemas()
+        .then(|| selection.to_url_option());
+    let jobs = if patterns.is_some() {
+        &databases[..1]
+    } else {
+        databases
+    };
     Ok(Vec::from_iter(jobs.iter().map(|name| {
-        let [source, target] = [&template.source, &template.target]
-            .map(|end| end.with_database(name).with_option("databases", patterns.as_deref()));
+        let [source, target] = [&template.source, &template.target].map(|end| {
+            end.with_database(name)
+                .with_option("databases", patterns.as_deref())
+        });
         let target = target.with_option(MAINTENANCE_OPTION, Some(&maintenance));
-        (name.clone(), JobSpec { source, target, ..template.clone() })
+        (
+            name.clone(),
+            JobSpec {
+                source,
+                target,
+                ..template.clone()
+            },
+        )
     })))
 }

@@ -13,7 +13,8 @@ use crate::spec::transform_rules::TableRule;
 
 /// The table names of a shard rule, whose filter is the [`GroupMember`] as JSON.
 const SPLIT_RULE: &str = "(all tables of a split)";
-const MERGE_RULE: &str = "(all tables of a merge)";
+pub(super) const MERGE_RULE: &str = "(all tables of a merge)";
+pub(super) const UNSHARDED_MERGE_RULE: &str = "(reference tables of a merge)";
 
 /// Limits a member's job to the rows of its shard. Does nothing if the group has no shards.
 ///
@@ -47,14 +48,16 @@ fn invalid_map(what: impl std::fmt::Display) -> Failure {
 impl TableRule {
     /// Returns whether the rule holds a shard map, from which planning derives each table's filter.
     pub fn is_shard_rule(&self) -> bool {
-        [SPLIT_RULE, MERGE_RULE].contains(&self.table.as_str())
+        [SPLIT_RULE, MERGE_RULE, UNSHARDED_MERGE_RULE].contains(&self.table.as_str())
     }
 }
 
 impl JobSpec {
     /// Returns whether a shard map selects the job's rows.
     pub fn is_sharded(&self) -> bool {
-        self.rules.first().is_some_and(TableRule::is_shard_rule)
+        self.rules
+            .first()
+            .is_some_and(|rule| [SPLIT_RULE, MERGE_RULE].contains(&rule.table.as_str()))
     }
 
     /// Returns whether the job's target is a shard of its source, and has no rows of other writers.
@@ -66,7 +69,7 @@ impl JobSpec {
 
     /// Returns whether the shard map is the only rule that keeps data from the target.
     pub fn hides_only_other_shards(&self) -> bool {
-        self.is_sharded() && self.tables_with_hidden_data().len() == 1
+        (self.is_sharded() || self.is_merged()) && self.tables_with_hidden_data().len() == 1
     }
 
     /// Returns the validated contents of the job's shard rule.

@@ -39,6 +39,10 @@ pub struct JobSpecExtension {
     /// The group of this job, or of the job that it serves.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<GroupMember>,
+    /// The sources of all members of a merge. An assessment states them; the coordinator gives a
+    /// member their current addresses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub merged_sources: Vec<Endpoint>,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.

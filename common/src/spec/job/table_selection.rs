@@ -113,7 +113,7 @@ impl JobSpec {
         };
         let taken = (0..names.len()).filter(is_taken);
         // A comparison needs the root of a table partition to find its shard key.
-        let needs_roots = self.is_sharded() && !self.purpose.is_migration();
+        let needs_roots = (self.is_sharded() || self.is_merged()) && !self.purpose.is_migration();
         let taken = taken.flat_map(|at| {
             hierarchy
                 .line(at)

@@ -195,7 +195,7 @@ impl Job {
     }
 
     /// Returns whether replication should stop as soon as the target has caught up.
-    pub(super) fn should_finish(&self) -> bool {
+    pub(crate) fn should_finish(&self) -> bool {
         let live = FollowMode::Live;
         self.complete || self.plan.as_ref().is_some_and(|plan| plan.follow != live)
     }

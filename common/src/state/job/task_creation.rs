@@ -235,6 +235,7 @@ impl Job {
     pub(crate) fn add_objects(&mut self) -> bool {
         let plan = self.plan.as_ref().expect("indexing follows planning");
         let none = !self.spec.grants
+            && !self.spec.migrates_database_settings()
             && !self.spec.mirrors_schema()
             && !crate::plan::objects::has_pending_objects(plan)
             && !{ plan.objects.iter() }.any(|object| object.stage == ObjectStage::AfterData);

@@ -55,7 +55,7 @@ fn rule_errors(sources: &[&TableSchema], spec: &JobSpec, target: Engine) -> Vec<
     let by_name: BTreeMap<&String, &TableSchema> =
         names.iter().zip(sources.iter().copied()).rev().collect();
     let mut ruled = BTreeSet::new();
-    for rule in &spec.rules[usize::from(spec.is_sharded())..] {
+    for rule in &spec.rules[usize::from(spec.is_sharded() || spec.is_merged())..] {
         if !ruled.insert(&rule.table) {
             problems.push(format!("table {} has more than one rule", rule.table));
         }

@@ -45,6 +45,7 @@ use common::spec::job::{Endpoint, JobSpec};
 use common::verify::SchemaDifference;
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::databases::DatabaseServer;
 use connector_base::api::foreign_keys::ParentTable;
 use connector_base::api::native_value_conversion::ArchiveSupport;
 use connector_base::api::object_editor::ObjectEditor;
@@ -364,6 +365,10 @@ impl Connector for MysqlConnector {
 
     async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
         same_database::matches_identity_marker(&self.host, marker).await
+    }
+
+    fn database_server(&self) -> Result<&dyn DatabaseServer> {
+        Ok(&self.host)
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {

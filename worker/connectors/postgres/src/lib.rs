@@ -42,6 +42,7 @@ use common::schema::{
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessRequest};
 use connector_base::api::applier_tables::ApplierTables;
+use connector_base::api::databases::DatabaseServer;
 use connector_base::api::extension_data::ExtensionData;
 use connector_base::api::foreign_keys::{KeyOperation, ParentTable};
 use connector_base::api::large_objects::{
@@ -66,7 +67,6 @@ use connector_base::{
 };
 
 use self::apply::change_applier;
-use self::catalog::roles_and_grants::RoleScope;
 use self::catalog::{
     inspection, occupancy, roles_and_grants, standby_unlogged_tables, value_format,
 };
@@ -295,12 +295,7 @@ impl Connector for Postgres {
 
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
         let mut session = self.host.open_new(Role::Source, PgPurpose::Read).await?;
-        let scope = if spec.target.is_archive() {
-            RoleScope::Backup
-        } else {
-            RoleScope::Source
-        };
-        roles_and_grants::read_rules(&mut session, &self.host.schema, scope).await
+        roles_and_grants::read_job_rules(&mut session, &self.host.schema, spec).await
     }
 
     async fn irrevocable_privileges(
@@ -379,6 +374,10 @@ impl Connector for Postgres {
 
     async fn sees(&self, marker: &IdentityMarker) -> Result<bool> {
         same_database::matches_marker(&self.host, marker).await
+    }
+
+    fn database_server(&self) -> Result<&dyn DatabaseServer> {
+        Ok(&self.host)
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {

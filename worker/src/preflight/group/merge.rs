@@ -28,7 +28,10 @@ pub(crate) struct MergedSource<'a> {
 }
 
 /// Returns the tables that the job selects in `source`, by full name.
-pub(crate) async fn selected_tables(source: &dyn Connector, spec: &JobSpec) -> Result<BTreeMap<String, TableSchema>> {
+pub(crate) async fn selected_tables(
+    source: &dyn Connector,
+    spec: &JobSpec,
+) -> Result<BTreeMap<String, TableSchema>> {
     let Some((from, to)) = spec.source.engine().zip(spec.target.engine()) else {
         return Ok(BTreeMap::new());
     };
@@ -57,7 +60,8 @@ impl MergedSource<'_> {
             for (name, table) in &pending {
                 let difference = match earlier.get(*name) {
                     Some(other) => find_difference(table, other),
-                    None => (index == 0 && self.map.is_reference(name)).then(|| "a missing reference table".to_owned()),
+                    None => (index == 0 && self.map.is_reference(name))
+                        .then(|| "a missing reference table".to_owned()),
                 };
                 let other = &self.member.members[index];
                 differences.extend(difference.map(|it| format!("from {other} in {name} ({it})")));
@@ -69,52 +73,87 @@ impl MergedSource<'_> {
             let tables = Vec::from_iter(own.values());
             checks.extend(self.check_reference_tables(&tables).await?);
         } else {
-            let found = format!("{} differs {}", self.member.label(), format_name_list(&differences));
+            let found = format!(
+                "{} differs {}",
+                self.member.label(),
+                format_name_list(&differences)
+            );
             checks.push(
                 Check::failed(name, end, Code::TargetDiffers, found)
                     .means("one target table cannot have both definitions")
-                    .fix("-- give these tables the same definition in all sources, or exclude them"),
+                    .fix(
+                        "-- give these tables the same definition in all sources, or exclude them",
+                    ),
             );
         }
         Ok(checks)
     }
 
     /// Every member appends, so its own checks accept the rows of an earlier run.
-    async fn check_target_empty(&self, own: &BTreeMap<String, TableSchema>) -> Result<Option<Check>> {
+    async fn check_target_empty(
+        &self,
+        own: &BTreeMap<String, TableSchema>,
+    ) -> Result<Option<Check>> {
         let engines = self.spec.source.engine().zip(self.spec.target.engine());
         let Some((from, to)) = engines.filter(|_| !self.map.keeps_target_rows) else {
             return Ok(None);
         };
-        let names = Vec::from_iter(own.values().map(|it| naming::target_table_ref(self.spec, it, from, to)));
+        let names = Vec::from_iter(
+            own.values()
+                .map(|it| naming::target_table_ref(self.spec, it, from, to)),
+        );
         let target = connector::open(&self.spec.target, self.secrets)?;
         let states = target.writable()?.occupied(&names).await?;
-        let filled = names.iter().zip(states).filter(|it| it.1 == TargetTableState::HoldsRows);
+        let filled = names
+            .iter()
+            .zip(states)
+            .filter(|it| it.1 == TargetTableState::HoldsRows);
         let filled = Vec::from_iter(filled.map(|(name, _)| name.to_string()));
         let found = format!("the target has rows in {}", format_name_list(&filled));
-        let check = Check::failed("merge-target", CheckScope::Target, Code::TargetNotEmpty, found)
-            .means("the merge could add some of these rows a second time")
-            .fix("-- empty these tables, or keep their rows with --target-mode append");
+        let check = Check::failed(
+            "merge-target",
+            CheckScope::Target,
+            Code::TargetNotEmpty,
+            found,
+        )
+        .means("the merge could add some of these rows a second time")
+        .fix("-- empty these tables, or keep their rows with --target-mode append");
         Ok((!filled.is_empty()).then_some(check))
     }
 
     /// Compares the reference tables among this source's `tables` with those of the primary.
-    pub(crate) async fn check_reference_tables(&self, tables: &[&TableSchema]) -> Result<Option<Check>> {
+    pub(crate) async fn check_reference_tables(
+        &self,
+        tables: &[&TableSchema],
+    ) -> Result<Option<Check>> {
         if self.member.is_primary() || self.map.reference.is_empty() {
             return Ok(None);
         }
         let (primary, own, mut names) = (self.open(0)?, self.open(self.member.index)?, Vec::new());
         for table in tables {
             if self.map.is_reference(&table.full_name()) {
-                let (expected, actual) =
-                    tokio::try_join!(Box::pin(digest(&*primary, table)), Box::pin(digest(&*own, table)))?;
+                let (expected, actual) = tokio::try_join!(
+                    Box::pin(digest(&*primary, table)),
+                    Box::pin(digest(&*own, table))
+                )?;
                 names.extend((expected != actual).then(|| table.full_name()));
             }
         }
         let (own, primary) = (self.member.label(), &self.member.members[0]);
-        let found = format!("{own} and {primary} have different rows in {}", format_name_list(&names));
-        let check = Check::failed("reference-tables", CheckScope::Source, Code::CheckFailed, found)
-            .means(format!("the target gets the rows of a reference table only from {primary}"))
-            .fix("-- make the tables equal; `sterna verify` with the two sources lists the rows");
+        let found = format!(
+            "{own} and {primary} have different rows in {}",
+            format_name_list(&names)
+        );
+        let check = Check::failed(
+            "reference-tables",
+            CheckScope::Source,
+            Code::CheckFailed,
+            found,
+        )
+        .means(format!(
+            "the target gets the rows of a reference table only from {primary}"
+        ))
+        .fix("-- make the tables equal; `sterna verify` with the two sources lists the rows");
         Ok((!names.is_empty()).then_some(check))
     }
 }
@@ -123,8 +162,15 @@ async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest>
     let mut request = ReadRequest::all_rows(table);
     request.form = CellForm::Native;
     // This includes the rows of a partitioned table's partitions.
-    request.canonical.member.take_if(|role| *role == PartitionRole::Root);
-    let columns = Vec::from_iter(table.copied_columns().map(|it| DigestColumn::as_it_is(&it.canonical)));
+    request
+        .canonical
+        .member
+        .take_if(|role| *role == PartitionRole::Root);
+    let columns = Vec::from_iter(
+        table
+            .copied_columns()
+            .map(|it| DigestColumn::as_it_is(&it.canonical)),
+    );
     let (mut reader, mut digest) = (database.read(request).await?, Digest::default());
     while let Some(batch) = reader.next().await? {
         batch.digest_into(&columns, &mut RowHasher::default(), &mut digest);
@@ -140,10 +186,17 @@ fn find_difference(one: &TableSchema, other: &TableSchema) -> Option<String> {
             (format!("column {}", it.name), format!("{definition:?}"))
         });
         let unique = table.indexes.iter().filter(|it| it.unique);
-        let unique = unique.map(|it| (format!("unique key {}", it.name), format!("{:?}", it.columns)));
+        let unique = unique.map(|it| {
+            (
+                format!("unique key {}", it.name),
+                format!("{:?}", it.columns),
+            )
+        });
         let key = ("primary key".to_owned(), table.primary_key.join(","));
         BTreeSet::from_iter(columns.chain(unique).chain([key]))
     };
     let (one, other) = (parts(one), parts(other));
-    one.symmetric_difference(&other).next().map(|(name, _)| name.clone())
+    one.symmetric_difference(&other)
+        .next()
+        .map(|(name, _)| name.clone())
 }

@@ -16,7 +16,10 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, wi
 use crate::connector;
 
 /// Runs the group-wide checks of all members.
-pub async fn check_members(members: &[(JobSpec, JobSpecExtension)], secrets: &Secrets) -> Vec<Check> {
+pub async fn check_members(
+    members: &[(JobSpec, JobSpecExtension)],
+    secrets: &Secrets,
+) -> Vec<Check> {
     let sources = Vec::from_iter(members.iter().map(|(spec, _)| spec.source.clone()));
     let mut found = Box::pin(check_streams(members, secrets)).await;
     for (spec, extension) in members {
@@ -35,8 +38,16 @@ pub async fn check_members(members: &[(JobSpec, JobSpecExtension)], secrets: &Se
 }
 
 /// Runs one member's share of the checks, before any member has created a table.
-pub(crate) async fn check_member(spec: &JobSpec, extension: &JobSpecExtension, secrets: &Secrets) -> Vec<Check> {
-    let Some(member) = extension.group.as_ref().filter(|_| spec.loads_live_database()) else {
+pub(crate) async fn check_member(
+    spec: &JobSpec,
+    extension: &JobSpecExtension,
+    secrets: &Secrets,
+) -> Vec<Check> {
+    let Some(member) = extension
+        .group
+        .as_ref()
+        .filter(|_| spec.loads_live_database())
+    else {
         return Vec::new();
     };
     let checked = match &member.kind {
@@ -45,7 +56,13 @@ pub(crate) async fn check_member(spec: &JobSpec, extension: &JobSpecExtension, s
         }
         GroupKind::Merge(map) => {
             let sources = extension.merged_sources.as_slice();
-            let merge = merge::MergedSource { spec, member, map, sources, secrets };
+            let merge = merge::MergedSource {
+                spec,
+                member,
+                map,
+                sources,
+                secrets,
+            };
             Box::pin(merge.check()).await
         }
         _ => Ok(Vec::new()),
@@ -55,9 +72,18 @@ pub(crate) async fn check_member(spec: &JobSpec, extension: &JobSpecExtension, s
 
 /// Checks that each server has room for the change streams of all members at once.
 async fn check_streams(members: &[(JobSpec, JobSpecExtension)], secrets: &Secrets) -> Vec<Check> {
-    let live = Vec::from_iter(members.iter().map(|it| &it.0).filter(|it| it.follow == FollowMode::Live));
+    let live = Vec::from_iter(
+        members
+            .iter()
+            .map(|it| &it.0)
+            .filter(|it| it.follow == FollowMode::Live),
+    );
     let sources = Vec::from_iter(live.iter().map(|it| &it.source));
-    let targets = Vec::from_iter(live.iter().filter(|it| it.cutover.reverse).map(|it| &it.target));
+    let targets = Vec::from_iter(
+        live.iter()
+            .filter(|it| it.cutover.reverse)
+            .map(|it| &it.target),
+    );
     // Reverse replication starts before the forward streams end, so the counts add up.
     let (mut counts, mut checks) = (BTreeMap::<String, u64>::new(), Vec::new());
     for (end, endpoints) in [(CheckScope::Source, sources), (CheckScope::Target, targets)] {
@@ -66,7 +92,9 @@ async fn check_streams(members: &[(JobSpec, JobSpecExtension)], secrets: &Secret
             let address = endpoint.with_database("").url;
             let id = match ids.get(&address) {
                 Some(id) => String::clone(id),
-                None => server_id(endpoint, secrets).await.unwrap_or_else(|| address.clone()),
+                None => server_id(endpoint, secrets)
+                    .await
+                    .unwrap_or_else(|| address.clone()),
             };
             ids.insert(address, id.clone());
             *counts.entry(id.clone()).or_default() += 1;
@@ -74,25 +102,39 @@ async fn check_streams(members: &[(JobSpec, JobSpecExtension)], secrets: &Secret
         }
         for (id, endpoint) in servers {
             // The members' own checks report an unreachable server.
-            checks.extend(check_server(endpoint, end, counts[&id], secrets).await.ok().flatten());
+            checks.extend(
+                check_server(endpoint, end, counts[&id], secrets)
+                    .await
+                    .ok()
+                    .flatten(),
+            );
         }
     }
     checks
 }
 
 async fn server_id(endpoint: &Endpoint, secrets: &Secrets) -> Option<String> {
-    connector::server_capacity(endpoint, secrets).await.ok()?.server_id
+    connector::server_capacity(endpoint, secrets)
+        .await
+        .ok()?
+        .server_id
 }
 
-async fn check_server(endpoint: &Endpoint, end: CheckScope, count: u64, secrets: &Secrets) -> Result<Option<Check>> {
+async fn check_server(
+    endpoint: &Endpoint,
+    end: CheckScope,
+    count: u64,
+    secrets: &Secrets,
+) -> Result<Option<Check>> {
     const NAME: &str = "group-slots";
     let server = connector::open_server(endpoint, secrets)?;
     let shortages = server.database_server()?.stream_shortages(count).await?;
     let (found, fixes): (Vec<String>, Vec<String>) = shortages.into_iter().unzip();
     let check = match end {
         _ if found.is_empty() => return Ok(None),
-        CheckScope::Source => Check::failed(NAME, end, Code::LogUnusable, found.join("; "))
-            .means("each member needs a replication slot and a WAL sender, so the group cannot start"),
+        CheckScope::Source => Check::failed(NAME, end, Code::LogUnusable, found.join("; ")).means(
+            "each member needs a replication slot and a WAL sender, so the group cannot start",
+        ),
         _ => Check::warning(NAME, end, Code::LogUnusable, found.join("; "))
             .means("reverse replication cannot start, so the cutover needs --no-reverse"),
     };

@@ -22,7 +22,9 @@ pub(super) async fn check_creation(spec: &JobSpec, secrets: &Secrets) -> Option<
     let found = "the missing databases can be created; their definitions and grants are tried then";
     Some(match NewDatabase::prepare(spec, secrets).await {
         Ok(_) => Check::passed(name, end, found),
-        Err(error) => check_not_run(name, end, error).means("the job cannot start without this database"),
+        Err(error) => {
+            check_not_run(name, end, error).means("the job cannot start without this database")
+        }
     })
 }
 
@@ -33,7 +35,11 @@ pub(super) async fn check_selection(
     selection: &DatabaseSelection,
     secrets: &Secrets,
 ) -> Result<Vec<Check>> {
-    let (source, end, mut checks) = (connector::open(&spec.source, secrets)?, CheckScope::Source, Vec::new());
+    let (source, end, mut checks) = (
+        connector::open(&spec.source, secrets)?,
+        CheckScope::Source,
+        Vec::new(),
+    );
     if selection.literal_names().is_none()
         && let Some(grant) = source.database_server()?.listing_grant().await?
     {
@@ -50,16 +56,31 @@ pub(super) async fn check_selection(
             break;
         }
         let source = connector::open(&spec.source.with_database(database), secrets)?;
-        let names = Vec::from_iter(source.source_tables(spec).await?.iter().map(TableSchema::full_name));
-        unmatched.include = unmatched.select(&Vec::from_iter(names.iter().map(String::as_str))).1;
+        let names = Vec::from_iter(
+            source
+                .source_tables(spec)
+                .await?
+                .iter()
+                .map(TableSchema::full_name),
+        );
+        unmatched.include = unmatched
+            .select(&Vec::from_iter(names.iter().map(String::as_str)))
+            .1;
         unmatched.rules.retain(|rule| !names.contains(&rule.table));
     }
     let mut names = unmatched.include;
     names.extend(unmatched.rules.into_iter().map(|rule| rule.table));
     if !names.is_empty() {
-        let found = format!("no table of any database matches {}", format_name_list(&names));
+        let found = format!(
+            "no table of any database matches {}",
+            format_name_list(&names)
+        );
         let check = Check::failed("table-patterns", end, Code::NoTableMatches, found);
-        checks.push(check.means("these rules or include patterns have no effect").fix("-- correct or remove them"));
+        checks.push(
+            check
+                .means("these rules or include patterns have no effect")
+                .fix("-- correct or remove them"),
+        );
     }
     Ok(checks)
 }
@@ -83,9 +104,13 @@ pub(crate) async fn check_new_databases(
         return Ok(None);
     }
     let (name, end) = ("new-databases", active.end());
-    let found = format!("these databases are not part of the group: {}", format_name_list(&names));
-    let failed = Check::failed(name, end, Code::CutoverRefused, found.clone())
-        .means(format!("they would remain on the {active} while the others move"));
+    let found = format!(
+        "these databases are not part of the group: {}",
+        format_name_list(&names)
+    );
+    let failed = Check::failed(name, end, Code::CutoverRefused, found.clone()).means(format!(
+        "they would remain on the {active} while the others move"
+    ));
     if !has_switched {
         return Ok(Some(
             failed
@@ -99,6 +124,9 @@ pub(crate) async fn check_new_databases(
         Check::warning(name, end, Code::CheckFound, found)
             .means("both servers have them, but the group neither replicates nor blocks them")
     } else {
-        failed.fix(format!("-- copy them to the {} with a separate job, or drop them", active.other()))
+        failed.fix(format!(
+            "-- copy them to the {} with a separate job, or drop them",
+            active.other()
+        ))
     }))
 }

@@ -132,7 +132,8 @@ async fn check_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Che
             object.optional |= !is_unchanged;
             object
         });
-        checks.push(migration.rehearse(migrates_grants, objects.collect()).await);
+        let with_rules = migrates_grants || spec.migrates_database_settings();
+        checks.push(migration.rehearse(with_rules, objects.collect()).await);
         if step.is_first {
             checks.extend(target.writable()?.check_namesakes(plan, spec).await?);
         }

@@ -25,6 +25,7 @@ use super::{definitions, prechecks, probe, recovery, shards};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
+use crate::task::inspect;
 use crate::task::schema::create_foreign_keys::{alter_cutover_keys, comment_on_postponed_keys};
 use crate::task::schema::{create_objects, existing_objects, extension_data, named_sequences};
 use crate::task::verify::schema_check;
@@ -175,6 +176,7 @@ async fn add_keys(ctx: &TaskContext, step: &CutoverTask, is_sealed: bool) -> Res
 
 async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     let mut checks = Box::pin(prechecks::run(ctx, step)).await?;
+    checks.extend(Box::pin(inspect::group::check_again(ctx, Some(step))).await?);
     checks.extend(Box::pin(extension_data::check_cutover(ctx, step)).await);
     let (source, target, plan) = (
         ctx.source()?,
@@ -308,6 +310,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
         Box::pin(shards::compare_reference_tables(ctx, step)),
         sync_sequences(ctx, step, &old, &new),
         Box::pin(extension_data::finish_cutover(ctx, step)),
+        inspect::group::require_unchanged(ctx, Some(step)),
         recovery::ensure_not_abandoned(&*new.connector, &new.work)
     )?;
     preflight::blocking_error(&Vec::from_iter(children.into_iter().chain(references)))

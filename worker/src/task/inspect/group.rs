@@ -39,11 +39,19 @@ pub async fn record_unrelated_databases(ctx: &TaskContext, catalog: &mut Catalog
 pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Result<Option<Check>> {
     let (spec, secrets) = (&ctx.job.spec, &ctx.shared.secrets);
     let active = step.map_or(Side::Source, |step| step.to.other());
-    let applies = ctx.job.extension.options.group.as_ref().is_some_and(|member| match &member.kind {
-        GroupKind::Server(_) => member.is_primary() && spec.moves_database_of_server(),
-        GroupKind::Merge(map) => !member.is_primary() && !map.reference.is_empty() && active == Side::Source,
-        _ => false,
-    });
+    let applies = ctx
+        .job
+        .extension
+        .options
+        .group
+        .as_ref()
+        .is_some_and(|member| match &member.kind {
+            GroupKind::Server(_) => member.is_primary() && spec.moves_database_of_server(),
+            GroupKind::Merge(map) => {
+                !member.is_primary() && !map.reference.is_empty() && active == Side::Source
+            }
+            _ => false,
+        });
     if !applies || !spec.loads_live_database() || spec.follow != FollowMode::Live {
         return Ok(None);
     }
@@ -54,13 +62,22 @@ pub async fn check_again(ctx: &TaskContext, step: Option<&CutoverTask>) -> Resul
     };
     match &member.kind {
         GroupKind::Server(selection) => {
-            let (side, unrelated) = ((active, current.has_switched), &plan.strategy.unrelated_databases);
+            let (side, unrelated) = (
+                (active, current.has_switched),
+                &plan.strategy.unrelated_databases,
+            );
             server::check_new_databases(spec, (member, selection), side, unrelated, secrets).await
         }
         GroupKind::Merge(map) => {
             let sources = current.options.merged_sources.as_slice();
             let tables = Vec::from_iter(plan.tables.iter().map(|table| &table.source));
-            let merge = MergedSource { spec, member, map, sources, secrets };
+            let merge = MergedSource {
+                spec,
+                member,
+                map,
+                sources,
+                secrets,
+            };
             merge.check_reference_tables(&tables).await
         }
         _ => Ok(None),

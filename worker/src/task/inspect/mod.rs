@@ -3,6 +3,7 @@
 mod added_tables;
 pub(super) mod backup_base;
 pub(crate) mod foreign_keys;
+pub(crate) mod group;
 pub(super) mod inventory;
 mod key_sampling;
 pub(super) mod lineage;

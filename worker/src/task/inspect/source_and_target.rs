@@ -10,7 +10,7 @@ use common::base::fault_injection::Fault;
 use common::base::remedy::{Remedy, StepKind};
 use common::cdc::FollowMode;
 use common::plan::preflight_result::Check;
-use common::plan::{mapping, naming, unlogged_cascades};
+use common::plan::{build_plan, mapping, naming, unlogged_cascades};
 use common::protocol::task::TaskResult;
 use common::schema::inventory::{Inventory, Item};
 use common::schema::restricted_objects::has_large_objects;
@@ -31,7 +31,9 @@ use super::match_target_tables::{
 };
 use super::planned_catalog::PlannedCatalog;
 use super::table_selection;
-use super::{added_tables, backup_base, inventory, lineage, restricted_objects};
+use super::{added_tables, backup_base, group, inventory, lineage, restricted_objects};
+use crate::connector;
+use crate::databases::{self, NewDatabase};
 use crate::preflight::{self, hazard_notes, same_database, table_limit};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::{inspect_target_fully, mapped_definitions};
@@ -55,6 +57,44 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         let catalog = Box::pin(seen.build_catalog(&*source, spec, slots)).await?;
         return upload(ctx, catalog).await;
     }
+    let mut checks = Box::pin(group::require_checks(ctx)).await?;
+    Box::pin(create_missing_database(ctx, &*source)).await?;
+    let mut catalog =
+        Box::pin(inspect_and_check(ctx, (source, target), slots, &mut checks)).await?;
+    preflight::catalog_visibility::record(&checks, &mut catalog);
+    catalog.notes.extend(preflight::warning_notes(&checks));
+    Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;
+    upload(ctx, catalog).await
+}
+
+/// Creates the target database of a server group's member, unless the job would be refused anyway.
+async fn create_missing_database(ctx: &TaskContext, source: &dyn Connector) -> Result<()> {
+    let secrets = &ctx.shared.secrets;
+    if !databases::is_missing(&ctx.job.spec, secrets).await? {
+        return Ok(());
+    }
+    let database = NewDatabase::prepare(&ctx.job.spec, secrets).await?;
+    let spec = &JobSpec {
+        split_bytes_min: u64::MAX,
+        ..databases::with_absent_target(&ctx.job.spec)
+    };
+    let target = connector::open(&spec.target, secrets)?;
+    let seen = Box::pin(inspect_both(source, &*target, spec)).await?;
+    Box::pin(seen.require_checks(source, &*target, spec)).await?;
+    let catalog = Box::pin(seen.build_catalog(source, spec, 1)).await?;
+    build_plan(catalog, spec, 0, 1).map_err(Error::refused)?;
+    ctx.lease_check().still_ours().await?;
+    database.create().await
+}
+
+/// Returns the job's catalog unless a check fails, and adds the checks to `passed`.
+async fn inspect_and_check(
+    ctx: &TaskContext,
+    (source, target): (Box<dyn Connector>, Box<dyn Connector>),
+    slots: u32,
+    passed: &mut Vec<Check>,
+) -> Result<Catalog> {
+    let spec = &ctx.job.spec;
     let mut seen = inspect_both(&*source, &*target, spec).await?;
     if let Some(failure) = seen.target_conflict.take() {
         return Err(Error::refused(failure));
@@ -80,12 +120,13 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         backup_base::retain_unchanged(&mut seen.tables, base, spec, seen.at_source.facts.engine);
     }
     let checking = Box::pin(seen.require_checks(&*source, &*target, spec));
-    let ((mut passed, notes), sampled) = try_join_prioritized(
+    let ((checks, notes), sampled) = try_join_prioritized(
         checking,
         Box::pin(seen.sample_source(&*source, spec, slots)),
     )
     .await?;
     seen.notes.extend(notes);
+    passed.extend(checks);
     let mut catalog = seen.into_catalog(sampled);
     if let Some(base) = base {
         backup_base::restore_changed(&mut catalog, base);
@@ -99,8 +140,6 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     preflight::blocking_error(&checks).map_or(Ok(()), Err)?;
     catalog.notes.extend(hazard_notes::from_checks(&checks));
     passed.extend(checks);
-    preflight::catalog_visibility::record(&passed, &mut catalog);
-    catalog.notes.extend(preflight::warning_notes(&passed));
     if let Some(backup) = catalog
         .target
         .archive
@@ -109,7 +148,7 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
     {
         *backup = connector_archive::new_backup_name(&ctx.job.uid, spec).await;
     }
-    upload(ctx, catalog).await
+    Ok(catalog)
 }
 
 async fn upload(ctx: &TaskContext, mut catalog: Catalog) -> Result<TaskResult> {
@@ -441,7 +480,11 @@ impl InspectedPair {
             _ if self.at_source.facts.archive.is_some() => None,
             FollowMode::Off => None,
             // Without tables, there are no changes to replay.
-            _ if self.tables.is_empty() => None,
+            _ if self.tables.is_empty()
+                && (spec.follow == FollowMode::Auto || !spec.moves_server()) =>
+            {
+                None
+            }
             FollowMode::Auto if needs_snapshot => Some(CdcAvailability::OnRequest),
             FollowMode::Auto
                 if !spec.allow_changing_source

@@ -25,6 +25,7 @@ pub fn unmatched_exclude_notes(
         .filter_map(|one| spec.excluding(one))
         .collect();
     let idle = spec.idle_excludes(&names).into_iter();
+    let idle = idle.filter(|_| !spec.moves_database_of_server());
     let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
     let idle = idle.filter(|glob| {
         !items
@@ -49,6 +50,10 @@ pub fn select_tables(
     let (chosen, (_, unmatched)) = (spec.choose(engine, &tables), spec.select(&names));
     if spec.since().is_some() {
         // The changes up to the removal of the last table must still be backed up.
+        return Ok(filter_selected(spec, engine, tables));
+    }
+    if spec.moves_database_of_server() && spec.reload.is_none() {
+        // An empty database moves too, and a pattern may be meant for another database.
         return Ok(filter_selected(spec, engine, tables));
     }
     if !unmatched.is_empty() && (!spec.continues_tables() || chosen.is_empty()) {

@@ -36,8 +36,13 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
         plan: Some(plan),
     };
     let mut rules = Vec::new();
+    if (spec.grants || spec.migrates_database_settings()) && !spec.target.is_archive() {
+        rules = ctx
+            .meter
+            .timed(WaitOn::Source, access.read_migrated_rules())
+            .await?;
+    }
     if spec.grants && !spec.target.is_archive() {
-        rules = ctx.meter.timed(WaitOn::Source, access.read_rules()).await?;
         // Policies and definers refer to accounts. A MySQL view also needs its definer's privileges.
         access.apply(rules.clone(), ctx.lease_check()).await?;
     }

@@ -19,9 +19,9 @@ use common::spec::job::JobSpec;
 use super::change_stream_and_applier::{
     CaptureSetupRequest, ChangeStream, FetchRequest, SourceTransaction, StreamRequest,
 };
+use super::databases::Inspection;
 use super::endpoint_role_and_diagnostics::CdcResource;
 use super::error::{Error, Result};
-use super::inspection::Inspection;
 use super::row_reader::{ReadRequest, SourceReader};
 
 /// A source whose changes can be captured from a change log.

@@ -25,10 +25,11 @@ use common::verify::split::KeyProperties;
 
 use super::cdc_source::CdcSource;
 use super::database_identity::{DatabaseIdentity, IdentityMarker};
+use super::databases::DatabaseServer;
+pub use super::databases::Inspection;
 use super::endpoint_role_and_diagnostics::{HostInfo, Role, WaitCondition};
 use super::error::{Error, Result};
 use super::extension_data::ExtensionData;
-pub use super::inspection::Inspection;
 use super::large_objects::{LargeObject, LargeObjectChunk, LargeObjectCursor};
 use super::load_probe::LoadProbe;
 use super::object_editor::ViewRefresh;
@@ -420,6 +421,14 @@ pub trait Connector: Send + Sync {
     fn writable(&self) -> Result<&dyn TargetConnector> {
         let what = "this engine cannot be used as a target";
         Err(Error::permanent(Code::NotBuilt, what))
+    }
+
+    /// Returns the operations on this database's server.
+    fn database_server(&self) -> Result<&dyn DatabaseServer> {
+        Err(Error::permanent(
+            Code::NotBuilt,
+            "this engine has no server",
+        ))
     }
 
     /// Returns the access to the rows of extension tables.

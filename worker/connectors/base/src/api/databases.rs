@@ -1,12 +1,28 @@
-//! The operations on a server as a whole, which a connection to any of its databases can perform.
+//! The catalog of one database, and the list and creation of the databases on its server.
 
 use async_trait::async_trait;
 use common::schema::locale::DatabaseLocale;
+use common::schema::{EndpointFacts, SchemaObject, TableSchema, WriteCounters};
 use common::spec::job::JobSpec;
 
 use super::error::Result;
-use super::inspection::Inspection;
 
+/// The result of inspecting one database.
+#[derive(Clone, Debug)]
+pub struct Inspection {
+    pub facts: EndpointFacts,
+    /// The full definitions of all base tables. For a target, only the parts needed to compare
+    /// names.
+    pub tables: Vec<TableSchema>,
+    /// The current write counters, or `None` if the database has no usable write detection.
+    pub mark: Option<WriteCounters>,
+    /// Schema objects other than tables, such as views, triggers and types.
+    pub objects: Vec<SchemaObject>,
+    /// One note for each object that cannot be migrated, even to the same engine.
+    pub notes: Vec<String>,
+}
+
+/// The operations that a connection to any database of a server can perform.
 #[async_trait]
 pub trait DatabaseServer: Send + Sync {
     /// Lists the databases, except those of the system, of a managed service and of Sterna.

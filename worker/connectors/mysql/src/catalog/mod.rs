@@ -4,6 +4,7 @@ pub mod charset_conversion;
 pub(crate) mod columns;
 pub(crate) mod create_table_parser;
 pub(crate) mod database_name_rewrite;
+mod database_server;
 pub(crate) mod garbled_definition_repair;
 pub(crate) mod inspection;
 pub(crate) mod inventory;

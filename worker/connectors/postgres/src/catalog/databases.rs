@@ -47,7 +47,10 @@ impl DatabaseServer for PgEndpoint {
 
     async fn inspect_new_database(&self, spec: &JobSpec) -> Result<Inspection> {
         let mut session = self.open(Role::Target, PgPurpose::Read).await?;
-        let supported = session.server.version_num.ensure_supported(Role::Target, spec);
+        let supported = session
+            .server
+            .version_num
+            .ensure_supported(Role::Target, spec);
         supported.map_err(Error::refused)?;
         let mut inspection = inspection::inspect_empty_target(&mut session).await?;
         inspection.facts.has_unknown_encoding = false;
@@ -70,7 +73,11 @@ impl DatabaseServer for PgEndpoint {
         let mut session = self.open(Role::Source, PgPurpose::Read).await?;
         let mut shortages = Vec::new();
         for row in session.rows(sql).await? {
-            let (name, max, used) = (text_column(&row, 0), number_column(&row, 1), number_column(&row, 2));
+            let (name, max, used) = (
+                text_column(&row, 0),
+                number_column(&row, 1),
+                number_column(&row, 2),
+            );
             if used + count > max {
                 let enough = used + count + SPARE_STREAMS;
                 shortages.push((
@@ -84,7 +91,12 @@ impl DatabaseServer for PgEndpoint {
 }
 
 /// Runs `CREATE DATABASE` with the name `created`. Errors refer to the database `name`.
-async fn create(host: &PgEndpoint, name: &str, created: &str, locale: Option<&DatabaseLocale>) -> Result<()> {
+async fn create(
+    host: &PgEndpoint,
+    name: &str,
+    created: &str,
+    locale: Option<&DatabaseLocale>,
+) -> Result<()> {
     let options = locale.map_or_else(|| " ENCODING 'UTF8'".to_owned(), locale_options);
     let mut session = host.open(Role::Target, PgPurpose::Ddl).await?;
     // Before version 15 there is only one provider, and no option for it.
@@ -92,29 +104,53 @@ async fn create(host: &PgEndpoint, name: &str, created: &str, locale: Option<&Da
         true => options,
         false => options.replace(" LOCALE_PROVIDER 'libc'", ""),
     };
-    let statement = |name: &str| format!("CREATE DATABASE {} TEMPLATE template0{options}", ident(name));
-    let Err(failed) = session.run_within(&statement(created), TRANSFER_DEADLINE_MS).await else {
+    let statement = |name: &str| {
+        format!(
+            "CREATE DATABASE {} TEMPLATE template0{options}",
+            ident(name)
+        )
+    };
+    let Err(failed) = session
+        .run_within(&statement(created), TRANSFER_DEADLINE_MS)
+        .await
+    else {
         return Ok(());
     };
     let fix = match failed.sqlstate.as_str() {
         DUPLICATE_DATABASE | UNIQUE_VIOLATION => return Ok(()),
         _ if failed.error.class != ErrorClass::Permanent => return Err(failed.error),
         INSUFFICIENT_PRIVILEGE => format!("ALTER ROLE {} CREATEDB", ident(&host.options.user)),
-        _ => format!("{}; -- install the locale on the target, or choose another", statement(name)),
+        _ => format!(
+            "{}; -- install the locale on the target, or choose another",
+            statement(name)
+        ),
     };
     let code = match failed.error.failure.code {
         Code::TargetRejected => Code::CheckFailed,
         code => code,
     };
-    let what = format!("database {name} cannot be created: {}", failed.error.server_message());
+    let what = format!(
+        "database {name} cannot be created: {}",
+        failed.error.server_message()
+    );
     Err(Error::refused(Failure::new(code, what).fix(fix)))
 }
 
 fn locale_options(locale: &DatabaseLocale) -> String {
-    let provider = locale.settings.get("LOCALE_PROVIDER").map_or("", String::as_str);
-    let options = locale.settings.iter().map(|(name, value)| match name.as_str() {
-        "LOCALE" => format!(" {}_LOCALE {}", provider.to_uppercase(), quote_literal(value)),
-        _ => format!(" {name} {}", quote_literal(value)),
-    });
+    let provider = locale
+        .settings
+        .get("LOCALE_PROVIDER")
+        .map_or("", String::as_str);
+    let options = locale
+        .settings
+        .iter()
+        .map(|(name, value)| match name.as_str() {
+            "LOCALE" => format!(
+                " {}_LOCALE {}",
+                provider.to_uppercase(),
+                quote_literal(value)
+            ),
+            _ => format!(" {name} {}", quote_literal(value)),
+        });
     Vec::from_iter(options).concat()
 }

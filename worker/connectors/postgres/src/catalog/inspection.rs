@@ -267,8 +267,14 @@ fn excluded_table_oids(spec: &JobSpec, found: &[CatalogTable]) -> Vec<u32> {
 }
 
 async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<Inspection> {
-    let mut notes = Vec::new();
     check_writable(session, host).await?;
+    let mut inspection = inspect_empty_target(session).await?;
+    inspection.tables = existing_tables(session, &host.schema).await?;
+    Ok(inspection)
+}
+
+pub(super) async fn inspect_empty_target(session: &mut PgSession) -> Result<Inspection> {
+    let mut notes = Vec::new();
     let max_prepared = session.server.max_prepared_transactions;
     let mut writers_max = capacity::connections_max(session).await?;
     match max_prepared {
@@ -284,7 +290,7 @@ async fn inspect_target(session: &mut PgSession, host: &PgEndpoint) -> Result<In
     }
     Ok(Inspection {
         facts: endpoint_facts(session, writers_max.max(1)),
-        tables: existing_tables(session, &host.schema).await?,
+        tables: Vec::new(),
         mark: None,
         objects: Vec::new(),
         notes,

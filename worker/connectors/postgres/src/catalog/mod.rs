@@ -1,5 +1,6 @@
 //! Reads tables, types, schema objects and roles from the PostgreSQL system catalogs.
 
+mod databases;
 pub(crate) mod default_privileges;
 pub(crate) mod extension_tables;
 pub(crate) mod hypertables;

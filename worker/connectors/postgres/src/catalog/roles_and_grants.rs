@@ -5,7 +5,8 @@
 //! Built-in roles and those of managed services are never created, and their rules are optional.
 //! So are the rules of extensions' objects, whose owners are never changed.
 
-use common::schema::access_control::AccessRule;
+use common::schema::access_control::{AccessKind, AccessRule};
+use common::spec::job::JobSpec;
 use connector_base::Result;
 
 use super::table_queries::{USER_SCHEMAS, is_hypertable, not_in_extension, query_as};
@@ -78,6 +79,8 @@ const LARGE_OBJECT_OWNERS: &str = "SELECT 'LARGE OBJECTS OF ' || lomowner::regro
 pub enum RoleScope {
     /// The roles of this database, with password hashes if they are readable.
     Source,
+    /// Like `Source`, with the roles that have no privilege in this database.
+    Server,
     /// The roles of this database, without password hashes.
     Backup,
     /// Every role of the server.
@@ -93,8 +96,8 @@ pub async fn read_rules(
 ) -> Result<Vec<AccessRule>> {
     session.set_search_path(&["pg_catalog"]).await?;
     let readable = "SELECT has_table_privilege('pg_catalog.pg_authid', 'SELECT')::text";
-    let sees_hashes =
-        scope == RoleScope::Source && session.scalar(readable).await?.as_deref() == Some("true");
+    let sees_hashes = matches!(scope, RoleScope::Source | RoleScope::Server)
+        && session.scalar(readable).await?.as_deref() == Some("true");
     let parts = [
         accounts_query(sees_hashes),
         attributes_query(scope),
@@ -114,6 +117,41 @@ pub async fn read_rules(
         parts.join(" UNION ALL ")
     );
     query_as(session, &sql).await
+}
+
+/// Reads the comment, connection limit and template flag of the session's database as settings.
+pub async fn read_database_properties(session: &mut PgSession) -> Result<Vec<AccessRule>> {
+    let sql = format!(
+        "SELECT 'setting' AS kind, 'PUBLIC' AS account, '{THIS_DATABASE}' AS object, v.sql AS \"grant\", true AS \
+         optional FROM pg_database d, LATERAL (VALUES ('COMMENT ON {THIS_DATABASE} IS ' || \
+         quote_literal(shobj_description(d.oid, 'pg_database'))), ('ALTER {THIS_DATABASE} CONNECTION LIMIT ' || \
+         nullif(d.datconnlimit, -1)), ('ALTER {THIS_DATABASE} IS_TEMPLATE ' || nullif(d.datistemplate, false))) \
+         v(sql) WHERE d.datname = current_database() AND v.sql IS NOT NULL"
+    );
+    query_as(session, &sql).await
+}
+
+/// Reads the rules of a job's database. A server's move includes all roles and database settings.
+pub async fn read_job_rules(
+    session: &mut PgSession,
+    default_schema: &str,
+    spec: &JobSpec,
+) -> Result<Vec<AccessRule>> {
+    let scope = if spec.target.is_archive() {
+        RoleScope::Backup
+    } else if spec.moves_server() && spec.grants && spec.reverse.is_none() {
+        RoleScope::Server
+    } else {
+        RoleScope::Source
+    };
+    let mut rules = read_rules(session, default_schema, scope).await?;
+    if spec.moves_server() {
+        rules.extend(read_database_properties(session).await?);
+        for rule in &mut rules {
+            rule.database_wide &= rule.kind != AccessKind::Setting;
+        }
+    }
+    Ok(rules)
 }
 
 /// Returns the rows of the CTE `o` for routines, types and the other objects that are not relations.
@@ -201,6 +239,9 @@ fn objects_cte(default_schema: &str) -> String {
 fn roles_cte(scope: RoleScope) -> String {
     let listed = match scope {
         RoleScope::Target => "true",
+        RoleScope::Server => {
+            "NOT g.built_in AND (g.oid IN (TABLE above) OR g.role <> quote_ident(current_user))"
+        }
         RoleScope::Source | RoleScope::Backup => "NOT g.built_in AND g.oid IN (TABLE above)",
     };
     format!(

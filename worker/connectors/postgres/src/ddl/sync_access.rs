@@ -15,7 +15,9 @@ use connector_base::{Error, Result, Role};
 
 use super::create_objects::{self, object_key};
 use super::{DDL_SETTINGS, DdlSession, query_first_column, sql_builder};
-use crate::catalog::roles_and_grants::{RoleScope, THIS_DATABASE, WITH_CHUNKS, read_rules};
+use crate::catalog::roles_and_grants::{
+    RoleScope, THIS_DATABASE, WITH_CHUNKS, read_database_properties, read_rules,
+};
 use crate::catalog::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -104,7 +106,14 @@ impl AccessSync {
         let DdlSession {
             session, schema, ..
         } = &mut self.ddl;
-        let existing = read_rules(session, schema, RoleScope::Target).await?;
+        let mut existing = read_rules(session, schema, RoleScope::Target).await?;
+        if self
+            .wanted
+            .iter()
+            .any(|rule| rule.kind == AccessKind::Setting && is_container(rule))
+        {
+            existing.extend(read_database_properties(session).await?);
+        }
         let mut pending = pending_changes(&self.wanted, &existing, &self.own_role);
         for rule in &mut pending {
             rule.grant = rule.grant.replacen(THIS_DATABASE, &self.database, 1);

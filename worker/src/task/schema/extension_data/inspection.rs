@@ -35,7 +35,7 @@ pub async fn run(
         target.0,
         spec,
         source.1,
-        spec.purpose.is_migration(),
+        spec.purpose.is_migration() && !spec.target.is_assumed_empty(),
     )
     .await?;
     for table in source.1.iter_mut().filter(|it| it.kind == OBJECT_KIND) {

@@ -13,19 +13,22 @@ use common::assessment::constraint_plan::{Constraint, ConstraintPlan, Probe, pla
 use common::assessment::converted_rows::{ConvertedRow, Fit, RowConverter};
 use common::assessment::scanner::ScanContext;
 use common::base::error_code::ErrorClass;
+use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::protocol::task::TaskResult;
 use common::row::row_hash::RowHash;
 use common::schema::{CellForm, KeyRange, KeySample, TableRef, TableSchema};
+use common::spec::job::Endpoint;
 use common::throttle::{MonitoredSide, ThrottleClass};
 use common::verify::RangeResult;
 use connector_base::api::row_evaluator::RowEvaluator;
-use connector_base::{Error, MemoryReservation, ReadRequest, Result, TargetTableState};
+use connector_base::{Connector, Error, MemoryReservation, ReadRequest, Result, TargetTableState};
 use futures::FutureExt;
 use futures::future::try_join_all;
 
 use super::key_log::{Entry, KeyLog};
 use crate::connector;
+use crate::preflight::group::merge::selected_tables;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::inspect_target_fully;
@@ -69,7 +72,11 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     drop(evaluator);
     let mut tables = Vec::new();
     for (no, probes) in &copied {
-        tables.push((Rows::Copied(plan.table(*no)), probes.as_slice()));
+        tables.push((Rows::Copied(plan.table(*no), None), probes.as_slice()));
+    }
+    let merged = Box::pin(merged_tables(ctx, &constraints, &copied)).await?;
+    for (table, source, probes) in &merged {
+        tables.push((Rows::Copied(table, Some(source)), probes.as_slice()));
     }
     for table in &existing {
         if let Some(probes) = stored.get(&table.place()) {
@@ -96,6 +103,64 @@ pub async fn run(ctx: &TaskContext) -> Result<TaskResult> {
     Ok(TaskResult::Batch(
         results.into_iter().map(examined).collect(),
     ))
+}
+
+/// Returns the tables of a merge's other sources, with the probes that compare rows across sources.
+/// The first member that has a table looks for its overlapping keys. Every member needs all parents.
+async fn merged_tables(
+    ctx: &TaskContext,
+    constraints: &[Constraint],
+    copied: &BTreeMap<TableNo, Vec<Probe>>,
+) -> Result<Vec<(TablePlan, Endpoint, Vec<Probe>)>> {
+    let (options, spec, plan) = (&ctx.job.extension.options, &ctx.job.spec, ctx.plan()?);
+    let Some(own) = options
+        .group
+        .as_ref()
+        .filter(|_| spec.is_merged())
+        .map(|it| it.index)
+    else {
+        return Ok(Vec::new());
+    };
+    let (reference, mut covered, mut tables) =
+        (plan.reference_tables(), BTreeSet::new(), Vec::new());
+    for (index, source) in options.merged_sources.iter().enumerate() {
+        if index == own {
+            continue;
+        }
+        let present =
+            selected_tables(&*connector::open(source, &ctx.shared.secrets)?, spec).await?;
+        for (no, probes) in copied {
+            let mut table = plan.table(*no).without_bounds();
+            if !present.contains_key(&table.source.full_name())
+                || (index > 0 && reference.contains(no))
+            {
+                continue;
+            }
+            covered.extend((index < own).then_some(*no));
+            let mut probes = probes.clone();
+            probes.retain(|it| {
+                it.is_reference
+                    || (constraints[it.constraint].kind == ConstraintKind::Unique
+                        && !covered.contains(no))
+            });
+            // The planned filter selects the rows of this member.
+            let filter = spec.rule_of(&table.source).and_then(|it| it.filter.clone());
+            if let Some(rule) = &mut table.rule {
+                rule.filter = filter;
+            }
+            if !probes.is_empty() {
+                tables.push((table, source.clone(), probes));
+            }
+        }
+    }
+    Ok(tables)
+}
+
+fn open_source(ctx: &TaskContext, other: Option<&Endpoint>) -> Result<Box<dyn Connector>> {
+    other.map_or_else(
+        || ctx.source(),
+        |it| connector::open(it, &ctx.shared.secrets),
+    )
 }
 
 /// Scans the tables concurrently, within the job's connection limits.
@@ -152,7 +217,8 @@ async fn existing_tables(ctx: &TaskContext) -> Result<Vec<TableSchema>> {
 
 #[derive(Clone, Copy)]
 enum Rows<'a> {
-    Copied(&'a TablePlan),
+    /// The rows of the job's source, or of another source of its merge.
+    Copied(&'a TablePlan, Option<&'a Endpoint>),
     /// The rows that a target table has and keeps.
     Stored(&'a TableSchema),
 }
@@ -161,7 +227,7 @@ impl Rows<'_> {
     /// Splits a large table, so that no read holds its snapshot for long.
     async fn requests(self, ctx: &TaskContext) -> Result<Vec<ReadRequest>> {
         let whole = match self {
-            Rows::Copied(table) => ReadRequest::source(table, Vec::new(), Vec::new()),
+            Rows::Copied(table, _) => ReadRequest::source(table, Vec::new(), Vec::new()),
             Rows::Stored(table) => ReadRequest::all_rows(table),
         };
         let table = whole.table.clone();
@@ -169,7 +235,12 @@ impl Rows<'_> {
             (table.bytes_estimate / ctx.job.spec.partition_bytes.max(1)).min(RANGES_MAX) as u32;
         let split = match self {
             _ if parts < 2 => KeySample::default(),
-            Rows::Copied(_) => ctx.source()?.sample_living(table, parts).await?.key,
+            Rows::Copied(_, other) => {
+                open_source(ctx, other)?
+                    .sample_living(table, parts)
+                    .await?
+                    .key
+            }
             Rows::Stored(_) => ctx.target()?.sample_target(table, parts).await?,
         };
         // Each hash class would scan the whole table.
@@ -308,7 +379,7 @@ impl ConstraintScan<'_> {
     ) -> Result<()> {
         let mut positions = BTreeSet::from_iter(probes.iter().flat_map(|it| it.cells.clone()));
         let (database, side, converter) = match rows {
-            Rows::Copied(table) => {
+            Rows::Copied(table, other) => {
                 let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
                 let decoders = connector::cell_decoders(plan.source.engine);
                 let salts = table
@@ -326,7 +397,11 @@ impl ConstraintScan<'_> {
                     .map_err(Error::refused)?;
                 request.form = decoders.map_or(table.form, |_| CellForm::Native);
                 project(&mut request, converter.inputs());
-                (ctx.source()?, MonitoredSide::Source, Some(converter))
+                (
+                    open_source(ctx, other)?,
+                    MonitoredSide::Source,
+                    Some(converter),
+                )
             }
             Rows::Stored(table) => {
                 for (at, column) in table.copied_columns().enumerate() {

@@ -75,7 +75,11 @@ fn classify_property(
         "owners and privileges" => {
             return CatalogEntry::access_rule(kind, name, PRIVILEGES_NOTE, spec);
         }
+        "comment on database" if spec.migrates_database_settings() => Item::migrated(kind, name),
         "database setting" if !name.starts_with("session_replication_role") => {
+            if spec.migrates_database_settings() && !name.contains(" of role ") {
+                return Item::migrated(kind, name).into();
+            }
             let note = format!("{kind} {name}: migrated only with --grants, within one engine");
             return CatalogEntry::access_rule(kind, name, &note, spec);
         }

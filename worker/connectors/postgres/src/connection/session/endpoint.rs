@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
-use common::engine::server_url::SESSION_ATTRS_OPTION;
+use common::engine::server_url::{MAINTENANCE_OPTION, SESSION_ATTRS_OPTION};
 use common::spec::job::Endpoint;
 use connector_base::shared::connection::buffered_socket::Keepalive;
 use connector_base::shared::connection::host_list::{HostList, HostRequirement, HostState};
@@ -123,7 +123,7 @@ fn parse_host(url: &str, password: Password) -> Result<(PostgresConnectOptions, 
             ("sslkey", path) => tls.key = Some(path.into()),
             ("sslmode", mode) => tls.mode = Some(mode.to_owned()),
             ("channel_binding", policy) => tls.channel_binding = Some(policy.to_owned()),
-            (SESSION_ATTRS_OPTION | TRUSTED_ROLES_OPTION, _) => {}
+            (MAINTENANCE_OPTION | SESSION_ATTRS_OPTION | TRUSTED_ROLES_OPTION, _) => {}
             (other, value) => set_keepalive(&mut keepalive, other, value)?,
         }
     }

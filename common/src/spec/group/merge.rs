@@ -1,0 +1,62 @@
+//! The members of a group that merges several databases into one.
+//!
+//! Every member appends. A reference table belongs to all of them, so that foreign keys, views and
+//! write blocks cover it, but only the primary selects its rows.
+
+use super::shards::{MERGE_RULE, UNSHARDED_MERGE_RULE};
+use super::{GroupKind, GroupMember};
+use crate::base::error_code::{Code, Failure};
+use crate::spec::job::{DriftMode, JobSpec, TargetMode};
+use crate::spec::transform_rules::TableRule;
+
+/// The row filter of a reference table in the other members.
+pub const NO_ROWS: &str = "false";
+
+/// Makes a job the member of a merge. Call it after the shard map, if any, has been applied.
+pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {
+    if spec.overwrites_target() {
+        let what =
+            "in a merge, truncate, recreate and --resync would delete the rows of other sources";
+        return Err(
+            Failure::new(Code::Usage, what).fix("empty the target first, and omit the option")
+        );
+    }
+    if spec.drift == DriftMode::Apply {
+        let what = "a merge does not coordinate the schema changes of its sources";
+        return Err(Failure::new(Code::Usage, what).fix("omit --drift apply"));
+    }
+    spec.target_mode = TargetMode::Append;
+    if !spec.is_sharded() {
+        // No source would own a row that the application adds on the target.
+        spec.cutover.reverse = false;
+        let rule = TableRule {
+            table: UNSHARDED_MERGE_RULE.to_owned(),
+            filter: serde_json::to_string(member).ok(),
+            ..TableRule::default()
+        };
+        spec.rules.insert(0, rule);
+    }
+    Ok(())
+}
+
+impl JobSpec {
+    /// Returns whether the job reads one of several sources of its target.
+    pub fn is_merged(&self) -> bool {
+        self.rules
+            .first()
+            .is_some_and(|rule| [MERGE_RULE, UNSHARDED_MERGE_RULE].contains(&rule.table.as_str()))
+    }
+
+    /// Returns the patterns of the tables whose rows another member of the merge provides.
+    pub(crate) fn foreign_reference_tables(&self) -> Vec<String> {
+        let rule = self.rules.first().filter(|_| self.is_merged());
+        match rule.and_then(|rule| serde_json::from_str(rule.filter.as_deref()?).ok()) {
+            Some(GroupMember {
+                index: 1..,
+                kind: GroupKind::Merge(map),
+                ..
+            }) => map.reference,
+            _ => Vec::new(),
+        }
+    }
+}
