@@ -35,6 +35,13 @@ impl Job {
         )
     }
 
+    /// Returns false if the primary enables writes on the active side for this member.
+    fn opens_active_side(&self) -> bool {
+        !self
+            .group()
+            .is_some_and(|it| it.delegates_write_block(&self.spec, self.authority))
+    }
+
     fn fails_to_reopen(&self) -> bool {
         let mut tasks = self.waiting_tasks().chain(self.leased_tasks());
         self.cutover_step() == Some(CutoverStep::Undoing)
@@ -62,7 +69,11 @@ impl State {
                 // A retry of the same request, whose response was lost.
                 return Ok(Applied::Done);
             }
-            if !dry_run && jobs().all(Job::lacks_new_side) {
+            if !dry_run
+                && jobs()
+                    .filter(|job| job.opens_active_side())
+                    .all(Job::lacks_new_side)
+            {
                 for id in members {
                     self.emergency_failback(id);
                 }
@@ -97,7 +108,8 @@ impl State {
     /// Explains that there is no emergency failback, if a member of the job's group cannot enable writes
     /// on its new side although another one has.
     pub(crate) fn describe_partial_opening(&self, id: JobId) -> Option<String> {
-        let members = self.members_with(id);
+        let mut members = self.members_with(id);
+        members.retain(|id| self.jobs[id].opens_active_side());
         let lost = members.iter().find(|id| self.jobs[*id].lacks_new_side())?;
         let open = members
             .iter()
@@ -223,7 +235,8 @@ impl State {
     /// Calls the `release` hook for a member that has reopened its old side, if the primary cannot reopen
     /// its own. The primary calls the hook again once it has.
     fn resume_clients_early(&mut self, id: JobId) {
-        if self.jobs[&id].cutover_step() == Some(CutoverStep::Resuming) {
+        let job = &self.jobs[&id];
+        if job.cutover_step() == Some(CutoverStep::Resuming) && job.opens_active_side() {
             let primary = self.members_with(id)[0];
             let primary = self.existing_job(primary);
             if primary.fails_to_reopen() && !primary.has_hook_task(HookKind::Release) {
