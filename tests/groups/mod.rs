@@ -4,4 +4,6 @@ pub(crate) mod commands;
 mod failback;
 pub(crate) mod fixture;
 mod job_files;
+mod merge;
 mod shard_maps;
+mod whole_server;

@@ -2,54 +2,78 @@
 //!
 //! A member defines objects only when all members have reached the same stage, and after the earlier
 //! ones. So each object is created once, keys are built and validated on consistent rows, and no
-//! trigger fires on a copied row. A cutover has its own barriers.
+//! trigger fires on a copied row. A cutover has its own barriers, between which the members take turns.
 
+use crate::cutover::{CutoverOperation, Side};
 use crate::protocol::task::TaskKind;
-use crate::spec::group::GroupKind;
 use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
     let group = job
         .group()
-        .filter(|it| matches!(it.kind, GroupKind::Merge(_)))?;
-    let own = stage(job);
-    let defines = matches!(
-        own,
-        (Phase::Creating | Phase::Indexing, _) | (Phase::Following, true)
-    );
-    if !defines || !job.is_group_member() || job.ending.is_some() || job.is_cutting_over() {
-        return None;
+        .filter(|_| job.spec.is_merged() && job.is_group_member() && job.ending.is_none())?;
+    let index = |other: &Job| other.group().map_or(0, |it| it.index);
+    let members = state.group_members(&group.name).into_iter();
+    let mut others = members
+        .map(|(_, it)| it)
+        .filter(|it| index(it) != group.index);
+    if job.is_cutting_over() {
+        let is_ahead =
+            |other: &&Job| runs_ddl(other) || (index(other) < group.index && awaits_ddl(other));
+        return others
+            .find(is_ahead)
+            .filter(|_| awaits_ddl(job) && !runs_ddl(job));
     }
-    // A sync makes the rows consistent, for which the others wait.
-    if job.is_resyncing() {
-        return None;
+    match stage(job) {
+        own @ ((Phase::Creating | Phase::Indexing, _) | (Phase::Following, true)) => {
+            others.find(|other| (stage(other), index(other)) < (own, group.index))
+        }
+        _ => None,
     }
-    let mut members = state
-        .group_members(&group.name)
-        .into_iter()
-        .map(|(_, it)| it);
-    members
-        .find(|other| (stage(other), other.group().map(|it| it.index)) < (own, Some(group.index)))
 }
 
-/// Returns the job's phase, and whether it has applied its last change and only DDL remains.
+/// Returns the job's phase, and whether it has applied its last change so that only DDL remains.
 fn stage(job: &Job) -> (Phase, bool) {
-    let phase = job
+    match job
         .failed_in
         .filter(|_| job.phase == Phase::Failed)
-        .unwrap_or(job.phase);
-    if phase == Phase::Indexing && job.is_resyncing() {
-        return (Phase::Copying, false);
+        .unwrap_or(job.phase)
+    {
+        Phase::Indexing if job.is_resyncing() => (Phase::Copying, false),
+        Phase::Following => (
+            Phase::Following,
+            job.should_finish() && (runs_ddl(job) || awaits_ddl(job)),
+        ),
+        phase => (phase, false),
     }
-    let mut open = job.waiting_tasks().chain(job.leased_tasks());
-    let is_finishing = phase == Phase::Following
-        && job.should_finish()
-        && open.any(|(_, task)| {
-            matches!(
-                task.kind.first_member(),
-                TaskKind::Index { .. } | TaskKind::ForeignKeys { .. } | TaskKind::Objects
-            )
-        });
-    (phase, is_finishing)
+}
+
+fn runs_ddl(job: &Job) -> bool {
+    job.leased_tasks().any(|(_, task)| is_ddl(&task.kind))
+}
+
+/// A rollback's other tasks, which reopen the source and resume clients, never wait.
+fn awaits_ddl(job: &Job) -> bool {
+    let kinds = job.waiting_tasks().map(|(_, task)| &task.kind);
+    let mut kinds = kinds
+        .filter(|kind| !kind.is_endless() && !kind.is_background())
+        .peekable();
+    kinds.peek().is_some() && kinds.all(is_ddl)
+}
+
+fn is_ddl(kind: &TaskKind) -> bool {
+    use CutoverOperation::{Arm, CheckDefinitions, Settle, TakeBack};
+    match kind.first_member() {
+        TaskKind::Cutover(step) => {
+            step.to == Side::Target
+                && matches!(step.act, CheckDefinitions | Arm | Settle | TakeBack)
+        }
+        TaskKind::Index { .. }
+        | TaskKind::ForeignKeys { .. }
+        | TaskKind::Objects
+        | TaskKind::LargeObjects { .. }
+        | TaskKind::TakeBack => true,
+        _ => false,
+    }
 }

@@ -83,6 +83,9 @@ async fn claim_rows(
     let states = target.writable()?.occupied(&names).await?;
     for (table, state) in plan.tables.iter().zip(states) {
         let name = table.source.full_name();
+        if plan.skips_reference_rows(table) {
+            continue;
+        }
         let reason = match plan.scope(spec, table).target_bound {
             None if !table.has_filter() => {
                 if state != TargetTableState::HoldsRows {

@@ -133,7 +133,11 @@ pub fn check_reversibility(spec: &JobSpec, plan: &Plan) -> Option<Check> {
     if irreversible.is_some() || !spec.shares_tables() || !plan.strategy.scopes_write_blocks {
         return irreversible;
     }
-    let names = plan.tables.iter().map(|table| table.source.full_name());
+    let own = plan
+        .tables
+        .iter()
+        .filter(|table| !plan.skips_reference_rows(table));
+    let names = own.map(|table| table.source.full_name());
     let shared = Vec::from_iter(names.filter(|name| !plan.strategy.claimed_tables.contains(name)));
     let found = format!(
         "the job appends to {}, and no row filter tells its rows from the target's other rows",
@@ -171,7 +175,10 @@ fn irreversible_changes(table: &TablePlan, plan: &Plan) -> Vec<String> {
     let name = table.source.full_name();
     let mut found = Vec::new();
     if let Some(rule) = &table.rule {
-        if rule.filter.is_some() && inverse_filter(table, plan).is_none() {
+        if rule.filter.is_some()
+            && !plan.skips_reference_rows(table)
+            && inverse_filter(table, plan).is_none()
+        {
             found.push(format!("{name} has a row filter that cannot be inverted"));
         }
         for change in &rule.columns {
@@ -266,25 +273,6 @@ pub fn replication_job_spec(
         replicate_ddl(&mut stream, spec);
     }
     stream
-}
-
-/// Lets `stream`, which feeds a source of a merge, also replicate the reference tables. Only the
-/// `primary`, whose plan is `plan`, has copied them.
-pub(crate) fn add_reference_tables(
-    stream: &mut JobSpec,
-    primary: &JobSpec,
-    plan: &Plan,
-    tables: &BTreeSet<TableNo>,
-) {
-    let Some(reverse) = stream.reverse.as_mut().filter(|it| it.feeds.is_source()) else {
-        return;
-    };
-    let added = replication_job_spec(primary, plan, |no| tables.contains(&no), reverse.clone());
-    reverse
-        .unlike
-        .extend(added.reverse.into_iter().flat_map(|it| it.unlike));
-    stream.include.extend(added.include);
-    stream.rules.extend(added.rules);
 }
 
 /// Lets `stream`, which replicates a fixed list of tables for job `main`, apply schema changes.

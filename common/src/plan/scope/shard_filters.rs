@@ -271,6 +271,12 @@ impl Plan {
         self.strategy.group.as_ref()?.shard_map()
     }
 
+    /// Returns whether `table` is a reference table whose rows the primary of the merge provides.
+    pub fn skips_reference_rows(&self, table: &TablePlan) -> bool {
+        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
+        filter == Some(NO_ROWS)
+    }
+
     fn source_roots(&self) -> Vec<String> {
         root_names(
             self.source.engine,

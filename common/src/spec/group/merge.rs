@@ -10,7 +10,7 @@ use crate::spec::job::{DriftMode, JobSpec, TargetMode};
 use crate::spec::transform_rules::TableRule;
 
 /// The row filter of a reference table in the other members.
-pub const NO_ROWS: &str = "false";
+pub const NO_ROWS: &str = "false // reference table";
 
 /// Makes a job the member of a merge. Call it after the shard map, if any, has been applied.
 pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), Failure> {

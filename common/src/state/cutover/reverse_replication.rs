@@ -113,8 +113,6 @@ impl State {
         }
         let mut spec = job.reverse_spec(reverse, translates);
         target_only_columns::omit(&mut spec, &columns);
-        self.add_merged_reference_tables(id, &mut spec);
-        let job = &self.jobs[&id];
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);
@@ -123,19 +121,6 @@ impl State {
         stream.begin_phase();
         self.next_job = number;
         self.jobs.insert(JobId(number), stream);
-    }
-
-    fn add_merged_reference_tables(&self, id: JobId, stream: &mut JobSpec) {
-        if let Some(group) = self.jobs[&id].group()
-            && !group.is_primary()
-            && group.shared_side().is_some_and(|side| !side.is_source())
-            && let Some((_, primary)) = self.group_members(&group.name).first()
-            && let Some(plan) = &primary.plan
-        {
-            let mut tables = plan.reference_tables();
-            tables.retain(|no| !primary.skips_table(*no));
-            reverse_replication_plan::add_reference_tables(stream, &primary.spec, plan, &tables);
-        }
     }
 
     /// Propagates changed options, such as passwords and limits, to the job's reverse replication

@@ -91,7 +91,8 @@ impl LateChanges {
     ) -> Result<()> {
         let planned = plan.table(batch.table);
         let late_write = || Err(late_write_error(&planned.source.full_name()));
-        if !planned.has_filter() || ctx.job.spec.is_sharded() {
+        if !planned.has_filter() || ctx.job.spec.is_sharded() || plan.skips_reference_rows(planned)
+        {
             return late_write();
         }
         let table = match self.tables.entry(batch.table) {

@@ -312,6 +312,9 @@ async fn query_leaf_relations(
     host: &PgEndpoint,
     tables: &[TableSchema],
 ) -> Result<Vec<LeafRelation>> {
+    if tables.is_empty() {
+        return Ok(Vec::new());
+    }
     let list: Vec<String> = tables
         .iter()
         .enumerate()

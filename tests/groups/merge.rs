@@ -1,0 +1,168 @@
+//! Several databases merge into one.
+
+use test_support::processes::sterna_command::TestDir;
+use test_support::test_env::{Database, Kind};
+
+use super::fixture::{LIVE, RunningGroup, Server, query_strings, with_job_file};
+
+const ROWS: &str = "SELECT concat(id, ':', code, ':', hits) FROM orders ORDER BY id";
+
+/// Creates two sources with one order each and the target, and returns them with the job file.
+async fn prepare(server: &Server, sharding: &str) -> ([Database; 3], String) {
+    let trigger = match server.kind {
+        Kind::Postgres => {
+            "CREATE FUNCTION hit() RETURNS trigger LANGUAGE plpgsql AS \
+            'BEGIN NEW.hits := NEW.hits + 1; RETURN NEW; END'; \
+            CREATE TRIGGER hit BEFORE INSERT ON orders FOR EACH ROW EXECUTE FUNCTION hit()"
+        }
+        _ => {
+            "CREATE DEFINER = mover TRIGGER hit BEFORE INSERT ON orders FOR EACH ROW SET NEW.hits = NEW.hits + 1"
+        }
+    };
+    let schema = [
+        "CREATE TABLE countries (id int PRIMARY KEY)",
+        "INSERT INTO countries VALUES (1)",
+        "CREATE TABLE orders (id serial PRIMARY KEY, code varchar(9) UNIQUE, hits int DEFAULT 0, \
+         country int DEFAULT 1, FOREIGN KEY (country) REFERENCES countries (id))",
+        trigger,
+    ];
+    let (eu, us) = (
+        server.create("eu", &schema).await,
+        server.create("us", &schema).await,
+    );
+    eu.exec(&["INSERT INTO orders (id, code) VALUES (10, 'a')"])
+        .await;
+    us.exec(&["INSERT INTO orders (id, code) VALUES (21, 'b')"])
+        .await;
+    let job = format!(
+        "sources = [{{ name = 'eu', url = '{}' }}, {{ name = 'us', url = '{}' }}]\n\
+         target = {{ url = '{}' }}\nsharding = {{ {sharding} reference = ['countries'] }}\n",
+        server.url("eu"),
+        server.url("us"),
+        server.url("merged")
+    );
+    ([eu, us, server.create("merged", &[]).await], job)
+}
+
+async fn failed_checks(dir: &TestDir, job: &str) -> Vec<String> {
+    let report = with_job_file(dir, job, &["check", "-o", "json"])
+        .run()
+        .await
+        .json();
+    let checks = report["checks"].as_array().expect("checks").iter();
+    let failed = checks.filter(|check| check["verdict"] == "failed");
+    failed
+        .filter_map(|check| Some(check["name"].as_str()?.to_owned()))
+        .collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conflicts_are_found_before_the_sources_are_copied() {
+    let (server, dir) = (Server::start(Kind::Mariadb, &[]).await, TestDir::new());
+    let ([_, us, merged], job) = prepare(&server, "").await;
+    for (change, undo, check) in [
+        (
+            "INSERT INTO countries VALUES (2)",
+            "DELETE FROM countries WHERE id = 2",
+            "reference-tables",
+        ),
+        (
+            "ALTER TABLE orders ADD extra int",
+            "ALTER TABLE orders DROP extra",
+            "merge-schemas",
+        ),
+    ] {
+        us.exec(&[change]).await;
+        assert_eq!(failed_checks(&dir, &job).await, [check]);
+        us.exec(&[undo]).await;
+    }
+    // The codes are equal only in the target's collation.
+    us.exec(&["INSERT INTO orders (id, code) VALUES (10, 'A')"])
+        .await;
+    let report = with_job_file(&dir, &job, &["check", "--data", "-o", "json"])
+        .run()
+        .await
+        .json();
+    let findings = report["data"].to_string();
+    assert_ne!(report["exit_code"], 0, "{report:#}");
+    assert!(
+        findings.contains("primary key (") && findings.contains("unique key code"),
+        "{report:#}"
+    );
+    us.exec(&["DELETE FROM orders WHERE id = 10"]).await;
+
+    with_job_file(&dir, &job, &["clone"])
+        .run()
+        .await
+        .expect_ok();
+    merged
+        .exec(&["INSERT INTO orders (code) VALUES ('c')"])
+        .await;
+    assert_eq!(
+        query_strings(&merged, ROWS).await,
+        ["10:a:1", "21:b:1", "22:c:1"]
+    );
+    assert!(
+        failed_checks(&dir, &job)
+            .await
+            .contains(&"merge-target".to_owned())
+    );
+}
+
+async fn merge_and_fail_back(kind: Kind) {
+    let server = Server::start(kind, &[]).await;
+    let ([eu, us, merged], job) = prepare(&server, "method = 'modulo', key = 'id',").await;
+    if kind != Kind::Postgres {
+        // A trigger would fire on the changes that are replicated back.
+        for source in [&eu, &us] {
+            source
+                .exec(&[
+                    "DROP TRIGGER hit",
+                    "ALTER TABLE orders ALTER hits SET DEFAULT 1",
+                ])
+                .await;
+        }
+    }
+    let group = RunningGroup::start(TestDir::new(), &(job + LIVE)).await;
+    us.exec(&[
+        "INSERT INTO countries VALUES (2)",
+        "INSERT INTO orders (id, code) VALUES (23, 'c')",
+    ])
+    .await;
+    let refused = group.run(&["cutover", "--yes", "--wait"]).await.to_string();
+    assert!(
+        refused.contains("ST7002") && refused.contains("reference-tables"),
+        "{refused}"
+    );
+    eu.exec(&["INSERT INTO countries VALUES (2)"]).await;
+    group.switch("cutover").await;
+    merged
+        .exec(&[
+            "INSERT INTO countries VALUES (3)",
+            "INSERT INTO orders (id, code) VALUES (24, 'd'), (25, 'e')",
+        ])
+        .await;
+    group.switch("reverse").await;
+    assert_eq!(query_strings(&eu, ROWS).await, ["10:a:1", "24:d:1"]);
+    assert_eq!(
+        query_strings(&us, ROWS).await,
+        ["21:b:1", "23:c:1", "25:e:1"]
+    );
+    for source in [&eu, &us] {
+        assert_eq!(
+            query_strings(source, "SELECT concat(id) FROM countries ORDER BY 1").await,
+            ["1", "2", "3"]
+        );
+    }
+    group.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_shards_merge_and_fail_back() {
+    Box::pin(merge_and_fail_back(Kind::Postgres)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_shards_merge_and_fail_back() {
+    Box::pin(merge_and_fail_back(Kind::Mariadb)).await;
+}
