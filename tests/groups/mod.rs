@@ -4,6 +4,7 @@ pub(crate) mod commands;
 mod failback;
 pub(crate) mod fixture;
 mod job_files;
+mod mariadb_server;
 mod merge;
 mod shard_maps;
 mod whole_server;

@@ -48,6 +48,7 @@ pub fn open(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<dyn Connector>
         let database = (entry_points(engine).open)(&endpoint, secrets)?;
         return Ok(Box::new(AbsentDatabase {
             database,
+            has_databases: endpoint.databases().is_some(),
             server: open_server(&endpoint, secrets)?,
         }));
     }
@@ -61,7 +62,7 @@ pub(crate) fn open_server(endpoint: &Endpoint, secrets: &Secrets) -> Result<Box<
             let server = endpoint
                 .with_database(&name)
                 .with_option(MAINTENANCE_OPTION, None);
-            open(&server.with_option("databases", None), secrets)
+            open(&server, secrets)
         }
         None => open(endpoint, secrets),
     }

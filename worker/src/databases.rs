@@ -58,7 +58,11 @@ pub async fn for_preview(
 pub(crate) fn with_absent_target(spec: &JobSpec) -> JobSpec {
     JobSpec {
         target: spec.target.clone().with_option(ABSENT_OPTION, Some("on")),
-        target_mode: TargetMode::RequireEmpty,
+        // The job's other databases may exist.
+        target_mode: spec
+            .target
+            .databases()
+            .map_or(TargetMode::RequireEmpty, |_| spec.target_mode),
         ..spec.clone()
     }
 }

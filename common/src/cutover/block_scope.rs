@@ -12,7 +12,7 @@ use crate::base::error_code::Code;
 use crate::plan::preflight_result::Check;
 use crate::plan::scope::{RowPredicate, RowScope};
 use crate::plan::{Plan, TablePlan};
-use crate::schema::{TableRef, TableSchema};
+use crate::schema::{SchemaObject, TableRef, TableSchema};
 use crate::spec::job::JobSpec;
 
 const CHECK_NAME: &str = "write-stop-scope";
@@ -26,6 +26,8 @@ pub struct BlockScope {
     pub has_siblings: bool,
     /// Whether sequences must keep their offsets, which set the merged databases apart.
     pub keeps_series: bool,
+    /// The planned databases, if databases are the job's schemas.
+    pub databases: Vec<String>,
 }
 
 impl BlockScope {
@@ -60,6 +62,7 @@ impl BlockScope {
             shared: shared.collect(),
             has_siblings: shared_side == Some(side),
             keeps_series: shared_side == Some(Side::Target),
+            databases: planned_databases(plan, spec),
         }
     }
 
@@ -191,4 +194,23 @@ pub fn check_block_scope(
         None => "only rows that match the row filters are blocked and replicated".to_owned(),
     };
     Some(Check::passed(CHECK_NAME, side.end(), found))
+}
+
+fn planned_databases(plan: &Plan, spec: &JobSpec) -> Vec<String> {
+    if spec.source.databases().is_none() {
+        return Vec::new();
+    }
+    let objects = plan
+        .objects
+        .iter()
+        .chain(plan.ported.iter().map(|it| &it.source));
+    let defined = objects
+        .filter(|it| it.kind == SchemaObject::DATABASE)
+        .map(|it| it.name.clone());
+    let mut names =
+        Vec::from_iter(defined.chain(plan.tables.iter().filter_map(|it| it.source.schema.clone())));
+    names.sort();
+    names.dedup();
+    names.retain(|name| !spec.excludes_database(name));
+    names
 }

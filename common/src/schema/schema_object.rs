@@ -27,6 +27,34 @@ pub struct SchemaObject {
 }
 
 impl SchemaObject {
+    /// The kind of a database that serves as a schema.
+    pub const DATABASE: &'static str = "database";
+
+    /// Returns the name of an object in such a database.
+    pub fn name_in(database: &str, name: &str) -> String {
+        if database.contains(['.', '"']) {
+            format!("\"{}\".{name}", database.replace('"', "\"\""))
+        } else {
+            format!("{database}.{name}")
+        }
+    }
+
+    /// Reverses [`SchemaObject::name_in`]. A database, and a change of one, is not in a database.
+    pub fn split_name<'a>(kind: &str, name: &'a str) -> (Option<String>, &'a str) {
+        let mut dots = name.match_indices('.').map(|(at, _)| at);
+        let dot = dots.find(|at| name[..*at].matches('"').count() & 1 == 0);
+        let Some(at) = dot.filter(|_| !kind.ends_with(Self::DATABASE)) else {
+            return (None, name);
+        };
+        let quoted = name[..at]
+            .strip_prefix('"')
+            .and_then(|it| it.strip_suffix('"'));
+        (
+            Some(quoted.unwrap_or(&name[..at]).replace("\"\"", "\"")),
+            &name[at + 1..],
+        )
+    }
+
     /// Returns whether the object is the current value of a sequence.
     pub fn is_value(&self) -> bool {
         self.kind.starts_with("value of") || self.kind.ends_with(" value")

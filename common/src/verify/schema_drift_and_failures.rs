@@ -11,7 +11,7 @@ use crate::base::id::TableNo;
 use crate::base::remedy::{Action, Remedy, StepKind};
 use crate::base::shell_quoting::shell_quoted;
 use crate::cdc::refresh_planned_objects;
-use crate::plan::naming::{is_shadow_table, shell_word};
+use crate::plan::naming::{is_shadow_in_job, shell_word};
 use crate::plan::{self, Plan, TablePlan};
 use crate::protocol::task::CompareResult;
 use crate::schema::difference::{TableChange, TableDifference};
@@ -256,7 +256,7 @@ pub fn changes_affecting_data(
         );
         // A shadow table left by an online schema change tool is only reported.
         let is_new = item.kind == "table" && item.found.is_none();
-        let is_left = is_new && is_shadow_table(&item.object, is_planned);
+        let is_left = is_new && is_shadow_in_job(spec, &item.object, is_planned);
         // With `--allow-changing-source`, altered and dropped objects are tolerated, but objects
         // that the target lacks are not.
         let is_missing = item.expected.is_some() && item.found.is_none();

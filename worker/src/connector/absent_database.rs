@@ -38,6 +38,8 @@ pub struct AbsentDatabase {
     pub database: Box<dyn Connector>,
     /// The connector of the maintenance database.
     pub server: Box<dyn Connector>,
+    /// Whether the job's schemas are databases, about which `server` can answer too.
+    pub has_databases: bool,
 }
 
 fn absent<T>() -> Result<T> {
@@ -58,7 +60,11 @@ impl Connector for AbsentDatabase {
 
     async fn check(&self, request: CheckRequest) -> Vec<Check> {
         let mut checks = self.server.check(request).await;
-        checks.retain(|check| SERVER_CHECKS.contains(&check.name.as_str()));
+        checks.retain(|check| {
+            SERVER_CHECKS.contains(&check.name.as_str())
+                || (self.has_databases
+                    && ["privileges", "objects", "triggers"].contains(&check.name.as_str()))
+        });
         checks
     }
 
@@ -126,6 +132,9 @@ impl Connector for AbsentDatabase {
 #[async_trait]
 impl TargetConnector for AbsentDatabase {
     async fn occupied(&self, tables: &[TableRef]) -> Result<Vec<TargetTableState>> {
+        if self.has_databases {
+            return self.server.writable()?.occupied(tables).await;
+        }
         Ok(vec![TargetTableState::Absent; tables.len()])
     }
 

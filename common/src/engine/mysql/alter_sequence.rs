@@ -1,6 +1,7 @@
 //! Generates the statements that alter a MariaDB sequence in place.
 
 use crate::schema::SchemaObject;
+use crate::sql::lexer::read_quoted;
 
 /// The parts of `SHOW CREATE SEQUENCE` after the name.
 struct Sequence<'a> {
@@ -34,11 +35,9 @@ impl<'a> Sequence<'a> {
 
 /// Returns `None` unless both objects are sequences.
 pub fn alter_statements(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
-    let name = format!("`{}`", now.name.replace('`', "``"));
-    let (old, new) = (
-        Sequence::parse(before, &name)?,
-        Sequence::parse(now, &name)?,
-    );
+    let definition = now.statements.first()?.strip_prefix("CREATE SEQUENCE ")?;
+    let name = definition.get(..read_quoted(definition.as_bytes(), false).1)?;
+    let (old, new) = (Sequence::parse(before, name)?, Sequence::parse(now, name)?);
     let is_wider = new.min <= old.min && old.max <= new.max;
     let mut clauses = vec![new.options.to_owned()];
     if !is_wider || old.is_descending != new.is_descending {

@@ -338,6 +338,9 @@ impl Dialect for MysqlDialect {
     }
 
     fn change(&self, before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String>> {
+        if now.kind == SchemaObject::DATABASE {
+            return Some(now.statements.clone());
+        }
         alter_sequence::alter_statements(before, now)
     }
 

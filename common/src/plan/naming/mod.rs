@@ -33,6 +33,19 @@ pub fn is_shadow_table(name: &str, is_known: impl Fn(&str) -> bool) -> bool {
     })
 }
 
+/// Like [`is_shadow_table`] for full names, which have a database if databases are the job's schemas.
+pub fn is_shadow_in_job(spec: &JobSpec, name: &str, is_known: impl Fn(&str) -> bool) -> bool {
+    match name
+        .rsplit_once('.')
+        .filter(|_| spec.source.databases().is_some())
+    {
+        Some((database, name)) => {
+            is_shadow_table(name, |base| is_known(&format!("{database}.{base}")))
+        }
+        None => is_shadow_table(name, is_known),
+    }
+}
+
 /// Returns the target schema and name of a source table. A schema that needs a mapping but has none
 /// keeps its name, and is rejected later.
 pub fn target_table_ref(spec: &JobSpec, table: &TableSchema, from: Engine, to: Engine) -> TableRef {

@@ -47,26 +47,36 @@ fn can_refer_to(kind: &str, before: &Token<'_>, after: Option<&Token<'_>>) -> bo
 
 /// Returns the position of each of the plan's ported objects with those of the objects that it
 /// uses, which come before it. Triggers keep their order. A reference that closes a cycle is ignored.
-pub(super) fn in_dependency_order(plan: &Plan) -> Vec<(usize, BTreeSet<usize>)> {
+/// `names` has the name of each object. With `has_databases`, their schemas can qualify a reference.
+pub(super) fn in_dependency_order(
+    plan: &Plan,
+    names: &[TableRef],
+    has_databases: bool,
+) -> Vec<(usize, BTreeSet<usize>)> {
     let mut by_name: BTreeMap<String, Vec<usize>> = BTreeMap::new();
-    for (position, object) in plan.ported.iter().enumerate() {
+    for (position, object) in names.iter().enumerate() {
         by_name
-            .entry(object.source.name.to_lowercase())
+            .entry(object.name.to_lowercase())
             .or_default()
             .push(position);
     }
-    let uses = Vec::from_iter(plan.ported.iter().map(|object| {
+    let uses = Vec::from_iter(plan.ported.iter().zip(names).map(|(object, own)| {
         let sql = object.source.statements.join(";\n");
         let tokens = Vec::from_iter(significant_tokens(plan.source.engine, &sql));
         let mut used = BTreeSet::new();
         for at in 1..tokens.len() {
             let named = identifier(&tokens[at]).and_then(|name| by_name.get(&name));
+            let (schema, before) = match has_databases && at > 2 && tokens[at - 1].is_symbol('.') {
+                true => (Some(tokens[at - 2].value()), at - 3),
+                false => (own.schema.clone(), at - 1),
+            };
             used.extend(named.into_iter().flatten().copied().filter(|other| {
-                can_refer_to(
-                    &plan.ported[*other].source.kind,
-                    &tokens[at - 1],
-                    tokens.get(at + 1),
-                )
+                names[*other].schema == schema
+                    && can_refer_to(
+                        &plan.ported[*other].source.kind,
+                        &tokens[before],
+                        tokens.get(at + 1),
+                    )
             }));
         }
         used

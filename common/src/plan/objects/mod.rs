@@ -238,6 +238,7 @@ fn unsupported_kind_reason(plan: &Plan, object: &SchemaObject) -> Option<&'stati
     let same_engine = plan.source.engine == plan.target.engine;
     match object.kind.as_str() {
         "view" | on_update::KIND => None,
+        SchemaObject::DATABASE if same_engine => None,
         kind if PROCEDURAL_KINDS.contains(&kind) => {
             (!same_engine).then_some("procedural code is not translated to a different engine")
         }
@@ -295,7 +296,19 @@ fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) 
     let engine = plan.source.engine;
     let schema = naming::schema_in_target(spec, None, engine, engine).unwrap_or_default();
     let (mut steps, restructured) = (BTreeMap::new(), restructured_tables(plan));
-    for (position, uses) in dependencies::in_dependency_order(plan) {
+    let has_databases = spec.source.databases().is_some();
+    let place = |object: &SchemaObject| {
+        let (schema, name) = match has_databases {
+            true => SchemaObject::split_name(&object.kind, &object.name),
+            false => (schema.clone(), object.name.as_str()),
+        };
+        TableRef {
+            schema,
+            name: name.to_owned(),
+        }
+    };
+    let names = Vec::from_iter(plan.ported.iter().map(|it| place(&it.source)));
+    for (position, uses) in dependencies::in_dependency_order(plan, &names, has_databases) {
         let object = &plan.ported[position];
         if unsupported_kind_reason(plan, &object.source).is_some() {
             continue;
@@ -320,28 +333,17 @@ fn carry_objects<'a>(plan: &'a Plan, spec: &JobSpec, porting: &mut Porting<'a>) 
         engine
             .dialect()
             .respell(&plan.target.version, Vec::new(), &mut adapted);
-        let [
-            SchemaObject {
-                kind,
-                name,
-                statements,
-                undo,
-                ..
-            },
-        ] = adapted;
+        let [adapted] = adapted;
         // A job that fills existing tables could not be repeated once they have triggers.
-        let is_withheld = kind == "trigger" && !spec.makes_tables();
+        let is_withheld = adapted.kind == "trigger" && !spec.makes_tables();
         steps.insert(position, porting.steps.len());
         porting.steps.push(PortStep {
             object,
             target: TargetObject {
-                kind,
-                name: TableRef {
-                    schema: schema.clone(),
-                    name,
-                },
-                statements,
-                undo,
+                kind: adapted.kind,
+                name: names[position].clone(),
+                statements: adapted.statements,
+                undo: adapted.undo,
             },
             needs: uses.iter().map(|used| steps[used]).collect(),
             comparison: None,

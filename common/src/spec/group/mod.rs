@@ -4,6 +4,7 @@ pub mod merge;
 pub mod server;
 pub mod shards;
 
+pub mod database_schemas;
 pub mod expansion;
 
 use std::collections::BTreeMap;

@@ -4,6 +4,7 @@
 //! identifies the member, and the jobs derived from it, to code that has only a [`JobSpec`].
 
 use super::DatabaseSelection;
+use super::database_schemas::{DATABASES_OPTION, qualify_patterns};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{self, PatternSet};
 use crate::engine::server_url::{ABSENT_OPTION, MAINTENANCE_OPTION, ServerUrl};
@@ -125,6 +126,10 @@ pub fn members(
     let patterns = template
         .reads_databases_as_schemas()
         .then(|| selection.to_url_option());
+    let mut template = template.clone();
+    if patterns.is_some() {
+        qualify_patterns(&mut template);
+    }
     let jobs = if patterns.is_some() {
         &databases[..1]
     } else {
@@ -133,7 +138,7 @@ pub fn members(
     Ok(Vec::from_iter(jobs.iter().map(|name| {
         let [source, target] = [&template.source, &template.target].map(|end| {
             end.with_database(name)
-                .with_option("databases", patterns.as_deref())
+                .with_option(DATABASES_OPTION, patterns.as_deref())
         });
         let target = target.with_option(MAINTENANCE_OPTION, Some(&maintenance));
         (

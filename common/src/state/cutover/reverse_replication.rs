@@ -9,6 +9,7 @@ use crate::cdc::Position;
 use crate::cutover::translated_schema::can_translate_schema;
 use crate::cutover::{ReverseReplication, reverse_replication_plan, target_only_columns};
 use crate::protocol::task::TaskKind;
+use crate::spec::group::database_schemas;
 use crate::spec::job::{JobSpec, exact_pattern};
 use crate::state::cdc::table_reload::child_job_uid;
 use crate::state::table::resync::is_lost_position;
@@ -97,10 +98,11 @@ impl State {
         cutover.reverse = Some(JobId(number));
         let mut reverse = ReverseReplication::new(id, cutover.round, cutover.to.other());
         let (mut unrelated, mut columns) = (Vec::new(), Vec::new());
-        let mut translates = false;
+        let (mut translates, mut databases) = (false, Vec::new());
         if let (Some(switch), Some(plan)) = (&mut cutover.switch, &job.plan) {
             reverse.owner = Some(job.uid.clone());
             unrelated = std::mem::take(&mut switch.unrelated_tables);
+            databases = database_schemas::take_unrelated(&mut unrelated);
             columns = target_only_columns::take_entries(&mut unrelated);
             // After a direction that did not mirror the schema, the two schemas may differ.
             let may_differ =
@@ -113,6 +115,7 @@ impl State {
         }
         let mut spec = job.reverse_spec(reverse, translates);
         target_only_columns::omit(&mut spec, &columns);
+        spec.exclude.extend(databases);
         spec.exclude
             .extend(unrelated.iter().map(|name| exact_pattern(name)));
         let mut stream = Job::new(child_job_uid(&job.uid, number), spec, now);

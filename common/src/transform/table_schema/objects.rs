@@ -87,7 +87,7 @@ pub(crate) fn apply_to_objects(
 /// are usually enum values, fields or keywords, and are ignored because tables need these objects.
 fn references_table(object: &SchemaObject, table: &TableSchema) -> bool {
     let may = match object.owner_kind() {
-        "sequence" | "schema" | "extension" | "extension data" | "collation" => false,
+        "sequence" | "database" | "schema" | "extension" | "extension data" | "collation" => false,
         "type" | "domain" => object.needs.contains(&table.full_name()),
         _ => true,
     };

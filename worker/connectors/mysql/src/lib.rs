@@ -261,8 +261,8 @@ impl Connector for MysqlConnector {
         preflight::run_checks(&self.host, &request).await
     }
 
-    async fn hidden(&self, _: &JobSpec, tables: &[TableSchema]) -> Result<Vec<NotVisible>> {
-        object_visibility::find_hidden_objects(&self.host, tables).await
+    async fn hidden(&self, spec: &JobSpec, tables: &[TableSchema]) -> Result<Vec<NotVisible>> {
+        object_visibility::find_hidden_objects(&self.host, spec, tables).await
     }
 
     async fn check_rows(&self, tables: Vec<TableSchema>, to: Engine) -> Vec<Check> {
@@ -293,7 +293,7 @@ impl Connector for MysqlConnector {
 
     async fn automatic_grantees(&self, role: Role) -> Result<Vec<String>> {
         let mut session = self.host.open(role, SessionUse::Read).await?;
-        roles_and_grants::database_grantees(&mut session, &self.host.database).await
+        roles_and_grants::database_grantees(&mut session).await
     }
 
     async fn access_rules(&self, spec: &JobSpec) -> Result<Vec<AccessRule>> {
@@ -303,7 +303,7 @@ impl Connector for MysqlConnector {
         } else {
             AccountScope::Source
         };
-        roles_and_grants::read_rules(&mut session, &self.host, scope).await
+        roles_and_grants::read_rules(&mut session, &self.host, scope, Some(spec)).await
     }
 
     async fn index_progress(&self, table: &TableSchema) -> Result<Option<IndexProgress>> {
@@ -429,7 +429,7 @@ impl TargetConnector for MysqlConnector {
     }
 
     fn ddl(&self, plan: &Plan) -> Vec<String> {
-        sql_builder::plan_statements(&self.host.database, plan)
+        sql_builder::plan_statements(&self.host, plan)
     }
 
     async fn rehearse(&self, plan: &Plan) -> Result<Option<connector_base::DdlDryRunResult>> {

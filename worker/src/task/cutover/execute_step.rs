@@ -16,6 +16,7 @@ use common::plan::preflight_result::Check;
 use common::protocol::task::TaskResult;
 use common::schema::TableSchema;
 use common::schema::inventory::{Item, Reason};
+use common::spec::group::database_schemas;
 use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
@@ -224,11 +225,18 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         Box::pin(shards::interleave_sequences(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
-    let mut unrelated_tables = Vec::new();
     let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    let databases = unrelated_databases(ctx, &old, &new).await?;
+    let mut unrelated_tables = Vec::from_iter(
+        databases
+            .iter()
+            .map(|it| database_schemas::unrelated_entry(it)),
+    );
     if reverse_replication_plan::can_mirror_schema(spec, plan) || can_translate_schema(spec, plan) {
         let (from, to) = (plan.source.engine, plan.target.engine);
-        let tables = naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
+        let mut tables =
+            naming::selectable_tables(new.connector.source_tables(spec).await?, from, to);
+        tables.retain(|it| it.schema.iter().all(|name| !databases.contains(name)));
         let mut chosen = spec.choose(if step.to.is_source() { from } else { to }, &tables);
         for name in new.work.tables.iter().map(TableSchema::full_name) {
             chosen.remove(&name);
@@ -244,6 +252,21 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         blocked_ms: u64::try_from(blocked.as_millis()).unwrap_or(u64::MAX),
         unrelated_tables,
     })
+}
+
+/// If databases are the job's schemas, returns those that only the new side has.
+async fn unrelated_databases(
+    ctx: &TaskContext,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<String>> {
+    let Some(selection) = ctx.job.spec.source.databases() else {
+        return Ok(Vec::new());
+    };
+    let mut names = new.connector.database_server()?.list_databases().await?;
+    let moved = old.connector.database_server()?.list_databases().await?;
+    names.retain(|name| selection.selects(name) && !moved.contains(name));
+    Ok(names)
 }
 
 /// Advances the new side's sequences and AUTO_INCREMENT values to those of the old side, so that no

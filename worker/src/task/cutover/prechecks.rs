@@ -513,7 +513,7 @@ async fn check_unreplicated_tables(
     let is_known = |name: &str| known.contains(name);
     let chosen = spec.choose(seen.facts.engine, &seen.tables);
     let new: Vec<&str> = { chosen.iter().map(String::as_str) }
-        .filter(|name| !is_known(name) && !naming::is_shadow_table(name, is_known))
+        .filter(|name| !is_known(name) && !naming::is_shadow_in_job(&spec, name, is_known))
         .collect();
     if new.is_empty() {
         return Vec::new();

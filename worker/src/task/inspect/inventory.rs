@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use common::cdc::FollowMode;
-use common::plan::naming::is_shadow_table;
+use common::plan::naming::is_shadow_in_job;
 use common::plan::preflight_result::Check;
 use common::schema::TableSchema;
 use common::schema::inventory::reconcile::{Reconciliation, reconcile};
@@ -125,7 +125,7 @@ pub async fn inspect_again(ctx: &TaskContext) -> Result<(Inspection, Vec<Item>)>
     }
     for name in seen.tables.iter().map(TableSchema::full_name) {
         let is_skipped =
-            !planned.contains(&name) && is_shadow_table(&name, |it| planned.contains(it));
+            !planned.contains(&name) && is_shadow_in_job(spec, &name, |it| planned.contains(it));
         if is_skipped && spec.chooses(&name) {
             let item = Item::omitted("table", &name, Reason::ChangedLater, Consequence::Unknown);
             omitted.push(item.with_note(format!(

@@ -62,6 +62,14 @@ pub async fn swap_tables(
         {
             continue;
         }
+        if ddl.session.host().selection.is_some() {
+            // The table may be the first one of a new database.
+            ddl.run_ddl(&sql_builder::create_database_sql(database_of(
+                database,
+                &swap.table.target,
+            )))
+            .await?;
+        }
         drop_conflicting_constraints(ddl, database, swap).await?;
         let table = table_name(database, &swap.table.target);
         if let Some(engine) = storage_engine(&mut ddl.session, database, &swap.table).await? {

@@ -17,16 +17,7 @@ use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 impl DatabaseServer for MysqlHost {
     async fn list_databases(&self) -> Result<Vec<String>> {
         let mut session = self.open(Role::Source, SessionUse::Read).await?;
-        let sql = "SELECT schema_name FROM information_schema.schemata WHERE schema_name NOT REGEXP \
-                   '^(mysql|sys|information_schema|performance_schema|sterna|sterna_[0-9a-f]{12}(_.*)?|#mysql50#.*)$' \
-                   ORDER BY 1";
-        Ok(session
-            .query_rows(sql)
-            .await?
-            .into_iter()
-            .flatten()
-            .flatten()
-            .collect())
+        Ok(session.all_databases().await?)
     }
 
     async fn listing_grant(&self) -> Result<Option<String>> {
@@ -41,7 +32,7 @@ impl DatabaseServer for MysqlHost {
 
     async fn inspect_new_database(&self, spec: &JobSpec) -> Result<Inspection> {
         let mut found = inspection::inspect(self, Role::Target, spec).await?;
-        found.tables.clear();
+        found.tables.retain(|_| self.selection.is_some());
         Ok(found)
     }
 

@@ -18,8 +18,10 @@ use super::columns::{read_database_columns, read_table_columns};
 use super::table_options::engine_options;
 use super::{
     create_table_parser, database_name_rewrite, garbled_definition_repair, schema_objects,
+    selected_databases,
 };
 use crate::connection::quote::{database_of, table_name, text_literal};
+use crate::connection::session::database_selection::UNKNOWN_DATABASE;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::ddl::sql_builder;
 use crate::error::{COLUMN_DENIED, MysqlError, NO_SUCH_TABLE, TABLE_DENIED};
@@ -42,6 +44,9 @@ pub async fn inspect_with_items(
     role: Role,
     spec: &JobSpec,
 ) -> Result<(Inspection, Vec<Item>)> {
+    if host.selection.is_some() {
+        selected_databases::require_same_names(spec)?;
+    }
     let purpose = match role {
         Role::Source => SessionUse::Read,
         Role::Target => SessionUse::Load,
@@ -67,21 +72,31 @@ pub async fn inspect_with_items(
             let database = row.get(2).cloned().flatten();
             let database = database.unwrap_or_else(|| host.database.clone());
             let tables = read_tables(&mut session, &database, Some(spec), &mut notes).await?;
-            let collected =
-                schema_objects::read_objects(&mut session, &database, spec, &tables).await?;
+            let collected = match host.selection {
+                Some(_) => {
+                    Box::pin(selected_databases::read_objects(
+                        &mut session,
+                        spec,
+                        &tables,
+                    ))
+                    .await?
+                }
+                None => {
+                    schema_objects::read_objects(&mut session, &database, spec, &tables).await?
+                }
+            };
             objects = collected.objects;
             notes.merge(collected.notes);
-            let note = if spec.grants {
-                "server-wide privileges are not migrated"
-            } else {
-                super::inventory::PRIVILEGES_NOTE
-            };
-            notes.push(note.to_owned());
+            if !spec.grants {
+                notes.push(super::inventory::PRIVILEGES_NOTE.to_owned());
+            } else if host.selection.is_none() {
+                notes.push("server-wide privileges are not migrated".to_owned());
+            }
             tables
         }
         Role::Target => {
             check_target(&mut session, host, &mut notes).await?;
-            list_table_names(&mut session, &host.database).await?
+            list_table_names(&mut session).await?
         }
     };
     let inspection = Inspection {
@@ -158,17 +173,20 @@ pub async fn can_bypass_read_only(session: &mut MysqlSession) -> Result<bool> {
     }))
 }
 
-async fn list_table_names(session: &mut MysqlSession, database: &str) -> Result<Vec<TableSchema>> {
-    let sql = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND \
-         table_type <> 'SEQUENCE' ORDER BY table_name",
-        text_literal(database)
-    );
-    let rows = session.query_rows(&sql).await?;
-    let names = rows.into_iter().filter_map(|row| row.into_iter().next()?);
-    Ok(names
-        .filter(|name| !METADATA_TABLES.contains(&name.as_str()))
-        .map(|name| empty_table(&name))
+async fn list_table_names(session: &mut MysqlSession) -> Result<Vec<TableSchema>> {
+    let sql = |database: &str| {
+        format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {database} AND \
+             table_type <> 'SEQUENCE' ORDER BY table_name"
+        )
+    };
+    let rows = session.query_tables(&sql).await?.into_iter();
+    Ok(rows
+        .filter(|(table, _)| !METADATA_TABLES.contains(&table.name.as_str()))
+        .map(|(table, _)| TableSchema {
+            schema: table.schema,
+            ..empty_table(&table.name)
+        })
         .collect())
 }
 
@@ -193,9 +211,27 @@ fn empty_table(name: &str) -> TableSchema {
     }
 }
 
+/// Reads the tables of the selected databases, or else those of `database`.
+pub async fn read_tables(
+    session: &mut MysqlSession,
+    database: &str,
+    spec: Option<&JobSpec>,
+    notes: &mut Notes,
+) -> Result<Vec<TableSchema>> {
+    let databases = match session.host().selection.is_some() {
+        true => session.databases().await?,
+        false => vec![database.to_owned()],
+    };
+    let mut tables = Vec::new();
+    for database in databases {
+        tables.extend(read_database_tables(session, &database, spec, notes).await?);
+    }
+    Ok(tables)
+}
+
 /// Reads the definitions of all tables in the database. The server withholds the definition of a
 /// table with only column-level privileges, which is an error if `spec` selects that table.
-pub async fn read_tables(
+async fn read_database_tables(
     session: &mut MysqlSession,
     database: &str,
     spec: Option<&JobSpec>,
@@ -285,13 +321,15 @@ async fn read_tables_once(
         let name = cell(0).unwrap_or_default();
         let mut table = empty_table(&name);
         table.columns = columns.remove(&name).unwrap_or_default();
+        table.schema = session.host().table_ref(database, &name).schema;
+        let name = table.full_name();
         table.rows_estimate = number(1).unwrap_or(0);
         table.bytes_estimate = number(2).unwrap_or(0);
         table.auto_increment = number(3);
         let create = match show_create_table(session, &mut definitions, database, &mut table).await
         {
             // The table was dropped concurrently.
-            Err(failed) if failed.number == NO_SUCH_TABLE => continue,
+            Err(failed) if [NO_SUCH_TABLE, UNKNOWN_DATABASE].contains(&failed.number) => continue,
             Err(failed) if is_unreadable(&failed, spec) => {
                 fail_if_selected(failed, &name, spec)?;
                 tables.push(table);
@@ -301,24 +339,35 @@ async fn read_tables_once(
         };
         table.foreign_keys =
             create_table_parser::parse_foreign_keys(&create, database, &name, notes);
-        for column in &mut table.columns {
-            if let Some(ColumnDefault::Expression(text)) = &mut column.default {
-                *text = database_name_rewrite::strip_database(text, database);
-            }
-        }
+        let relative = resolve_names(&mut table, database, &create);
         let engine = cell(4).unwrap_or_default();
         agrees &= !engine.is_empty() && create_table_parser::has_columns(&create, &table.columns);
         let (collation, comment) = (cell(5).unwrap_or_default(), cell(6).unwrap_or_default());
         table.comment.clone_from(&comment);
-        create_table_parser::parse_create_table(
-            &database_name_rewrite::strip_database(&create, database),
-            &mut table,
-        );
+        create_table_parser::parse_create_table(&relative, &mut table);
         adapt_storage_options(&mut table, &engine, &collation, &comment, notes);
         tables.push(table);
     }
     let omits = has_omitted_table(session, database, columns.into_keys().collect()).await?;
     Ok((tables, agrees && !omits))
+}
+
+/// Qualifies the parents of a table that has a schema. Any other table may move to a database with
+/// another name, so its sequences lose their qualifier. Returns `create` with the same change.
+fn resolve_names(table: &mut TableSchema, database: &str, create: &str) -> String {
+    if table.schema.is_some() {
+        for key in &mut table.foreign_keys {
+            key.references_schema
+                .get_or_insert_with(|| database.to_owned());
+        }
+        return create.to_owned();
+    }
+    for column in &mut table.columns {
+        if let Some(ColumnDefault::Expression(text)) = &mut column.default {
+            *text = database_name_rewrite::strip_database(text, database);
+        }
+    }
+    database_name_rewrite::strip_database(create, database)
 }
 
 /// Rewrites the table options for InnoDB in the default location, and notes each change.
@@ -329,7 +378,7 @@ fn adapt_storage_options(
     comment: &str,
     notes: &mut Notes,
 ) {
-    let name = &table.name;
+    let name = &table.full_name();
     if let Some(options) = create_table_parser::without_storage_location(&table.native_options) {
         notes.list(
             Item::omitted(

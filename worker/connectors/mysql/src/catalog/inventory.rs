@@ -4,6 +4,7 @@
 
 use common::base::error_code::ErrorClass;
 use common::cdc::FollowMode;
+use common::schema::SchemaObject;
 use common::schema::inventory::reconcile::CatalogEntry;
 use common::schema::inventory::{Consequence, Item, Reason};
 use common::schema::locale::DatabaseLocale;
@@ -86,8 +87,37 @@ const VERSIONS_COUNTED_MAX: u32 = 10_000;
 /// Implements `Connector::enumerate`.
 pub async fn enumerate(host: &MysqlHost, spec: &JobSpec) -> Result<Vec<CatalogEntry>> {
     let session = &mut host.open(Role::Source, SessionUse::Read).await?;
+    let mut entries = Vec::new();
+    for (position, database) in session.job_databases(spec).await?.into_iter().enumerate() {
+        if host.selection.is_some() {
+            entries.push(CatalogEntry::object(
+                SchemaObject::DATABASE,
+                database.clone(),
+                None,
+            ));
+        }
+        let found = enumerate_database(session, host, &database, spec).await?;
+        // The entries for privileges and unknown catalogs name no database.
+        for entry in found {
+            if position == 0
+                || !matches!(entry, CatalogEntry::Decided(_))
+                || !entries.contains(&entry)
+            {
+                entries.push(entry);
+            }
+        }
+    }
+    Ok(entries)
+}
+
+async fn enumerate_database(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    database: &str,
+    spec: &JobSpec,
+) -> Result<Vec<CatalogEntry>> {
     let listing = |(catalog, columns, condition): Listing| {
-        let database = text_literal(&host.database);
+        let database = text_literal(database);
         format!("SELECT {columns} FROM information_schema.{catalog} WHERE {condition} {database}")
     };
     let mut queries = Vec::from(LISTINGS.map(listing));
@@ -105,9 +135,12 @@ pub async fn enumerate(host: &MysqlHost, spec: &JobSpec) -> Result<Vec<CatalogEn
     rows.sort();
     rows.dedup();
     let versioned = rows.iter().filter(|it| it[0] == "SYSTEM VERSIONED");
-    let (versioned, _) = spec.select(&Vec::from_iter(versioned.map(|it| it[1].as_str())));
-    let items = find_histories(session, host, spec, &versioned).await?;
-    let entries = rows.into_iter().filter_map(|row| classify(row, spec));
+    let mut versioned = Vec::from_iter(versioned.map(|it| it[1].as_str()));
+    versioned.retain(|name| spec.chooses(&host.table_ref(database, name).to_string()));
+    let items = find_histories(session, database, spec, &versioned).await?;
+    let entries = rows
+        .into_iter()
+        .filter_map(|row| classify(row, (host, database), spec));
     Ok(entries
         .chain(items.into_iter().map(CatalogEntry::from))
         .collect())
@@ -140,7 +173,13 @@ async fn read_rows(session: &mut MysqlSession, queries: Vec<String>) -> Result<V
 }
 
 /// Returns `None` for the objects of Sterna and of pt-online-schema-change.
-fn classify([kind, name, table]: [String; 3], spec: &JobSpec) -> Option<CatalogEntry> {
+fn classify(
+    [kind, name, table]: [String; 3],
+    (host, database): (&MysqlHost, &str),
+    spec: &JobSpec,
+) -> Option<CatalogEntry> {
+    let [as_table, table] = [&name, &table].map(|it| host.table_ref(database, it).to_string());
+    let as_object = host.object_name(database, &name);
     let kind = kind.to_lowercase();
     Some(match kind.as_str() {
         "temporary" => return None,
@@ -148,8 +187,8 @@ fn classify([kind, name, table]: [String; 3], spec: &JobSpec) -> Option<CatalogE
         "trigger" if name.starts_with(BLOCK_TRIGGER_PREFIX) || name.starts_with("pt_osc_") => {
             return None;
         }
-        "base table" | "system versioned" => CatalogEntry::object("table", name, None),
-        "trigger" => CatalogEntry::object("trigger", name, Some(table)),
+        "base table" | "system versioned" => CatalogEntry::object("table", as_table, None),
+        "trigger" => CatalogEntry::object("trigger", as_object, Some(table)),
         "index" | "foreign key" => {
             let kind = match (kind.as_str(), name.as_str()) {
                 ("index", "PRIMARY") => "primary key",
@@ -158,13 +197,18 @@ fn classify([kind, name, table]: [String; 3], spec: &JobSpec) -> Option<CatalogE
             };
             CatalogEntry::TablePart { kind, name, table }
         }
-        "histogram" => Item::omitted(&kind, &name, Reason::Unsupported, Consequence::Performance)
-            .with_note(format!("the histogram of table {name} is not migrated"))
-            .with_parent(name)
-            .into(),
+        "histogram" => Item::omitted(
+            &kind,
+            &as_table,
+            Reason::Unsupported,
+            Consequence::Performance,
+        )
+        .with_note(format!("the histogram of table {as_table} is not migrated"))
+        .with_parent(as_table)
+        .into(),
         "grant" => CatalogEntry::access_rule("privileges", "", PRIVILEGES_NOTE, spec),
         _ => match OBJECT_KINDS.into_iter().find(|known| *known == kind) {
-            Some(kind) => CatalogEntry::object(kind, name, None),
+            Some(kind) => CatalogEntry::object(kind, as_object, None),
             None => CatalogEntry::unknown(&kind, &name),
         },
     })
@@ -173,13 +217,13 @@ fn classify([kind, name, table]: [String; 3], spec: &JobSpec) -> Option<CatalogE
 /// Lists the history of each system-versioned table, unless a one-time job finds it empty.
 async fn find_histories(
     session: &mut MysqlSession,
-    host: &MysqlHost,
+    database: &str,
     spec: &JobSpec,
     tables: &[&str],
 ) -> Result<Vec<Item>> {
     let mut queries = Vec::new();
     for name in tables {
-        let table = format!("{}.{}", quote_ident(&host.database), quote_ident(name));
+        let table = format!("{}.{}", quote_ident(database), quote_ident(name));
         queries.push(format!(
             "SELECT 1 FROM DUAL WHERE (SELECT COUNT(*) FROM (SELECT 1 FROM {table} FOR SYSTEM_TIME \
              ALL LIMIT {VERSIONS_COUNTED_MAX}) a) > (SELECT COUNT(*) FROM (SELECT 1 FROM {table} \
@@ -195,6 +239,7 @@ async fn find_histories(
                 rows => !rows?.is_empty(),
             };
         if has_history {
+            let name = &session.host().table_ref(database, name).to_string();
             let note = format!(
                 "table {name} is system-versioned: its current rows are copied, not its history"
             );
@@ -204,7 +249,7 @@ async fn find_histories(
                 Reason::Unsupported,
                 Consequence::Rows,
             );
-            items.push(item.with_parent(*name).with_note(note));
+            items.push(item.with_parent(name).with_note(note));
         }
     }
     Ok(items)

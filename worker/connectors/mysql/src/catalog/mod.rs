@@ -12,6 +12,7 @@ pub(crate) mod object_visibility;
 pub(crate) mod occupancy;
 pub(crate) mod roles_and_grants;
 pub(crate) mod schema_objects;
+pub(crate) mod selected_databases;
 pub(crate) mod show_create_object;
 pub(crate) mod table_options;
 pub(crate) mod type_mapping;

@@ -3,6 +3,7 @@
 
 use common::base::error_code::ErrorClass;
 use common::schema::TableSchema;
+use common::spec::job::JobSpec;
 use connector_base::{NotVisible, Probed, Result, Role};
 
 use crate::connection::privileges::{Grants, classify_probe, needs_privilege};
@@ -22,12 +23,33 @@ const LIST_ROUTINES: [&str; 4] = [
 /// them.
 pub async fn find_hidden_objects(
     host: &MysqlHost,
+    spec: &JobSpec,
     tables: &[TableSchema],
 ) -> Result<Vec<NotVisible>> {
     let session = &mut host.open(Role::Source, SessionUse::Read).await?;
     let grants = Grants::current(session).await?;
-    let (database, quoted) = (&host.database, quote_ident(&host.database));
-    let sees_triggers = |table: &TableSchema| grants.on_table("TRIGGER", database, &table.name);
+    let mut hidden: Vec<NotVisible> = Vec::new();
+    for database in session.job_databases(spec).await? {
+        for found in find_in_database(session, &grants, &database, tables).await? {
+            if hidden.iter().all(|it| it.fix != found.fix) {
+                hidden.push(found);
+            }
+        }
+    }
+    Ok(hidden)
+}
+
+async fn find_in_database(
+    session: &mut MysqlSession,
+    grants: &Grants,
+    database: &str,
+    tables: &[TableSchema],
+) -> Result<Vec<NotVisible>> {
+    let (quoted, has_selection) = (quote_ident(database), session.host().selection.is_some());
+    let sees_triggers = |table: &TableSchema| {
+        (has_selection && table.schema.as_deref() != Some(database))
+            || grants.on_table("TRIGGER", database, &table.name)
+    };
     // The server checks the privilege before it looks for the table.
     let any_table = format!("SELECT 1 FROM {quoted}.sterna_check_probe LIMIT 0");
     let any_event = format!("SHOW EVENTS FROM {quoted} LIKE 'sterna'");
@@ -40,7 +62,7 @@ pub async fn find_hidden_objects(
         (
             "view definitions",
             "SHOW VIEW",
-            sees_views(session, &grants, database).await?,
+            sees_views(session, grants, database).await?,
         ),
         ("triggers", "TRIGGER", tables.iter().all(sees_triggers)),
         ("events", "EVENT", is_allowed(session, &any_event).await?),
@@ -53,8 +75,8 @@ pub async fn find_hidden_objects(
             );
         }
     }
-    if let Probed::Unknown(unknown) = probe_routine_access(session, &grants).await?
-        && !sees_routines_of(session, &grants, database).await?
+    if let Probed::Unknown(unknown) = probe_routine_access(session, grants).await?
+        && !sees_routines_of(session, grants, database).await?
     {
         hidden.push(unknown);
     }

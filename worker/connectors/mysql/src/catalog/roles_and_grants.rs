@@ -3,10 +3,13 @@
 //! A source lists the accounts that have privileges in the database, directly, through a database
 //! pattern or through a role. A target lists every account. Privileges are rewritten for the current
 //! database, so that they match whatever it is called. Server-wide privileges are only named.
+//!
+//! Selected databases keep their names. Their privileges, and server-wide ones, are copied as written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::access_control::{AccessKind, AccessRule, PUBLIC};
+use common::spec::job::JobSpec;
 use connector_base::Result;
 
 use super::inspection::current_database;
@@ -18,6 +21,7 @@ use crate::error::NO_SUCH_TABLE;
 
 /// The object of a privilege on the whole current database.
 pub const THIS_DATABASE: &str = "*";
+const GLOBAL_PRIVILEGES: &str = "the server-wide privileges";
 
 /// The accounts to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,16 +87,33 @@ async fn query<const N: usize>(session: &mut MysqlSession, sql: &str) -> Result<
     Ok(rows.into_iter().map(cells).collect())
 }
 
-/// Reads the rules of the endpoint's database.
+/// Reads the rules of the endpoint's databases, except those that `spec` excludes.
 pub async fn read_rules(
     session: &mut MysqlSession,
     host: &MysqlHost,
     scope: AccountScope,
+    spec: Option<&JobSpec>,
 ) -> Result<Vec<AccessRule>> {
-    let database = current_database(session, &host.database).await?;
+    let is_server = host.selection.is_some();
+    let databases = match spec {
+        _ if !is_server => vec![current_database(session, &host.database).await?],
+        Some(spec) => session.job_databases(spec).await?,
+        None => session.databases().await?,
+    };
     let (accounts, edges) = (read_accounts(session).await?, read_edges(session).await?);
-    let mut grantees = read_grantees(session, &database).await?;
+    let own = own_account(session).await?;
+    let (mut grantees, mut objects, mut definers) =
+        (BTreeSet::new(), BTreeMap::new(), BTreeSet::new());
+    for database in &databases {
+        grantees.extend(read_grantees(session, database).await?);
+        read_objects(session, database, &mut objects, &mut definers).await?;
+    }
     grantees.retain(|name| accounts.contains_key(name));
+    let global = read_global_rules(session, &accounts, &own, scope).await?;
+    let holders = global
+        .iter()
+        .filter(|it| is_server && it.kind == AccessKind::Attribute);
+    grantees.extend(holders.map(|it| it.account.clone()));
     let listed = match scope {
         AccountScope::Target => accounts.keys().cloned().collect(),
         AccountScope::Source | AccountScope::Backup => with_members(&grantees, &edges, &accounts),
@@ -105,29 +126,139 @@ pub async fn read_rules(
         rules.extend(account_rules(session, name, scope).await?);
     }
     rules.extend(role_rules(&listed, &edges, &accounts, session.info.mariadb));
-    let own = own_account(session).await?;
-    for (name, account) in &accounts {
-        let is_application = !account.is_admin && *name != own;
-        if account.has_global_access && (is_application || scope == AccountScope::Target) {
-            let what = "the server-wide privileges";
-            rules.push(unsupported(AccessKind::Attribute, name, what));
-        }
-    }
-    let (objects, definers) = read_objects(session, &database).await?;
+    rules.extend(global);
     for definer in definers.difference(&listed) {
         let what = "the privileges, for views and routines defined in the name";
         rules.push(unsupported(AccessKind::Caveat, definer, what));
     }
     for name in &grantees {
         let lines: Vec<[String; 1]> = query(session, &format!("SHOW GRANTS FOR {name}")).await?;
-        rules.extend(privilege_rules(name, &lines.concat(), &database, &objects));
+        rules.extend(match is_server {
+            true => qualified_rules(name, &lines.concat(), &databases, &objects),
+            false => privilege_rules(name, &lines.concat(), &databases[0], &objects),
+        });
     }
     rules.extend(objects.into_iter().map(|(object, table)| AccessRule {
         table,
-        database_wide: object == THIS_DATABASE,
+        database_wide: object.ends_with(THIS_DATABASE),
         ..AccessRule::new(AccessKind::Owner, "", &object, String::new())
     }));
     Ok(rules)
+}
+
+/// Returns the rules for server-wide privileges. Only the move of a server grants them, and never
+/// those of an administrator.
+async fn read_global_rules(
+    session: &mut MysqlSession,
+    accounts: &BTreeMap<String, Account>,
+    own: &str,
+    scope: AccountScope,
+) -> Result<Vec<AccessRule>> {
+    let (is_server, mut rules) = (session.host().selection.is_some(), Vec::new());
+    for (name, account) in accounts {
+        let is_listed = (!account.is_admin && name != own) || scope == AccountScope::Target;
+        if is_server && is_listed {
+            let lines: Vec<[String; 1]> =
+                query(session, &format!("SHOW GRANTS FOR {name}")).await?;
+            rules.extend(global_rules(name, &lines.concat()));
+        } else if is_server && name != own {
+            rules.push(unsupported(
+                AccessKind::Caveat,
+                name,
+                "the administrative privileges",
+            ));
+        } else if is_listed && account.has_global_access {
+            rules.push(unsupported(AccessKind::Attribute, name, GLOBAL_PRIVILEGES));
+        }
+    }
+    Ok(rules)
+}
+
+/// Returns one rule for each privilege on `*.*`, because a target may accept only some of them.
+fn global_rules(account: &str, lines: &[String]) -> Vec<AccessRule> {
+    // Without MySQL's partial revokes, the account would gain access.
+    if lines.iter().any(|line| line.starts_with("REVOKE ")) {
+        return vec![unsupported(
+            AccessKind::Attribute,
+            account,
+            GLOBAL_PRIVILEGES,
+        )];
+    }
+    let mut rules = Vec::new();
+    for line in lines {
+        for grantee in BTreeSet::from([account.to_owned(), account.replace('`', "'")]) {
+            let Some((list, rest)) = line.split_once(&format!(" ON *.* TO {grantee}")) else {
+                continue;
+            };
+            let option = rest
+                .contains(" WITH GRANT OPTION")
+                .then_some("GRANT OPTION");
+            let names = list
+                .trim_start_matches("GRANT ")
+                .split(',')
+                .map(str::trim)
+                .chain(option);
+            rules.extend(
+                names
+                    .filter(|name| *name != "USAGE")
+                    .map(|name| AccessRule {
+                        grant: format!("GRANT {name} ON *.* TO {account}"),
+                        ..unsupported(
+                            AccessKind::Attribute,
+                            account,
+                            &format!("the server-wide privilege {name}"),
+                        )
+                    }),
+            );
+        }
+    }
+    rules
+}
+
+/// Returns an account's privileges in the selected `databases`.
+fn qualified_rules(
+    account: &str,
+    lines: &[String],
+    databases: &[String],
+    objects: &BTreeMap<String, Option<String>>,
+) -> Vec<AccessRule> {
+    let rule = |grant: ShownGrant<'_>| {
+        let (privileges, object) = (
+            grant.privileges,
+            qualified_object(&grant.database, &grant.object),
+        );
+        let sql = format!(
+            "GRANT {privileges} ON {object} TO {account}{}",
+            grant.option
+        );
+        let mut rule = AccessRule::new(AccessKind::Privilege, account, "", sql);
+        if let Some(table) = objects.get(&object) {
+            rule.revoke = format!("REVOKE {privileges} ON {object} FROM {account}");
+            (rule.table, rule.object) = (table.clone(), object);
+            return Some(rule);
+        }
+        // A pattern needs no existing database, and revoking it would affect others.
+        rule.database_wide = true;
+        let is_used = databases
+            .iter()
+            .any(|name| matches_like(&grant.database, name));
+        (grant.object == THIS_DATABASE && is_used).then_some(rule)
+    };
+    lines
+        .iter()
+        .filter_map(|line| parse_grant(line, account))
+        .filter_map(rule)
+        .collect()
+}
+
+fn qualified_object(database: &str, object: &str) -> String {
+    let (kind, name) = object.split_at(object.find('`').unwrap_or(0));
+    format!("{kind}{}.{name}", quote_ident(database))
+}
+
+/// Returns the database or pattern of a privilege that names one.
+pub fn granted_database(rule: &AccessRule) -> Option<String> {
+    parse_grant(&rule.grant, &rule.account).map(|it| it.database)
 }
 
 fn unsupported(kind: AccessKind, account: &str, what: &str) -> AccessRule {
@@ -191,13 +322,16 @@ async fn read_grantees(session: &mut MysqlSession, database: &str) -> Result<BTr
 }
 
 /// Implements `Connector::automatic_grantees`. Administrators are omitted.
-pub async fn database_grantees(session: &mut MysqlSession, database: &str) -> Result<Vec<String>> {
-    let sql = format!(
-        "SELECT user, host FROM mysql.db WHERE {} LIKE db AND 'Y' IN (Select_priv, Insert_priv, \
-         Update_priv, Delete_priv)",
-        text_literal(database)
-    );
-    let rows: Vec<[String; 2]> = query(session, &sql).await?;
+pub async fn database_grantees(session: &mut MysqlSession) -> Result<Vec<String>> {
+    let mut rows: Vec<[String; 2]> = Vec::new();
+    for database in session.databases().await? {
+        let sql = format!(
+            "SELECT user, host FROM mysql.db WHERE {} LIKE db AND 'Y' IN (Select_priv, Insert_priv, \
+             Update_priv, Delete_priv)",
+            text_literal(&database)
+        );
+        rows.extend(query::<2>(session, &sql).await?);
+    }
     let mut names = BTreeSet::from_iter(rows.iter().map(|[user, host]| account_name(user, host)));
     for (name, account) in read_accounts(session).await? {
         if account.is_admin {
@@ -210,15 +344,20 @@ pub async fn database_grantees(session: &mut MysqlSession, database: &str) -> Re
     Ok(Vec::from_iter(names))
 }
 
-/// Returns the objects that can have privileges, each with its table name if it is a table, and the
+/// Adds the objects that can have privileges, each with its table name if it is a table, and the
 /// definers of views and stored programs.
 async fn read_objects(
     session: &mut MysqlSession,
     database: &str,
-) -> Result<(BTreeMap<String, Option<String>>, BTreeSet<String>)> {
-    let database = text_literal(database);
-    let mut objects = BTreeMap::from([(THIS_DATABASE.to_owned(), None)]);
-    let mut definers = BTreeSet::new();
+    objects: &mut BTreeMap<String, Option<String>>,
+    definers: &mut BTreeSet<String>,
+) -> Result<()> {
+    let (literal, is_server) = (text_literal(database), session.host().selection.is_some());
+    let named = |object: &str| match is_server {
+        true => qualified_object(database, object),
+        false => object.to_owned(),
+    };
+    objects.insert(named(THIS_DATABASE), None);
     for sql in [
         "SELECT 'TABLE', table_name, table_type NOT IN ('VIEW', 'SEQUENCE'), '' FROM information_schema.tables \
          WHERE table_schema",
@@ -227,16 +366,16 @@ async fn read_objects(
         "SELECT routine_type, routine_name, 0, IF(security_type = 'DEFINER', definer, '') FROM \
          information_schema.routines WHERE routine_schema",
     ] {
-        for [kind, name, is_table, definer] in
-            query(session, &format!("{sql} = {database}")).await?
+        for [kind, name, is_table, definer] in query(session, &format!("{sql} = {literal}")).await?
         {
             let object = format!("{kind} {}", quote_ident(&name));
-            objects.insert(object, (is_table == "1").then_some(name));
+            let table = session.host().table_ref(database, &name).to_string();
+            objects.insert(named(&object), (is_table == "1").then_some(table));
             let definer = definer.rsplit_once('@');
             definers.extend(definer.map(|(user, host)| account_name(user, host)));
         }
     }
-    Ok((objects, definers))
+    Ok(())
 }
 
 /// Returns `grantees` and every account that has one of them as a role, except administrators.

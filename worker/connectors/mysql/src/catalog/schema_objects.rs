@@ -47,9 +47,12 @@ pub async fn read_objects(
     let is_migrated = { spec.target.engine() }.is_none_or(|engine| engine == Engine::Mysql);
     let target_name = archive::url_database_name(&spec.target.url)
         .filter(|target_name| is_migrated && target_name != database);
-    found.renamed = target_name.map(|_| database.to_owned());
+    let may_rename = session.host().selection.is_none();
+    found.renamed = target_name
+        .filter(|_| may_rename)
+        .map(|_| database.to_owned());
     // For another engine, planning resolves the tables of a view under the job's rules.
-    let missing = excluded_or_transformed(spec, if is_migrated { tables } else { &[] });
+    let missing = excluded_or_transformed(spec, database, if is_migrated { tables } else { &[] });
     let listings = &mut listing_queries(database);
     collect_sequences(session, listings, database, &mut found).await?;
     collect_libraries(session, database, &mut found).await?;
@@ -71,8 +74,17 @@ pub async fn read_objects(
 }
 
 /// Returns the tables that the job excludes or renames, or whose columns it renames or drops.
-fn excluded_or_transformed(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<String> {
-    let names: Vec<String> = tables.iter().map(TableSchema::full_name).collect();
+fn excluded_or_transformed(
+    spec: &JobSpec,
+    database: &str,
+    tables: &[TableSchema],
+) -> BTreeSet<String> {
+    let tables = Vec::from_iter(
+        tables
+            .iter()
+            .filter(|it| it.schema.iter().all(|name| name == database)),
+    );
+    let names: Vec<String> = tables.iter().map(|it| it.full_name()).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     let (chosen, _) = spec.select(&names);
     let chosen: BTreeSet<&str> = chosen.into_iter().collect();
@@ -85,8 +97,9 @@ fn excluded_or_transformed(spec: &JobSpec, tables: &[TableSchema]) -> BTreeSet<S
     };
     let missing = names
         .iter()
-        .filter(|name| !chosen.contains(*name) || changed(name));
-    missing.map(|name| (*name).to_owned()).collect()
+        .zip(tables)
+        .filter(|(name, _)| !chosen.contains(*name) || changed(name));
+    missing.map(|(_, table)| table.name.clone()).collect()
 }
 
 /// ER_VIEW_INVALID: a view references an object that is missing or inaccessible.
@@ -214,16 +227,16 @@ pub async fn refresh_sequence_values(
     objects: &mut [SchemaObject],
 ) -> Result<()> {
     let values = Vec::from_iter(objects.iter_mut().filter(|it| it.kind == SEQUENCE_VALUE));
-    let mut batch = QueryBatch::new(
-        values
-            .iter()
-            .map(|it| sequence_state_sql(database, &it.name)),
-    );
+    let mut batch = QueryBatch::new(values.iter().map(|it| {
+        let (database, name) = session.host().locate(database, &it.kind, &it.name);
+        sequence_state_sql(&database, name)
+    }));
     for object in values {
+        let (_, name) = session.host().locate(database, &object.kind, &object.name);
         match batch.next_rows(session).await {
             // Final verification reports a dropped sequence.
             Err(failed) if failed.number == NO_SUCH_TABLE => {}
-            state => object.statements = vec![setval_statement(&object.name, &state?.concat())],
+            state => object.statements = vec![setval_statement(name, &state?.concat())],
         }
     }
     Ok(())

@@ -22,6 +22,7 @@ use super::decode::transaction_decoder::{self, RowEventKind};
 use super::prerequisites;
 use crate::connection::replica_status;
 use crate::connection::server_variables::global_variable;
+use crate::connection::session::database_selection::is_selected;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 /// The column `Replica_SQL_Running` of MySQL's `SHOW REPLICA STATUS`.
@@ -222,9 +223,12 @@ async fn check_binlog(
         } else if matches!(
             transaction_decoder::row_event_kind(event_type),
             RowEventKind::Map
-        ) && transaction_decoder::table_map_names(event.data())
-            .is_some_and(|(database, _)| database.eq_ignore_ascii_case(&host.database))
-        {
+        ) && transaction_decoder::table_map_names(event.data()).is_some_and(
+            |(database, _)| match &host.selection {
+                Some(selection) => is_selected(selection, database, true),
+                None => database.eq_ignore_ascii_case(&host.database),
+            },
+        ) {
             check.record_write();
         }
     }

@@ -41,6 +41,7 @@ use self::statement_classifier::TableResolver;
 use self::stream::BinlogChangeStream;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
+use crate::connection::session::database_selection::UNKNOWN_DATABASE;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::NO_SUCH_TABLE;
 
@@ -203,18 +204,23 @@ pub async fn refresh_sequences(host: &MysqlHost, objects: &mut [SchemaObject]) -
 /// Grants outlive their table, so selecting from a dropped table reports that it does not exist.
 pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result<()> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let database = table.schema.as_deref().unwrap_or(&host.database);
+    // The change stream reports a new table by its full name.
+    let (database, table) = match &table.schema {
+        Some(schema) => (schema.clone(), table.name.as_str()),
+        None => host.locate(&host.database, "table", &table.name),
+    };
+    let database = database.as_str();
     let other = format!(
         "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {} AND \
          table_type NOT IN ('BASE TABLE', 'SYSTEM VERSIONED')",
         text_literal(database),
-        text_literal(&table.name)
+        text_literal(table)
     );
     if session.query_row(&other).await?.is_some() {
         // A view or sequence has replaced the table.
         return Ok(());
     }
-    let name = format!("{}.{}", quote_ident(database), quote_ident(&table.name));
+    let name = format!("{}.{}", quote_ident(database), quote_ident(table));
     let Err(failed) = session
         .query_row(&format!("SELECT 1 FROM {name} LIMIT 0"))
         .await
@@ -225,7 +231,7 @@ pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result
         return Err(Error::transient(Code::SourceFailed, what));
     };
     match failed.error.failure.code {
-        _ if failed.number == NO_SUCH_TABLE => Ok(()),
+        _ if [NO_SUCH_TABLE, UNKNOWN_DATABASE].contains(&failed.number) => Ok(()),
         Code::Privileges => {
             let what = format!(
                 "table {name} is no longer visible to the user; without the SELECT privilege, \

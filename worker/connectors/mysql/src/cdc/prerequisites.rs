@@ -12,7 +12,7 @@ use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::server_status;
 use super::start_position_and_lag::probe_binlog_access;
-use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::quote::{database_of, quote_ident};
 use crate::connection::server_variables::{
     cache_global_variables, current_account, global_variable,
 };
@@ -304,17 +304,22 @@ async fn find_unsupported_storage(
     tables: &[TableSchema],
 ) -> Result<CdcBlockers> {
     // Exclude views, which have no engine. A view may have replaced a planned table.
-    let sql = format!(
-        "SELECT table_name, engine, table_type FROM information_schema.tables WHERE \
-         table_schema = {} AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')",
-        text_literal(&host.database)
-    );
+    let sql = |database: &str| {
+        format!(
+            "SELECT table_name, engine, table_type FROM information_schema.tables WHERE \
+             table_schema = {database} AND table_type IN ('BASE TABLE', 'SYSTEM VERSIONED')"
+        )
+    };
     let mut found = CdcBlockers::default();
-    let selected = BTreeSet::from_iter(tables.iter().map(|table| &table.name));
-    for row in session.query_rows(&sql).await? {
+    let selected = BTreeSet::from_iter(
+        tables
+            .iter()
+            .map(|it| host.table_ref(database_of(&host.database, it), &it.name)),
+    );
+    for (table, row) in session.query_tables(&sql).await? {
         let cell = |at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-        let (name, engine) = (cell(0), cell(1));
-        if !selected.contains(&name) {
+        let (name, engine) = (table.to_string(), cell(1));
+        if !selected.contains(&table) {
             continue;
         }
         if !engine.eq_ignore_ascii_case("InnoDB") {
@@ -322,7 +327,15 @@ async fn find_unsupported_storage(
                 "table {name} uses storage engine {engine}, but CDC requires InnoDB \
                  transactions"
             );
-            let fix = format!("ALTER TABLE {} ENGINE = InnoDB", quote_ident(&name));
+            let parts = table
+                .schema
+                .iter()
+                .chain([&table.name])
+                .map(|it| quote_ident(it));
+            let fix = format!(
+                "ALTER TABLE {} ENGINE = InnoDB",
+                Vec::from_iter(parts).join(".")
+            );
             found.add_for_table(&name, what, Some(fix));
         }
         if cell(2) == "SYSTEM VERSIONED" {

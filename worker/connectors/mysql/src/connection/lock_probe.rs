@@ -220,7 +220,13 @@ impl MysqlLockProbe {
                     if is_contended && session.tables.contains(table) {
                         self.ddl_count.1 = Instant::now();
                         session.status.is_blocking = true;
-                        session.status.table = full_name(table, &self.session.host().database);
+                        let host = self.session.host();
+                        session.status.table = full_name(
+                            table,
+                            host.selection
+                                .as_ref()
+                                .map_or(host.database.as_str(), |_| ""),
+                        );
                     }
                 }
             }

@@ -22,6 +22,9 @@ const ENABLED: &str = "status = 'ENABLED'";
 const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
 
 struct Event {
+    database: String,
+    /// The name in the job.
+    full_name: String,
     /// Quoted, like the definer.
     name: String,
     definer: String,
@@ -31,14 +34,15 @@ struct Event {
 
 impl Event {
     /// Returns whether a session with the event's character set would misread its names in UTF-8.
-    fn has_foreign_names(&self, database: &str) -> bool {
-        let is_ascii = self.name.is_ascii() && self.definer.is_ascii() && database.is_ascii();
+    fn has_foreign_names(&self) -> bool {
+        let is_ascii = self.name.is_ascii() && self.definer.is_ascii() && self.database.is_ascii();
         !is_ascii && !self.charset.starts_with("utf8")
     }
 
     /// `ALTER EVENT` stores the session's character set and collation, but keeps the bytes of the
     /// body. Without `DEFINER`, the event would run with Sterna's privileges afterwards.
-    fn alter_statements(&self, database: &str, status: &str) -> Vec<String> {
+    fn alter_statements(&self, status: &str) -> Vec<String> {
+        let database = quote_ident(&self.database);
         let alter = format!(
             "ALTER DEFINER = {} EVENT {database}.{} {status}",
             self.definer, self.name
@@ -48,7 +52,7 @@ impl Event {
             text_literal(&self.charset),
             text_literal(&self.collation)
         );
-        if !self.has_foreign_names(database) {
+        if !self.has_foreign_names() {
             return vec![settings, alter];
         }
         vec![
@@ -62,34 +66,40 @@ impl Event {
     }
 }
 
-/// Returns the database's events that satisfy `condition`.
-async fn list(session: &mut MysqlSession, host: &MysqlHost, condition: &str) -> Result<Vec<Event>> {
-    let sql = format!(
-        "SELECT event_name, definer, character_set_client, collation_connection, event_definition FROM information_schema.events WHERE event_schema = {} AND {condition}",
-        text_literal(&host.database)
-    );
-    let event = |row: Vec<Option<String>>| {
+/// Returns the events that satisfy `condition`, in the databases of `scope` if it names any.
+async fn list(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    scope: &BlockScope,
+    condition: &str,
+) -> Result<Vec<Event>> {
+    let sql = |database: &str| {
+        format!(
+            "SELECT event_name, definer, character_set_client, collation_connection, event_definition FROM \
+             information_schema.events WHERE event_schema = {database} AND {condition}"
+        )
+    };
+    let mut rows = session.query_databases(&sql).await?;
+    rows.retain(|(database, _)| scope.databases.is_empty() || scope.databases.contains(database));
+    let event = |(database, row): (String, Vec<Option<String>>)| {
         let mut cells = row.into_iter().flatten();
         let (name, definer) = (cells.next()?, cells.next()?);
         let (user, from) = definer.rsplit_once('@')?;
         let mut event = Event {
+            full_name: host.object_name(&database, &name),
+            database,
             name: quote_ident(&name),
             definer: account_name(user, from),
             charset: cells.next()?,
             collation: cells.next()?,
         };
         // An ASCII body means the same in UTF-8.
-        if event.has_foreign_names(&host.database) && cells.next().is_some_and(|it| it.is_ascii()) {
+        if event.has_foreign_names() && cells.next().is_some_and(|it| it.is_ascii()) {
             "utf8mb4".clone_into(&mut event.charset);
         }
         Some(event)
     };
-    Ok(session
-        .query_rows(&sql)
-        .await?
-        .into_iter()
-        .filter_map(event)
-        .collect())
+    Ok(rows.into_iter().filter_map(event).collect())
 }
 
 /// Stops the enabled events, or starts the stopped ones. An event that the account cannot alter is
@@ -98,13 +108,15 @@ pub(super) async fn set_running(
     session: &mut MysqlSession,
     host: &MysqlHost,
     work: &WriteBlockRequest,
+    scope: &BlockScope,
     is_running: bool,
 ) -> Result<()> {
     let (condition, status) = match is_running {
         true => (STOPPED, "ENABLE"),
         false => (ENABLED, "DISABLE ON SLAVE"),
     };
-    alter(session, host, &work.current, condition, status)
+    let events = list(session, host, scope, condition).await?;
+    alter(session, &work.current, &events, status)
         .await
         .map(drop)
 }
@@ -118,39 +130,28 @@ pub(crate) async fn start_migrated(host: &MysqlHost, objects: &[SchemaObject]) -
                 .iter()
                 .any(|sql| sql.contains(" PRESERVE ENABLE "))
     });
-    let names = Vec::from_iter(enabled.map(|it| text_literal(&it.name)));
+    let names = Vec::from_iter(enabled.map(|it| it.name.to_lowercase()));
     if names.is_empty() {
         return Ok(());
     }
     let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
-    let condition = format!("{STOPPED} AND event_name IN ({})", names.join(", "));
-    alter(
-        &mut session,
-        host,
-        &LeaseCheck::always(),
-        &condition,
-        "ENABLE",
-    )
-    .await?
-    .map_or(Ok(()), Err)
+    let mut events = list(&mut session, host, &BlockScope::default(), STOPPED).await?;
+    events.retain(|it| names.contains(&it.full_name.to_lowercase()));
+    alter(&mut session, &LeaseCheck::always(), &events, "ENABLE")
+        .await?
+        .map_or(Ok(()), Err)
 }
 
 /// Returns the error of the last event that the server has refused to alter.
 async fn alter(
     session: &mut MysqlSession,
-    host: &MysqlHost,
     lease: &LeaseCheck,
-    condition: &str,
+    events: &[Event],
     status: &str,
 ) -> Result<Option<Error>> {
-    let (mut refused, database) = (None, quote_ident(&host.database));
-    let events = list(session, host, condition).await?;
+    let mut refused = None;
     for events in events.chunks(EVENTS_PER_REQUEST) {
-        let statements = Vec::from_iter(
-            events
-                .iter()
-                .flat_map(|it| it.alter_statements(&database, status)),
-        );
+        let statements = Vec::from_iter(events.iter().flat_map(|it| it.alter_statements(status)));
         lease.still_ours().await?;
         let outcomes = session.run_each(&statements).await?;
         for (outcome, statement) in outcomes.into_iter().zip(&statements) {
@@ -176,14 +177,14 @@ pub(super) async fn check(
     scope: &BlockScope,
 ) -> Result<Check> {
     let name = "write-stop-events";
-    let mut events = list(session, host, ENABLED).await?;
+    let mut events = list(session, host, scope, ENABLED).await?;
     if !events.is_empty() && !scope.is_shared() {
         let (grants, own) = (Grants::current(session).await?, own_account(session).await?);
         let sets_definer = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"]
             .iter()
             .any(|privilege| grants.on_server(privilege));
         // Only MariaDB can prepare ALTER EVENT in every version.
-        let is_misread = |it: &Event| !session.info.mariadb && it.has_foreign_names(&host.database);
+        let is_misread = |it: &Event| !session.info.mariadb && it.has_foreign_names();
         events.retain(|it| (!sets_definer && it.definer != own) || is_misread(it));
     }
     if events.is_empty() {
@@ -193,7 +194,11 @@ pub(super) async fn check(
             "scheduled events run only on the active side",
         ));
     }
-    let names = Vec::from_iter(events.into_iter().map(|it| it.name));
+    let names = Vec::from_iter(
+        events
+            .into_iter()
+            .map(|it| host.object_name(&it.database, &it.name)),
+    );
     if scope.is_shared() {
         let found = format!(
             "events keep running for the rows outside the row filters: {}",

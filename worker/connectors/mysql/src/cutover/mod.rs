@@ -389,7 +389,7 @@ async fn block_writes(
     }
     // The tenants that stay still need the scheduled events.
     if !scope.is_shared() {
-        events::set_running(&mut session, host, work, false).await?;
+        events::set_running(&mut session, host, work, scope, false).await?;
     }
     wait_for_prepared(&mut session, work).await
 }
@@ -710,7 +710,7 @@ impl WriteBlocker for MysqlConnector {
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
         let mut session = open_session(&self.host, work).await?;
         unblock_writes(&mut session, &self.host, work).await?;
-        events::set_running(&mut session, &self.host, work, true).await
+        events::set_running(&mut session, &self.host, work, &self.block_scope, true).await
     }
 
     async fn disarm(&self, work: &WriteBlockRequest) -> Result<()> {

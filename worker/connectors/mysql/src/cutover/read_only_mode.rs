@@ -252,7 +252,7 @@ pub async fn check_read_only_method(
              the new side";
         return Ok(unknown.warning(name, work.end, impact));
     }
-    let (mut accounts, fixes) = connected_exempt_accounts(session, host).await?;
+    let (mut accounts, fixes) = connected_exempt_accounts(session, host, work).await?;
     accounts.dedup();
     if !accounts.is_empty() {
         let check = failed(Code::CheckFound, format_name_list(&accounts)).means(
@@ -288,13 +288,14 @@ async fn exempt_accounts(session: &mut MysqlSession) -> Result<Vec<String>> {
 async fn connected_exempt_accounts(
     session: &mut MysqlSession,
     host: &MysqlHost,
+    work: &WriteBlockRequest,
 ) -> Result<(Vec<String>, Vec<String>)> {
     let sql = format!(
         "SELECT DISTINCT u.grantee, CONCAT('REVOKE ', u.privilege_type, ' ON *.* FROM ', u.grantee) FROM \
          information_schema.processlist p JOIN information_schema.user_privileges u ON u.grantee LIKE \
-         CONCAT('''', p.user, '''@%') WHERE u.privilege_type IN ('SUPER', 'CONNECTION_ADMIN') AND p.db = {} AND \
+         CONCAT('''', p.user, '''@%') WHERE u.privilege_type IN ('SUPER', 'CONNECTION_ADMIN') AND p.db IN ({}) AND \
          p.user <> SUBSTRING_INDEX(USER(), '@', 1) ORDER BY 1",
-        text_literal(&host.database)
+        host.database_literals(&work.tables)
     );
     let rows = session.query_rows(&sql).await?;
     let pair = |row: Vec<Option<String>>| {

@@ -20,7 +20,7 @@ use super::{events, is_blocked, read_only_mode};
 use crate::connection::galera;
 use crate::connection::open_transactions::kill_remedy;
 use crate::connection::privileges::Grants;
-use crate::connection::quote::{database_of, quote_ident, text_literal};
+use crate::connection::quote::{database_of, quote_ident};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::{MysqlHost, MysqlSession};
@@ -150,6 +150,15 @@ impl<'a> MysqlCutoverChecker<'a> {
                 fixes.push(format!("GRANT {privilege} ON {database}.* TO {grantee}"));
             }
         }
+        for other in self.host.databases_of(&self.work.tables) {
+            if other != database && !grants.might_allow("TRIGGER", other) {
+                lacking.push(format!("TRIGGER on {other}"));
+                fixes.push(format!(
+                    "GRANT TRIGGER ON {}.* TO {grantee}",
+                    quote_ident(other)
+                ));
+            }
+        }
         for (database, table) in tables.ancestors() {
             let is_held = |privilege: &&str| grants.on_table(privilege, database, table);
             if !["SELECT", "TRIGGER"].iter().all(is_held) {
@@ -192,8 +201,8 @@ impl<'a> MysqlCutoverChecker<'a> {
         {
             // A reader, such as a dump, holds the metadata locks that creating the triggers needs.
             condition = format!(
-                "({condition} OR p.db = {})",
-                text_literal(&self.host.database)
+                "({condition} OR p.db IN ({}))",
+                self.host.database_literals(&self.work.tables)
             );
         }
         let writers = list_transactions(&mut self.session, &condition, LONG_SECONDS).await?;
@@ -327,12 +336,19 @@ impl<'a> MysqlCutoverChecker<'a> {
     /// Fails if the user could not apply the changes of reverse replication.
     async fn check_reverse_privileges(&mut self) -> Result<Check> {
         let name = "way-back-privileges";
-        let (grants, database) = (
-            Grants::current(&mut self.session).await?,
-            &self.host.database,
-        );
+        let grants = Grants::current(&mut self.session).await?;
+        let mut databases = self.host.databases_of(&self.work.tables);
         let mut lacking = vec!["INSERT", "UPDATE", "DELETE", "CREATE"];
-        lacking.retain(|privilege| !grants.might_allow(privilege, database));
+        lacking.retain(|privilege| {
+            databases
+                .iter()
+                .any(|it| !grants.might_allow(privilege, it))
+        });
+        databases.retain(|it| {
+            lacking
+                .iter()
+                .any(|privilege| !grants.might_allow(privilege, it))
+        });
         if lacking.is_empty() {
             return Ok(self.passed(name, "the user can apply replicated changes"));
         }
@@ -340,13 +356,16 @@ impl<'a> MysqlCutoverChecker<'a> {
             current_account(&mut self.session).await?,
             lacking.join(", "),
         );
-        Ok(self
+        let check = self
             .failed(name, Code::Privileges, format!("{grantee} lacks {lacking}"))
-            .means("reverse replication could not write to this database")
-            .fix(format!(
+            .means("reverse replication could not write to this database");
+        let grant = |database: &str| {
+            format!(
                 "GRANT {lacking} ON {}.* TO {grantee}",
                 quote_ident(database)
-            )))
+            )
+        };
+        Ok(with_fixes(check, databases.into_iter().map(grant)))
     }
 
     /// Warns about replicas and other tools that read the binlog, which a cutover does not move.
@@ -374,8 +393,8 @@ impl<'a> MysqlCutoverChecker<'a> {
         let sql = format!(
             "SELECT CONCAT('session ', p.id, ' of ', p.user) FROM information_schema.innodb_trx t JOIN \
              information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE t.trx_rows_modified \
-             > 0 AND p.db = {} AND p.user <> SUBSTRING_INDEX(USER(), '@', 1)",
-            text_literal(&self.host.database)
+             > 0 AND p.db IN ({}) AND p.user <> SUBSTRING_INDEX(USER(), '@', 1)",
+            self.host.database_literals(&self.work.tables)
         );
         let rows = self.session.query_rows(&sql).await?;
         let writers: Vec<String> = rows.into_iter().flatten().flatten().collect();

@@ -96,25 +96,30 @@ async fn open_tables(
     Ok(())
 }
 
-/// Returns the names of the MariaDB sequences in the endpoint's database.
-async fn list_sequences(session: &mut MysqlSession, host: &MysqlHost) -> Result<Vec<String>> {
+/// Returns the names of the MariaDB sequences in the endpoint's databases.
+async fn list_sequences(session: &mut MysqlSession) -> Result<Vec<TableRef>> {
     if !session.info.mariadb {
         return Ok(Vec::new());
     }
-    let sql = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND table_type = \
-         'SEQUENCE'",
-        text_literal(&host.database)
-    );
-    let rows = session.query_rows(&sql).await?;
-    Ok(rows.into_iter().flatten().flatten().collect())
+    let sql = |database: &str| {
+        format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {database} AND \
+             table_type = 'SEQUENCE'"
+        )
+    };
+    let rows = session.query_tables(&sql).await?;
+    Ok(rows.into_iter().map(|(name, _)| name).collect())
 }
 
 /// Implements `Connector::sequences`.
 pub async fn list_named(host: &MysqlHost, role: Role) -> Result<Vec<Sequence>> {
     let mut session = host.open(role, SessionUse::Read).await?;
-    let names = list_sequences(&mut session, host).await?;
-    Ok(names.into_iter().map(Sequence::standalone).collect())
+    let names = list_sequences(&mut session).await?;
+    Ok(Vec::from_iter(names.into_iter().map(|name| {
+        let mut sequence = Sequence::standalone(name.name);
+        sequence.name.schema = name.schema;
+        sequence
+    })))
 }
 
 fn qualified_name(host: &MysqlHost, relation: &TableRef) -> String {
@@ -239,15 +244,15 @@ pub async fn read_next_values(
         Some(SequenceValue { table, name, next })
     };
     let mut numbers: Vec<SequenceValue> = counters.into_iter().filter_map(number).collect();
-    let database = quote_ident(&host.database);
-    for some in list_sequences(&mut session, host)
+
+    for some in list_sequences(&mut session)
         .await?
         .chunks(OBJECTS_PER_STATEMENT)
     {
         let each = some.iter().enumerate().map(|(at, name)| {
             // Skip cached values, which the server may already have issued.
-            let name = quote_ident(name);
-            format!("SELECT {at}, next_not_cached_value FROM {database}.{name}")
+            let name = qualified_name(host, name);
+            format!("SELECT {at}, next_not_cached_value FROM {name}")
         });
         let sql = each.collect::<Vec<_>>().join(" UNION ALL ");
         for row in session.query_rows(&sql).await? {
@@ -255,7 +260,7 @@ pub async fn read_next_values(
             let name = cell(0).and_then(|at| some.get(usize::try_from(at).ok()?));
             numbers.extend(name.zip(cell(1)).map(|(name, next)| SequenceValue {
                 table: None,
-                name: name.clone(),
+                name: name.to_string(),
                 next: next.cast_unsigned(),
             }));
         }
@@ -278,9 +283,9 @@ pub async fn read_key_generators(
     let mut generators = KeyGenerator::for_auto_increment(&work.tables, offset, increment);
     // `SETVAL` keeps the offset only of a sequence with `INCREMENT 0`, which follows these settings.
     let mut sequence_increment = increment;
-    for name in list_sequences(&mut session, host).await? {
-        let (database, name) = (quote_ident(&host.database), quote_ident(&name));
-        let sql = format!("SELECT `increment` FROM {database}.{name}");
+    for name in list_sequences(&mut session).await? {
+        let name = qualified_name(host, &name);
+        let sql = format!("SELECT `increment` FROM {name}");
         if session.query_value(&sql).await?.as_deref() != Some("0") {
             sequence_increment = 1;
         }
@@ -352,14 +357,16 @@ pub async fn advance_next_values(
     if sequences.is_empty() {
         return Ok(());
     }
-    let existing = list_sequences(&mut session, host).await?;
-    let database = quote_ident(&host.database);
-    let moves = sequences
-        .iter()
-        .filter(|value| existing.contains(&value.name));
-    let moves = moves.map(|value| {
-        let (name, next) = (quote_ident(&value.name), value.next.cast_signed());
-        format!("SETVAL({database}.{name}, {next}, 0)")
+    let existing = list_sequences(&mut session).await?;
+
+    let existing = BTreeMap::from_iter(
+        existing
+            .iter()
+            .map(|it| (it.to_string(), qualified_name(host, it))),
+    );
+    let moves = sequences.iter().filter_map(|value| {
+        let (name, next) = (existing.get(&value.name)?, value.next.cast_signed());
+        Some(format!("SETVAL({name}, {next}, 0)"))
     });
     let moves: Vec<String> = moves.collect();
     for chunk in moves.chunks(OBJECTS_PER_STATEMENT) {

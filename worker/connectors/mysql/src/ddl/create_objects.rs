@@ -31,13 +31,15 @@ use super::sql_builder::objects_database;
 use crate::catalog::database_name_rewrite;
 use crate::catalog::inspection::current_database;
 use crate::catalog::schema_objects::{self, parse_definer};
+use crate::catalog::selected_databases;
 use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
+use crate::connection::session::database_selection::UNKNOWN_DATABASE;
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SessionUse};
 use crate::error::{MISSING_DEPENDENCY, MysqlError, SPECIFIC_ACCESS_DENIED};
 use crate::load::metadata_tables::METADATA_TABLES;
 
-/// Creates the objects of `stage` in `database`. Existing objects are replaced only in recreate
-/// mode.
+/// Creates the objects of `stage` in `database`, unless they name their own. Existing objects are
+/// replaced only in recreate mode.
 pub async fn create_objects(
     ddl: &mut MysqlDdlSession,
     database: &str,
@@ -54,9 +56,7 @@ pub async fn create_objects(
         None => None,
     };
     let existing = existing_objects(&mut ddl.session, database, &work.spec).await?;
-    ddl.session
-        .run(&format!("USE {}", quote_ident(database)))
-        .await?;
+    ddl.session.use_database(database).await?;
     // A recreated sequence would reissue values that tables outside the job already use.
     let is_reusable = |item: &SchemaObject| {
         item.kind == "sequence"
@@ -73,16 +73,16 @@ pub async fn create_objects(
         let mut pipelined = 0;
         for (position, object) in waiting.iter().enumerate() {
             if let Some(pipeline) = pipeline.as_mut().filter(|_| position >= pipelined) {
-                let next = plain_definitions(&waiting[position..], &existing, work, ddl.is_retry);
-                pipelined = position + run_pipelined(ddl, pipeline, database, &next).await?;
+                let (database, next) =
+                    in_one_database(ddl.session.host(), database, &waiting[position..]);
+                let next = plain_definitions(next, &existing, work, ddl.is_retry);
+                pipelined = position + run_pipelined(ddl, pipeline, &database, &next).await?;
             }
             let created = if position < pipelined {
                 Ok(())
             } else {
-                let created = match object_statements(object, &existing, work, ddl.is_retry)? {
-                    Some(statements) => run_definition(ddl, database, &statements).await,
-                    None => replace_routine(ddl, database, object).await,
-                };
+                let statements = object_statements(object, &existing, work, ddl.is_retry)?;
+                let created = Box::pin(create_object(ddl, database, object, statements)).await;
                 restore_session_settings(&mut ddl.session).await?;
                 created
             };
@@ -107,19 +107,74 @@ pub async fn create_objects(
     }
 }
 
-/// Returns whether the current database contains tables outside the job.
+/// Returns the database of the first object, and the leading objects that share it.
+fn in_one_database<'a>(
+    host: &MysqlHost,
+    default: &str,
+    objects: &'a [&'a SchemaObject],
+) -> (String, &'a [&'a SchemaObject]) {
+    let mut databases = objects
+        .iter()
+        .take(OBJECTS_MAX)
+        .map(|it| host.locate(default, &it.kind, &it.name).0);
+    let first = databases.next().unwrap_or_default();
+    let others = databases.take_while(|it| *it == first).count();
+    (first, &objects[..=others])
+}
+
+/// Runs the result of [`object_statements`] in the object's database, and returns to `default`.
+async fn create_object(
+    ddl: &mut MysqlDdlSession,
+    default: &str,
+    object: &SchemaObject,
+    statements: Option<Vec<String>>,
+) -> std::result::Result<(), MysqlError> {
+    let (database, name) = ddl
+        .session
+        .host()
+        .locate(default, &object.kind, &object.name);
+    if database != default {
+        match ddl.session.use_database(&database).await {
+            Err(failed)
+                if failed.number == UNKNOWN_DATABASE && object.kind.starts_with(REMOVAL_PREFIX) =>
+            {
+                return Ok(());
+            }
+            used => used?,
+        }
+    }
+    let created = match statements {
+        Some(statements) => run_definition(ddl, &database, &statements).await,
+        None => replace_routine(ddl, (&database, name), object).await,
+    };
+    if database != default && ddl.session.is_alive() {
+        ddl.session.use_database(default).await?;
+    }
+    created
+}
+
+/// Returns whether the current database, or a selected one, contains tables outside the job.
 async fn has_unrelated_tables(session: &mut MysqlSession, work: &DdlRequest) -> Result<bool> {
-    let sql = "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type \
-               NOT IN ('VIEW', 'SEQUENCE')";
-    let own = work.tables.iter().map(|table| table.target.name.as_str());
-    let own: BTreeSet<&str> = own.chain(METADATA_TABLES).collect();
-    let mut names = session
-        .query_rows(sql)
-        .await?
-        .into_iter()
-        .flatten()
-        .flatten();
-    Ok(names.any(|name| !own.contains(name.as_str())))
+    let has_selection = session.host().selection.is_some();
+    let sql = |database: &str| {
+        format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND table_type \
+             NOT IN ('VIEW', 'SEQUENCE')",
+            if has_selection {
+                database
+            } else {
+                "DATABASE()"
+            }
+        )
+    };
+    let found = session.query_tables(&sql).await?;
+    let own = work.tables.iter().map(|it| &it.target);
+    let own =
+        BTreeSet::from_iter(own.map(|it| (it.schema.as_ref().filter(|_| has_selection), &it.name)));
+    Ok(found.iter().any(|(it, _)| {
+        !METADATA_TABLES.contains(&it.name.as_str())
+            && !own.contains(&(it.schema.as_ref(), &it.name))
+    }))
 }
 
 /// Fails with a list of the existing target objects that conflict with the job's objects. Runs
@@ -141,7 +196,9 @@ pub async fn reject_conflicting_objects(
         find_existing(object, &existing).is_some_and(|found| !is_same_definition(found, object))
     };
     // Sequence values cannot conflict: they are not definitions, and the server never lowers them.
-    let is_planned = |item: &&SchemaObject| !item.is_value() && !work.spec.leaves_alone(item);
+    let is_planned = |item: &&SchemaObject| {
+        !item.is_value() && item.kind != SchemaObject::DATABASE && !work.spec.leaves_alone(item)
+    };
     let planned = work.objects.iter().filter(is_planned);
     let conflicts: Vec<&SchemaObject> = planned.filter(is_other).collect();
     if conflicts.is_empty() {
@@ -206,6 +263,7 @@ fn object_statements(
         }
         // CDC has created the sequence for a new column or table, and the source altered it later.
         Some(statements) if object.optional => statements,
+        Some(statements) if object.kind == SchemaObject::DATABASE => statements,
         // An earlier attempt created the object, and this server formats its definition
         // differently.
         _ if is_retry && !is_unrelated_trigger(found, &work.tables) => Vec::new(),
@@ -222,7 +280,10 @@ pub async fn check_namesakes(
 ) -> Result<Option<Check>> {
     const NAME: &str = "object-namesakes";
     let planned = Vec::from_iter(plan.objects.iter().filter(|it| {
-        it.stage == ObjectStage::AfterData && !it.is_value() && spec.excluding(it).is_none()
+        it.stage == ObjectStage::AfterData
+            && !it.is_value()
+            && it.kind != SchemaObject::DATABASE
+            && spec.excluding(it).is_none()
     }));
     if planned.is_empty() {
         return Ok(None);
@@ -262,9 +323,9 @@ pub async fn check_namesakes(
 fn is_unrelated_trigger(found: &SchemaObject, tables: &[TablePlan]) -> bool {
     let owner = found.needs.first().filter(|_| found.kind == "trigger");
     owner.map(|name| name.to_lowercase()).is_some_and(|name| {
-        tables
-            .iter()
-            .all(|it| it.target.name.to_lowercase() != name)
+        tables.iter().all(|it| {
+            it.target.name.to_lowercase() != name && it.target.full_name().to_lowercase() != name
+        })
     })
 }
 
@@ -273,6 +334,13 @@ async fn existing_objects(
     database: &str,
     spec: &JobSpec,
 ) -> Result<Vec<SchemaObject>> {
+    if session.host().selection.is_some() {
+        return Ok(
+            Box::pin(selected_databases::read_objects(session, spec, &[]))
+                .await?
+                .objects,
+        );
+    }
     let exists = format!(
         "SELECT 1 FROM information_schema.schemata WHERE schema_name = {}",
         text_literal(database)
@@ -281,9 +349,7 @@ async fn existing_objects(
         return Ok(Vec::new());
     }
     // The server qualifies names outside the current database.
-    session
-        .run(&format!("USE {}", quote_ident(database)))
-        .await?;
+    session.use_database(database).await?;
     let database = current_database(session, database).await?;
     Ok(schema_objects::read_objects(session, &database, spec, &[])
         .await?
@@ -301,16 +367,29 @@ pub async fn list_name_conflicts<'a>(
     if relations.is_empty() {
         return Ok(Vec::new());
     }
-    let sql = format!(
-        "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table'), table_name \
-         FROM information_schema.tables WHERE table_schema = {}",
-        text_literal(database)
-    );
-    let rows = session.query_rows(&sql).await?;
-    let removal = |kind: &str, name: &str| {
-        let (database, name) = (quote_ident(database), quote_ident(name));
-        format!("SET foreign_key_checks = 0; DROP {kind} {database}.{name}")
+    let only = session.host().selection.is_none().then_some(database);
+    let sql = |selected: &str| {
+        format!(
+            "SELECT table_name, IF(table_type IN ('VIEW', 'SEQUENCE'), LOWER(table_type), 'table') \
+             FROM information_schema.tables WHERE table_schema = {}",
+            only.map_or(selected.to_owned(), text_literal)
+        )
     };
+    let mut rows = Vec::new();
+    for (selected, row) in session.query_databases(&sql).await? {
+        let (database, name) = (
+            only.unwrap_or(&selected),
+            row[0].as_deref().unwrap_or_default(),
+        );
+        let quoted = format!("{}.{}", quote_ident(database), quote_ident(name));
+        rows.push(vec![
+            Some(session.host().object_name(database, name)),
+            row[1].clone(),
+            Some(quoted),
+        ]);
+    }
+    let removal =
+        |kind: &str, name: &str| format!("SET foreign_key_checks = 0; DROP {kind} {name}");
     Ok(object_conflicts::find_kind_conflicts(
         &relations, &rows, removal,
     ))
@@ -387,7 +466,7 @@ fn restore_settings_sql() -> String {
 /// MySQL lacks.
 async fn replace_routine(
     ddl: &mut MysqlDdlSession,
-    database: &str,
+    (database, name): (&str, &str),
     object: &SchemaObject,
 ) -> std::result::Result<(), MysqlError> {
     if ddl.session.info.mariadb {
@@ -402,13 +481,7 @@ async fn replace_routine(
         let statements = Vec::from_iter(statements);
         return run_definition(ddl, database, &statements).await;
     }
-    let grants = read_grants(
-        &mut ddl.session,
-        database,
-        altered_kind(object),
-        &object.name,
-    )
-    .await?;
+    let grants = read_grants(&mut ddl.session, database, altered_kind(object), name).await?;
     let grants = grants.unwrap_or_default();
     // Repeating the grants proves that they can be restored, before anything is dropped.
     ddl.run_ddl_together(&grants).await?;

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use common::base::error_code::ErrorClass;
 use common::base::id::JobUid;
 use common::schema::ported_object::TargetObject;
-use common::schema::{Engine, TableSchema};
+use common::schema::{Engine, SchemaObject, TableSchema};
 use connector_base::api::object_editor::{ObjectEditor, Presence};
 use connector_base::{DdlRequest, Result};
 
@@ -141,6 +141,8 @@ fn after_view_name(create: &str) -> &str {
 impl ObjectEditor for MysqlObjectEditor {
     async fn presence(&mut self, object: &TargetObject) -> Result<Presence> {
         let (catalog, body, condition) = match object.kind.as_str() {
+            // Its statements also update an existing database.
+            SchemaObject::DATABASE => return Ok(Presence::Absent),
             "view" => ("table", "''", String::new()),
             "trigger" => ("trigger", "action_statement", String::new()),
             kind => (

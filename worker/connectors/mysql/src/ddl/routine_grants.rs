@@ -88,12 +88,13 @@ pub async fn check(
     {
         lacking.insert(format!("{definer} ON *.*"));
     }
-    let database = &host.database;
+
     for change in &replaced {
         if is_mariadb || !is_routine(change) {
             continue;
         }
-        let grants = read_grants(&mut session, database, &change.kind, &change.name).await?;
+        let (database, name) = &host.locate(&host.database, &change.kind, &change.name);
+        let grants = read_grants(&mut session, database, &change.kind, name).await?;
         if grants.is_none() {
             lacking.insert("SELECT ON mysql.*".to_owned());
         }

@@ -44,8 +44,11 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
     };
     // Schema inspection has already reported if the user cannot set this variable.
     let _ = ddl.session.run(sql_builder::EXPLICIT_DEFAULTS).await;
-    let objects_db = sql_builder::objects_database(host.database.as_str(), &work.tables);
     let database = host.database.as_str();
+    let objects_db = match host.selection {
+        Some(_) => database,
+        None => sql_builder::objects_database(database, &work.tables),
+    };
     let tables = Vec::from_iter(work.task_tables()?.iter().map(|table| &table.target));
     match work.kind.first_member() {
         TaskKind::Create => create_all(&mut ddl, host, &work, objects_db).await?,

@@ -8,6 +8,7 @@ use crate::catalog::create_table_parser::definition_lines;
 use crate::catalog::database_name_rewrite::fill_placeholder;
 use crate::catalog::type_mapping::{TypeClass, type_class};
 use crate::connection::quote::{database_of, quote_ident, quote_idents, quote_string, table_name};
+use crate::connection::session::MysqlHost;
 
 /// The setting that prevents a `TIMESTAMP` column without a default from implicitly getting
 /// `ON UPDATE CURRENT_TIMESTAMP`.
@@ -44,18 +45,27 @@ pub fn innodb_options(own: &str, collation: &str, comment: &str) -> String {
 }
 
 /// Returns all DDL statements that the plan runs on an empty target, in execution order.
-pub fn plan_statements(database: &str, plan: &Plan) -> Vec<String> {
+pub fn plan_statements(host: &MysqlHost, plan: &Plan) -> Vec<String> {
+    let database = host.database.as_str();
     let objects_db = objects_database(database, &plan.tables);
     let staged = |stage: ObjectStage| {
         let objects = plan.objects.iter().filter(move |o| o.stage == stage);
-        let statements = objects.flat_map(|object| &object.statements);
-        statements.map(move |statement| fill_placeholder(statement, objects_db))
+        objects.flat_map(move |object| {
+            let (database, name) = host.locate(objects_db, &object.kind, &object.name);
+            let select = (name != object.name).then(|| format!("USE {}", quote_ident(&database)));
+            select.into_iter().chain(
+                object
+                    .statements
+                    .iter()
+                    .map(move |sql| fill_placeholder(sql, &database)),
+            )
+        })
     };
     let mut sql: Vec<String> = Vec::new();
     for table in &plan.tables {
         let name = database_of(database, &table.target);
         let create = create_database_sql(name);
-        if name != database && !sql.contains(&create) {
+        if (name != database || host.selection.is_some()) && !sql.contains(&create) {
             sql.push(create);
         }
     }

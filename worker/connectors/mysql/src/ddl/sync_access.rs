@@ -6,7 +6,7 @@ use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::{Result, Role};
 
-use crate::catalog::roles_and_grants::{AccountScope, own_account, read_rules};
+use crate::catalog::roles_and_grants::{AccountScope, granted_database, own_account, read_rules};
 use crate::connection::privileges::Grants;
 use crate::connection::quote::quote_ident;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
@@ -18,7 +18,7 @@ pub async fn sync_access(host: &MysqlHost, request: AccessRequest) -> Result<Vec
     }
     let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
     let own = own_account(&mut session).await?;
-    let mut existing = read_rules(&mut session, host, AccountScope::Target).await?;
+    let mut existing = read_rules(&mut session, host, AccountScope::Target, None).await?;
     if matches!(request.mode, AccessMode::Rehearse(_)) {
         // Objects that do not exist yet need the same privileges once they do.
         let objects = request
@@ -59,17 +59,27 @@ async fn missing_privileges(
     own: &str,
 ) -> Result<Vec<AccessGap>> {
     let grants = Grants::current(session).await?;
-    let database = format!("{}.*", quote_ident(&host.database));
+
     let mut gaps: Vec<AccessGap> = Vec::new();
     for rule in pending {
         let mut lacking = Vec::new();
         if rule.kind == AccessKind::Account && !grants.on_server("CREATE USER") {
             lacking.push("CREATE USER ON *.*".to_owned());
         }
-        if rule.kind == AccessKind::Privilege {
+        if rule.kind == AccessKind::Attribute {
             let needed = privilege_names(&rule.grant).chain(["GRANT OPTION"]);
-            let needed = needed.filter(|name| !grants.might_allow(name, &host.database));
-            lacking.extend(needed.map(|name| format!("{name} ON {database}")));
+            lacking.extend(
+                needed
+                    .filter(|name| !grants.on_server(name))
+                    .map(|name| format!("{name} ON *.*")),
+            );
+        }
+        if rule.kind == AccessKind::Privilege {
+            let database = granted_database(rule).unwrap_or_else(|| host.database.clone());
+            let needed = privilege_names(&rule.grant).chain(["GRANT OPTION"]);
+            let needed =
+                needed.filter(|name| !grants.might_allow(name, &database.replace('\\', "")));
+            lacking.extend(needed.map(|name| format!("{name} ON {}.*", quote_ident(&database))));
         }
         for privilege in lacking {
             let fix = Some(format!("GRANT {privilege} TO {own}"));
@@ -77,7 +87,7 @@ async fn missing_privileges(
                 gaps.push(AccessGap {
                     what: format!("{}: {own} lacks {privilege}", rule.describe()),
                     fix,
-                    is_fatal: true,
+                    is_fatal: rule.kind != AccessKind::Attribute,
                 });
             }
         }

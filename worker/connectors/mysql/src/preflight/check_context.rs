@@ -3,6 +3,7 @@
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::schema::SchemaObject;
 use common::spec::job::JobPurpose;
 use connector_base::shared::preflight::check_result_builders::check_not_run;
 use connector_base::{CheckRequest, Probed, Result, Role};
@@ -48,6 +49,27 @@ impl MysqlCheckContext<'_> {
             Ok(check) => check,
             Err(error) => check_not_run(name, self.side, error),
         }
+    }
+
+    /// Returns the databases that the job writes to, which need not exist yet.
+    pub fn target_databases(&self) -> Vec<String> {
+        let defined = self
+            .request
+            .objects
+            .iter()
+            .filter(|it| it.kind == SchemaObject::DATABASE);
+        let schemas = self
+            .request
+            .tables
+            .iter()
+            .filter_map(|it| it.schema.clone());
+        let mut names = Vec::from_iter(defined.map(|it| it.name.clone()).chain(schemas));
+        names.sort();
+        names.dedup();
+        if self.host.selection.is_none() || names.is_empty() {
+            return vec![self.host.database.clone()];
+        }
+        names
     }
 
     pub fn passed(&self, name: &str, found: impl Into<String>) -> Check {
@@ -122,4 +144,17 @@ pub fn column_text(row: &[String], at: usize) -> &str {
 
 pub fn is_privilege_error(failed: &MysqlError) -> bool {
     failed.error.failure.code == Code::Privileges
+}
+
+/// Combines the results of one check for at least one database: the worst, with the remedies of its equals.
+pub fn worst_check(mut checks: Vec<Check>) -> Check {
+    checks.sort_by_key(|it| (it.grade != CheckOutcome::Failed, it.code.is_none()));
+    let mut worst = checks.remove(0);
+    checks.retain(|it| it.grade == worst.grade);
+    for fix in checks.into_iter().flat_map(|it| it.fixes) {
+        if !worst.fixes.contains(&fix) {
+            worst.fixes.push(fix);
+        }
+    }
+    worst
 }

@@ -1,7 +1,7 @@
 //! Checks that views, triggers, routines and events can be created on the target. They are created
 //! only after the copy and need additional privileges and settings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::naming::shell_word;
@@ -14,11 +14,11 @@ use connector_base::shared::preflight::check_result_builders::{
 use connector_base::shared::preflight::object_conflicts::reject_kind_conflicts;
 use connector_base::{Probed, Result};
 
-use super::check_context::{MysqlCheckContext, PROBE_NAME, column_text, is_privilege_error};
+use super::check_context::{MysqlCheckContext, PROBE_NAME, is_privilege_error, worst_check};
 use crate::catalog::database_name_rewrite::external_tables;
 use crate::catalog::schema_objects::parse_definer;
 use crate::connection::privileges::{Grants, classify_probe};
-use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::MysqlSession;
 use crate::ddl::create_objects::list_name_conflicts;
@@ -42,10 +42,31 @@ pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
         return Ok(ctx.passed(name, "no objects other than tables need to be created"));
     }
     let grants = Grants::current(&mut ctx.session).await?;
+    let mut by_database: BTreeMap<String, Vec<SchemaObject>> = BTreeMap::new();
+    for object in missing {
+        let (database, _) = ctx
+            .host
+            .locate(&ctx.host.database, &object.kind, &object.name);
+        by_database.entry(database).or_default().push(object);
+    }
+    let mut checks = Vec::new();
+    for (database, missing) in by_database {
+        checks.push(check_database_objects(ctx, &grants, &database, missing).await?);
+    }
+    Ok(worst_check(checks))
+}
+
+async fn check_database_objects(
+    ctx: &mut MysqlCheckContext<'_>,
+    grants: &Grants,
+    database: &str,
+    missing: Vec<SchemaObject>,
+) -> Result<Check> {
+    let name = "objects";
     let privileges: BTreeSet<&str> = { missing.iter() }
         .filter_map(|object| required_privilege(&object.kind))
         .collect();
-    let database = &ctx.host.database;
+
     let lacks = |privilege: &&str| !grants.might_allow(privilege, database);
     let lacking: Vec<&str> = privileges.into_iter().filter(lacks).collect();
     if !lacking.is_empty() {
@@ -68,7 +89,7 @@ pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     }
     let refused = rejected_by_binlog_rules(ctx, &missing).await?;
     if refused.is_empty() {
-        return check_definers(ctx, name, &missing).await;
+        return check_definers(ctx, name, database, &missing).await;
     }
     let found = format!(
         "log_bin_trust_function_creators is OFF, so the server will refuse to create {}",
@@ -80,6 +101,28 @@ pub async fn check_objects(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     Ok(check.means(impact).fix(TRUST_FUNCTION_CREATORS))
 }
 
+/// Returns the quoted names of the tables and views that the job creates in selected databases.
+fn planned_relations(ctx: &MysqlCheckContext<'_>) -> BTreeSet<String> {
+    let (host, request) = (ctx.host, ctx.request);
+    if host.selection.is_none() {
+        return BTreeSet::new();
+    }
+    let views = request
+        .objects
+        .iter()
+        .filter(|it| it.kind == "view")
+        .map(|it| {
+            let (database, name) = host.locate(&host.database, &it.kind, &it.name);
+            format!("{}.{}", quote_ident(&database), quote_ident(name))
+        });
+    request
+        .tables
+        .iter()
+        .map(|it| table_name(&host.database, it))
+        .chain(views)
+        .collect()
+}
+
 /// Fails if a view reads a table of another database that is missing or unreadable on the target.
 async fn check_external_tables(
     ctx: &mut MysqlCheckContext<'_>,
@@ -87,11 +130,15 @@ async fn check_external_tables(
     missing: &[SchemaObject],
 ) -> Result<Option<Check>> {
     let (mut found, mut exclusions) = (Vec::new(), Vec::new());
+    let planned = planned_relations(ctx);
     for view in missing {
         if view.kind != "view" || view.optional {
             continue;
         }
         for table in external_tables(view.statements.last().map_or("", String::as_str)) {
+            if planned.contains(&table) {
+                continue;
+            }
             let Err(failed) = ctx
                 .query_rows(&format!("SELECT 1 FROM {table} LIMIT 0"))
                 .await
@@ -120,13 +167,14 @@ async fn check_external_tables(
 async fn check_definers(
     ctx: &mut MysqlCheckContext<'_>,
     name: &str,
+    database: &str,
     missing: &[SchemaObject],
 ) -> Result<Check> {
     let planned = missing.iter().filter(|_| !ctx.request.spec.grants);
     let planned = planned.filter_map(|object| object.statements.last());
     let as_definer = planned.filter(|sql| !sql.contains("SQL SECURITY INVOKER"));
     let accounts = BTreeSet::from_iter(as_definer.filter_map(|sql| Some(parse_definer(sql)?.0)));
-    let (database, mut lacking) = (&ctx.host.database, Vec::new());
+    let mut lacking = Vec::new();
     let mut hidden = None;
     for account in accounts {
         let shown = match ctx.query_rows(&format!("SHOW GRANTS FOR {account}")).await {
@@ -189,10 +237,11 @@ fn required_privilege(kind: &str) -> Option<&'static str> {
 /// missing on the target.
 async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<SchemaObject>> {
     let mut objects = ctx.request.objects.clone();
+    objects.retain(|it| it.kind != SchemaObject::DATABASE);
     if objects.is_empty() || ctx.request.replaces() {
         return Ok(objects);
     }
-    let mut existing = Vec::new();
+    let mut existing = BTreeSet::new();
     for (kind, catalog, name, schema) in [
         ("'view'", "views", "table_name", "table_schema"),
         ("'trigger'", "triggers", "trigger_name", "trigger_schema"),
@@ -204,17 +253,17 @@ async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<Schema
         ),
         ("'event'", "events", "event_name", "event_schema"),
     ] {
-        let database = text_literal(&ctx.host.database);
-        let sql = format!(
-            "SELECT {kind}, {name} FROM information_schema.{catalog} WHERE {schema} = {database}"
-        );
-        existing.extend(ctx.query_rows(&sql).await?);
+        let sql = |database: &str| {
+            format!(
+                "SELECT {kind}, {name} FROM information_schema.{catalog} WHERE {schema} = {database}"
+            )
+        };
+        for (database, row) in ctx.session.query_databases(&sql).await? {
+            let [kind, name] = [0, 1].map(|at: usize| row[at].clone().unwrap_or_default());
+            existing.insert((kind, ctx.host.object_name(&database, &name)));
+        }
     }
-    let exists = |object: &SchemaObject| {
-        let mut existing = existing.iter();
-        existing.any(|row| column_text(row, 0) == object.kind && column_text(row, 1) == object.name)
-    };
-    objects.retain(|object| !exists(object));
+    objects.retain(|it| !existing.contains(&(it.kind.clone(), it.name.clone())));
     Ok(objects)
 }
 

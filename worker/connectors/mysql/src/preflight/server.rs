@@ -8,7 +8,7 @@ use connector_base::{Probed, Result};
 
 use super::check_context::{MysqlCheckContext, column_text};
 use crate::connection::open_transactions::kill_remedy;
-use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::quote::quote_ident;
 
 /// The oldest MariaDB version that Sterna is tested with, as (major, minor).
 const OLDEST_MARIADB: (u32, u32) = (10, 6);
@@ -253,9 +253,4 @@ async fn check_long_transactions(ctx: &mut MysqlCheckContext<'_>) -> Result<Chec
              it to end before starting, and fails after a timeout",
         );
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
-}
-
-/// Returns the database name as an SQL string literal.
-pub fn database_literal(ctx: &MysqlCheckContext<'_>) -> String {
-    text_literal(&ctx.host.database)
 }

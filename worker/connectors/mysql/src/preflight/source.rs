@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
+use common::base::glob_pattern::is_literal;
 use common::cdc::FollowMode;
 use common::plan::naming;
 use common::plan::preflight_result::Check;
@@ -12,8 +13,8 @@ use connector_base::shared::connection::query_batch::QueryBatch;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
 
-use super::check_context::{MysqlCheckContext, column_text, is_privilege_error};
-use super::server::database_literal;
+use super::check_context::{MysqlCheckContext, is_privilege_error};
+
 use crate::cdc::schema_trace::ddl_scan::DdlScan;
 use crate::connection::lock_probe::ALWAYS_PROBED_MAX;
 use crate::connection::quote::{database_of, quote_ident, table_name};
@@ -25,6 +26,9 @@ pub async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
     let mut checks = Vec::new();
     let answer = check_select_privileges(ctx).await;
     checks.push(ctx.finish_check("privileges", answer).await);
+    if let Some(answer) = check_selection(ctx).await.transpose() {
+        checks.push(ctx.finish_check("databases", answer).await);
+    }
     checks.push(check_keyless_tables(ctx));
     let answer = check_storage_engines(ctx).await;
     checks.push(ctx.finish_check("storage-engines", answer).await);
@@ -32,6 +36,31 @@ pub async fn run_source_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
         checks.push(ctx.finish_check("upstream", answer).await);
     }
     checks
+}
+
+/// Fails if a new job names a database that the account cannot find.
+async fn check_selection(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
+    let is_new = ctx.request.spec.reload.is_none() && ctx.request.spec.reverse.is_none();
+    let Some(mut missing) = ctx
+        .host
+        .selection
+        .as_ref()
+        .filter(|_| is_new)
+        .map(|it| it.include.clone())
+    else {
+        return Ok(None);
+    };
+    let existing = ctx.session.all_databases().await?;
+    missing.retain(|name| is_literal(name) && !existing.contains(name));
+    Ok((!missing.is_empty()).then(|| {
+        ctx.failed(
+            "databases",
+            Code::NoSuchDatabase,
+            format_name_list(&missing),
+        )
+        .means("these databases do not exist, belong to the system, or are hidden from the account")
+        .fix("-- correct the names, or grant SELECT on these databases")
+    }))
 }
 
 /// Warns if the target could be this server's primary and the account cannot tell. Fails if the job would then
@@ -201,24 +230,27 @@ fn check_keyless_tables(ctx: &MysqlCheckContext<'_>) -> Check {
 
 async fn check_storage_engines(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "storage-engines";
-    let sql = format!(
-        "SELECT table_name, engine FROM information_schema.tables WHERE table_schema = {} AND \
-         table_type <> 'VIEW' AND engine <> 'InnoDB' ORDER BY 1",
-        database_literal(ctx)
-    );
-    let rows = ctx.query_rows(&sql).await?;
-    let selected = BTreeSet::from_iter(ctx.request.tables.iter().map(|table| table.name.as_str()));
-    let chosen = |row: &&Vec<String>| selected.contains(column_text(row, 0));
-    let rows: Vec<&Vec<String>> = rows.iter().filter(chosen).collect();
+    let sql = |database: &str| {
+        format!(
+            "SELECT table_name, engine FROM information_schema.tables WHERE table_schema = {database} AND \
+             table_type <> 'VIEW' AND engine <> 'InnoDB' ORDER BY 1"
+        )
+    };
+    let mut rows = ctx.session.query_tables(&sql).await?;
+    let selected = BTreeSet::from_iter(ctx.request.tables.iter().map(TableSchema::place));
+    rows.retain(|(table, _)| selected.contains(table));
     if rows.is_empty() {
         return Ok(ctx.passed(name, "all tables use InnoDB"));
     }
-    let messages = rows
-        .iter()
-        .map(|row| format!("table {} uses {}", column_text(row, 0), column_text(row, 1)));
-    let database = quote_ident(&ctx.host.database);
-    let fixes = rows.iter().map(|row| {
-        let table = quote_ident(column_text(row, 0));
+    let messages = rows.iter().map(|(table, row)| {
+        format!(
+            "table {table} uses {}",
+            row[1].as_deref().unwrap_or_default()
+        )
+    });
+    let fixes = rows.iter().map(|(table, _)| {
+        let database = quote_ident(table.schema.as_ref().unwrap_or(&ctx.host.database));
+        let table = quote_ident(&table.name);
         format!("ALTER TABLE {database}.{table} ENGINE = InnoDB")
     });
     let check = ctx

@@ -7,8 +7,10 @@ use common::plan::preflight_result::Check;
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
 use connector_base::{Probed, Result};
 
-use super::check_context::{MysqlCheckContext, PROBE_NAME, column_text, is_privilege_error};
-use super::server::database_literal;
+use super::check_context::{
+    MysqlCheckContext, PROBE_NAME, column_text, is_privilege_error, worst_check,
+};
+
 use super::{object_privileges, target_triggers};
 use crate::connection::galera;
 use crate::connection::privileges::Grants;
@@ -171,11 +173,23 @@ async fn check_read_only(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     Ok(with_fixes(check, fixes.collect::<Vec<_>>()))
 }
 
+async fn check_write_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
+    let mut checks = Vec::new();
+    for database in ctx.target_databases() {
+        checks.push(check_database_privileges(ctx, &database).await?);
+    }
+    Ok(worst_check(checks))
+}
+
 /// Tests each required privilege with a statement on a nonexistent or invalid table. The server
 /// checks privileges first, so the error shows whether the privilege is missing.
-async fn check_write_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
+async fn check_database_privileges(
+    ctx: &mut MysqlCheckContext<'_>,
+    database: &str,
+) -> Result<Check> {
     let name = "privileges";
-    let database = quote_ident(&ctx.host.database);
+    let granted = galera_ddl_privileges(ctx, database).await?;
+    let database = quote_ident(database);
     let probe = format!("{database}.{}", quote_ident(PROBE_NAME));
     let statements = [
         // The duplicate column name guarantees that no table is created.
@@ -188,7 +202,7 @@ async fn check_write_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check
         ("UPDATE", format!("UPDATE {probe} SET x = 1")),
         ("DELETE", format!("DELETE FROM {probe}")),
     ];
-    let granted = galera_ddl_privileges(ctx).await?;
+
     let mut lacking = Vec::new();
     for (privilege, sql) in statements {
         if let Some(granted) = granted
@@ -229,12 +243,13 @@ async fn check_write_privileges(ctx: &mut MysqlCheckContext<'_>) -> Result<Check
 /// servers. A failing test statement would run on every node and log an error on each.
 async fn galera_ddl_privileges(
     ctx: &mut MysqlCheckContext<'_>,
+    database: &str,
 ) -> Result<Option<Vec<&'static str>>> {
     if !ctx.session.info.galera {
         return Ok(None);
     }
     let grants = Grants::current(&mut ctx.session).await?;
-    let database = &ctx.host.database;
+
     let has = |privilege: &&str| grants.might_allow(privilege, database);
     Ok(Some(DDL_PRIVILEGES.into_iter().filter(has).collect()))
 }
@@ -331,9 +346,9 @@ async fn check_other_writers(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "foreign-writers";
     let sql = format!(
         "SELECT p.id, p.user FROM information_schema.innodb_trx t JOIN \
-         information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db = {} AND \
+         information_schema.processlist p ON p.id = t.trx_mysql_thread_id WHERE p.db IN ({}) AND \
          p.id <> CONNECTION_ID() AND t.trx_rows_modified > 0 ORDER BY 1",
-        database_literal(ctx)
+        ctx.host.database_literals(&ctx.request.tables)
     );
     let rows = match ctx.probe(&sql, "other writers", "PROCESS ON *.*").await? {
         Probed::Known(rows) => rows,
@@ -409,6 +424,17 @@ async fn check_durability(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
 async fn check_table_name_case(ctx: &mut MysqlCheckContext<'_>) -> Result<Check> {
     let name = "table-names";
     let mode = ctx.variable("lower_case_table_names").await?;
+    let mut renamed = ctx.target_databases();
+    renamed.retain(|it| mode == "1" && ctx.host.selection.is_some() && it.to_lowercase() != *it);
+    if !renamed.is_empty() {
+        return Ok(ctx
+            .failed(name, Code::CheckFound, format_name_list(&renamed))
+            .means("lower_case_table_names is 1, so these databases cannot keep their names")
+            .fix("-- use a server initialized with --lower-case-table-names=0")
+            .fix(
+                "-- or exclude them with --exclude-database, and copy each with a job of its own",
+            ));
+    }
     let tables = ctx.request.tables.iter();
     let upper = tables.filter(|table| table.name.to_lowercase() != table.name);
     let upper: Vec<String> = upper.map(|table| table.full_name()).collect();

@@ -94,8 +94,11 @@ async fn probe_lock(
     table: &TableSchema,
     why: &str,
 ) -> Result<Option<Failure>> {
-    let database = quote_ident(&host.database);
-    let probe = format!("LOCK TABLES {database}.`sterna_no_table` READ");
+    let database = table.schema.as_deref().unwrap_or(&host.database);
+    let probe = format!(
+        "LOCK TABLES {}.`sterna_no_table` READ",
+        quote_ident(database)
+    );
     let failed = match session.run(&probe).await {
         Ok(_) => return Ok(None),
         // The server checks the database-level LOCK TABLES privilege first, so a table-level error
@@ -110,7 +113,7 @@ async fn probe_lock(
         table.name, failed.error.failure.what
     );
     let mut failure = Failure::new(Code::LogUnusable, what);
-    let allows = lock_remedy(session, &host.database, failed.number).await?;
+    let allows = lock_remedy(session, database, failed.number).await?;
     failure.fixes.extend(allows);
     Ok(Some(failure))
 }

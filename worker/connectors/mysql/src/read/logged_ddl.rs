@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use common::schema::CanonicalType;
+use common::schema::{CanonicalType, TableSchema};
 use connector_base::Result;
 use connector_base::api::change_stream_and_applier::DdlEffect;
 use tokio::sync::Mutex;
@@ -54,14 +54,18 @@ impl SnapshotDdl {
 
     /// Returns whether the scanned statements have kept a table with its rows and its `columns`, or
     /// `None` if none of them names it.
-    pub async fn keeps(&self, table: &str, columns: &[String]) -> Option<bool> {
+    pub async fn keeps(&self, table: &TableSchema, columns: &[String]) -> Option<bool> {
         let state = self.0.lock().await;
         let scan = &state.0;
+        let (source, table) = (
+            scan.source.within(table.schema.as_ref()),
+            table.name.as_str(),
+        );
         let operations = scan.statements.iter().flat_map(|it| &it.operations);
-        let own = operations.filter(|it| scan.source.affects(it, Some(table)));
+        let own = operations.filter(|it| source.affects(it, Some(table)));
         // A statement that changes only a comment or an option has no operation.
         let mut parts = scan.statements.iter().flat_map(|it| &it.parts);
-        let is_named = parts.any(|(_, name, _)| scan.source.is_table(name, table));
+        let is_named = parts.any(|(_, name, _)| source.is_table(name, table));
         own.map(|it| {
             matches!(it, TableOperation::Alter(..))
                 && it

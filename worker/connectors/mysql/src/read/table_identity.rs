@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 use connector_base::api::snapshot::{snapshot_lost_error, table_invalidated_error};
 use connector_base::{Error, Result, Role};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::logged_ddl::SnapshotDdl;
 use super::reader::ReadConnection;
 use super::source_write_detection::{COUNTERS_QUERY, none_if_rejected};
-use crate::connection::quote::{quote_ident, table_name, text_literal};
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse, TextRow};
 use crate::error::LOCK_WAIT_TIMEOUT;
 
@@ -76,44 +76,44 @@ struct TableIdentity {
 /// The tables of the source database just before a snapshot began.
 pub struct TableIdentities {
     host: MysqlHost,
-    tables: BTreeMap<String, TableIdentity>,
+    tables: BTreeMap<TableRef, TableIdentity>,
     baseline: DdlBaseline,
     logged: Option<SnapshotDdl>,
     /// Since MySQL 8.0, a snapshot covers `information_schema`, and a rename keeps `CREATE_TIME`.
     has_dictionary: bool,
     /// The `CREATE_TIME` with which each altered table was accepted. The lock also limits the checks
     /// to one additional connection.
-    accepted: Mutex<BTreeMap<String, Option<String>>>,
+    accepted: Mutex<BTreeMap<TableRef, Option<String>>>,
 }
 
 impl TableIdentities {
     pub async fn read(session: &mut MysqlSession, host: &MysqlHost) -> Result<Self> {
-        let database = text_literal(&host.database);
-        let query = format!(
-            "SELECT table_name, create_time, create_options LIKE '%partitioned%', IF(create_time = NOW(), \
+        let query = |database: &str| {
+            format!(
+                "SELECT table_name, create_time, create_options LIKE '%partitioned%', IF(create_time = NOW(), \
              1000000 - MICROSECOND(NOW(6)), NULL) FROM information_schema.tables WHERE table_schema = {database}"
-        );
+            )
+        };
         let logged = SnapshotDdl::start(host, session).await?;
         let mut counters = DdlCounters::parse(&session.query_rows(COUNTERS_QUERY).await?.concat());
         if Box::pin(may_be_exchanging(session, logged.is_some())).await? {
             // The counter already includes that statement, so no later reading may equal it.
             counters.alters = None;
         }
-        let mut rows = session.query_rows(&query).await?;
+        let mut rows = session.query_tables(&query).await?;
         // A further change within the same second would be invisible.
         if let Some(rest_us) = rows
             .iter()
-            .find_map(|row| row[3].as_ref()?.parse::<u64>().ok())
+            .find_map(|(_, row)| row[3].as_ref()?.parse::<u64>().ok())
         {
             sleep(Duration::from_micros(rest_us)).await;
-            rows = session.query_rows(&query).await?;
+            rows = session.query_tables(&query).await?;
         }
         let unix_seconds = read_number(session, "SELECT UNIX_TIMESTAMP()").await?;
         let storage_ids = read_storage_ids(session, host).await?;
-        let mut columns = read_columns(session, &format!("table_schema = {database}")).await?;
+        let mut columns = read_columns(session).await?;
         let mut tables = BTreeMap::new();
-        for row in rows {
-            let name = row[0].clone().unwrap_or_default();
+        for (name, row) in rows {
             let identity = TableIdentity {
                 storage_id: storage_ids.get(&storage_name(host, &name)).cloned(),
                 created: row[1].clone(),
@@ -128,8 +128,15 @@ impl TableIdentities {
         let has_dictionary = has_dictionary(session);
         mark_interchangeable(&mut tables, has_dictionary);
         if has_dictionary {
+            let databases = BTreeSet::from_iter(
+                tables
+                    .keys()
+                    .filter_map(|it| it.schema.as_deref())
+                    .chain([host.database.as_str()]),
+            );
+            let databases = Vec::from_iter(databases.into_iter().map(text_literal)).join(", ");
             let query = format!(
-                "SELECT DISTINCT create_time FROM information_schema.tables WHERE table_schema <> {database}"
+                "SELECT DISTINCT create_time FROM information_schema.tables WHERE table_schema NOT IN ({databases})"
             );
             let elsewhere = session.query_rows(&query).await?.concat();
             for table in tables.values_mut() {
@@ -173,12 +180,12 @@ impl TableIdentities {
         let counters = DdlCounters::parse(&link.cells(COUNTERS_QUERY, 2).await?);
         let mut is_scanned = false;
         for (position, table) in tables.iter().enumerate() {
-            if !is_covered(table) {
+            if !is_covered(&self.host, table) {
                 continue;
             }
             let invalidated =
                 || table_invalidated_error(table, "it may have been altered or replaced");
-            let known = self.tables.get(&table.name).ok_or_else(invalidated)?;
+            let known = self.tables.get(&table.place()).ok_or_else(invalidated)?;
             let created = current.get(position);
             let has_same_time = created.is_none_or(|it| *it == known.created);
             // The counters omit a statement that was already running when the snapshot began.
@@ -187,7 +194,7 @@ impl TableIdentities {
                 continue;
             }
             if known.storage_id.is_some() {
-                let name = text_literal(&storage_name(&self.host, &table.name));
+                let name = text_literal(&storage_name(&self.host, &table.place()));
                 let query = format!(
                     "SELECT {STORAGE_ID} FROM {STORAGE_TABLES} WHERE CAST({STORAGE_NAME} AS BINARY) = {name}"
                 );
@@ -207,7 +214,7 @@ impl TableIdentities {
                     is_scanned = true;
                 }
                 logged
-                    .keeps(&table.name, &known.columns)
+                    .keeps(table, &known.columns)
                     .await
                     .unwrap_or(has_same_time)
             } else {
@@ -278,12 +285,17 @@ impl TableIdentities {
         created: &Option<String>,
     ) -> Result<bool> {
         let mut accepted = self.accepted.lock().await;
-        if accepted.get(&table.name) == Some(created) {
+        if accepted.get(&table.place()) == Some(created) {
             return Ok(true);
         }
         let mut session = self.host.open(Role::Source, SessionUse::Read).await?;
-        let mut columns = read_columns(&mut session, &self.condition(table)).await?;
-        let columns = columns.remove(&table.name).unwrap_or_default();
+        let rows = session
+            .query_rows(&columns_query(&self.condition(table)))
+            .await?;
+        let own = rows
+            .iter()
+            .filter(|row| row[0].as_ref() == Some(&table.name));
+        let columns = Vec::from_iter(own.filter_map(|row| row[1].clone()));
         if columns == known.columns || !columns.starts_with(&known.columns) {
             return Ok(false);
         }
@@ -301,12 +313,15 @@ impl TableIdentities {
             .iter()
             .zip(&after)
             .all(|(before, after)| before.is_none() || before == after);
-        accepted.extend(is_kept.then(|| (table.name.clone(), created.clone())));
+        accepted.extend(is_kept.then(|| (table.place(), created.clone())));
         Ok(is_kept)
     }
 
     fn condition(&self, table: &TableSchema) -> String {
-        let (database, name) = (text_literal(&self.host.database), text_literal(&table.name));
+        let (database, name) = (
+            text_literal(database_of(&self.host.database, table)),
+            text_literal(&table.name),
+        );
         format!("table_schema = {database} AND table_name = {name}")
     }
 }
@@ -332,23 +347,19 @@ pub async fn unproven_tables(
     let needs_id =
         has_restarted || has_dictionary(&session) || counters.alters != baseline.counters.alters;
     let storage_ids = read_storage_ids(&mut session, host).await?;
-    let query = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND UNIX_TIMESTAMP(create_time) < {}",
-        text_literal(&host.database),
-        baseline.unix_seconds
-    );
-    let unaltered = BTreeSet::from_iter(
-        session
-            .query_rows(&query)
-            .await?
-            .concat()
-            .into_iter()
-            .flatten(),
-    );
+    let query = |database: &str| {
+        format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {database} AND \
+             UNIX_TIMESTAMP(create_time) < {}",
+            baseline.unix_seconds
+        )
+    };
+    let unaltered = BTreeMap::from_iter(session.query_tables(&query).await?);
     let unproven = tables.iter().filter(|table| {
-        let has_id =
-            baseline.has_storage_ids && storage_ids.contains_key(&storage_name(host, &table.name));
-        is_covered(table) && (!unaltered.contains(&table.name) || (needs_id && !has_id))
+        let has_id = baseline.has_storage_ids
+            && storage_ids.contains_key(&storage_name(host, &table.place()));
+        is_covered(host, table)
+            && (!unaltered.contains_key(&table.place()) || (needs_id && !has_id))
     });
     Ok(unproven.map(|table| table.full_name()).collect())
 }
@@ -370,8 +381,8 @@ async fn may_be_exchanging(session: &mut MysqlSession, has_binlog: bool) -> Resu
     }))
 }
 
-fn is_covered(table: &TableSchema) -> bool {
-    !table.non_transactional && table.schema.is_none()
+fn is_covered(host: &MysqlHost, table: &TableSchema) -> bool {
+    !table.non_transactional && table.schema.is_some() == host.selection.is_some()
 }
 
 pub fn has_dictionary(session: &MysqlSession) -> bool {
@@ -401,11 +412,15 @@ pub async fn read_storage_ids(
     if has_dictionary(session) {
         return Ok(BTreeMap::new());
     }
+    let prefix = match host.selection {
+        Some(_) => String::new(),
+        None => storage_name(host, &host.table_ref(&host.database, "")),
+    };
     let query = format!(
         "SELECT MIN({STORAGE_NAME}), {STORAGE_ID} FROM {STORAGE_TABLES} WHERE INSTR(name, {}) = 1 \
          AND (SELECT COUNT(*) FROM {STORAGE_TABLES}) <= {STORAGE_TABLES_MAX} \
          GROUP BY CAST({STORAGE_NAME} AS BINARY)",
-        text_literal(&storage_name(host, ""))
+        text_literal(&prefix)
     );
     let rows = none_if_rejected(session.query_rows(&query).await.map(Some))?;
     let rows = rows.into_iter().flatten();
@@ -416,36 +431,38 @@ pub async fn read_storage_ids(
 
 /// Returns InnoDB's name of a table. The server encodes accented and some other letters differently,
 /// so tables with those have no storage identifier.
-fn storage_name(host: &MysqlHost, table: &str) -> String {
+fn storage_name(host: &MysqlHost, table: &TableRef) -> String {
     let encode = |character: char| match character {
         '0'..='9' | 'a'..='z' | 'A'..='Z' | '_' => character.to_string(),
         _ => format!("@{:04x}", u32::from(character)),
     };
-    let names = [host.database.as_str(), table];
+    let names = [table.schema.as_ref().unwrap_or(&host.database), &table.name];
     names
         .map(|name| String::from_iter(name.chars().map(encode)))
         .join("/")
 }
 
-/// Returns the column names of the tables that satisfy `condition`.
-async fn read_columns(
-    session: &mut MysqlSession,
-    condition: &str,
-) -> Result<BTreeMap<String, Vec<String>>> {
-    let query = format!(
+fn columns_query(condition: &str) -> String {
+    format!(
         "SELECT table_name, column_name FROM information_schema.columns WHERE {condition} ORDER BY ordinal_position"
-    );
-    let mut columns: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for row in session.query_rows(&query).await? {
-        let mut names = row.into_iter().flatten();
-        let table = names.next().unwrap_or_default();
-        columns.entry(table).or_default().extend(names);
+    )
+}
+
+/// Returns the column names of all tables.
+async fn read_columns(session: &mut MysqlSession) -> Result<BTreeMap<TableRef, Vec<String>>> {
+    let query = |database: &str| columns_query(&format!("table_schema = {database}"));
+    let mut columns: BTreeMap<TableRef, Vec<String>> = BTreeMap::new();
+    for (table, mut row) in session.query_tables(&query).await? {
+        columns
+            .entry(table)
+            .or_default()
+            .extend(row.pop().flatten());
     }
     Ok(columns)
 }
 
 /// Marks the tables that can take the place of another one, or of its table partition, unnoticed.
-fn mark_interchangeable(tables: &mut BTreeMap<String, TableIdentity>, has_dictionary: bool) {
+fn mark_interchangeable(tables: &mut BTreeMap<TableRef, TableIdentity>, has_dictionary: bool) {
     let mut tables = Vec::from_iter(tables.values_mut());
     tables.sort_by(|left, right| {
         (&left.columns, &left.created).cmp(&(&right.columns, &right.created))

@@ -21,7 +21,7 @@ pub fn find_new_tables(
     let mut new = ctx.job.spec.choose(plan.source.engine, &tables);
     let known: BTreeSet<String> = plans.iter().map(|table| table.source.full_name()).collect();
     let is_known = |name: &str| known.contains(name);
-    new.retain(|name| !is_known(name) && !naming::is_shadow_table(name, is_known));
+    new.retain(|name| !is_known(name) && !naming::is_shadow_in_job(&ctx.job.spec, name, is_known));
     Ok(new)
 }
 

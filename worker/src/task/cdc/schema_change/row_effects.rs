@@ -167,10 +167,8 @@ impl ChangedTable<'_> {
 
     /// For a source that does not log cascades, returns how those to this table have changed.
     pub fn changed_cascades(&self, plan: &Plan, spec: &JobSpec) -> Option<StaleCause> {
-        let is_external = |key: &ForeignKey| {
-            cascading_clause(key).is_some()
-                && (key.references_schema.is_some() || !spec.chooses(&key.references_table))
-        };
+        let is_external =
+            |key: &ForeignKey| cascading_clause(key).is_some() && !spec.chooses_parent(key);
         let mut keys = self
             .traced
             .definition

@@ -28,7 +28,8 @@ use self::table_clauses::TableClauses;
 use crate::catalog::garbled_definition_repair::repair_definition;
 use crate::catalog::{columns, create_table_parser, inspection};
 use crate::connection::quote::{database_of, quote_ident, quote_string, table_name};
-use crate::connection::session::{MysqlSession, SQL_MODE, SQL_MODE_LAX};
+use crate::connection::session::database_selection::DATABASE_DENIED;
+use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX};
 use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
@@ -153,7 +154,7 @@ async fn build_script<'a>(
     let existing = read_tables(session, database, &names.current).await?;
     let (server, mut altered) = (session.info.clone(), Vec::new());
     let mut script = Script {
-        sequences: sequence_statements(alteration),
+        sequences: sequence_statements(session.host(), alteration),
         ..Script::default()
     };
     for (change, existing) in alteration.tables.iter().zip(&existing) {
@@ -201,7 +202,7 @@ async fn build_script<'a>(
 }
 
 /// Returns the statements that create the MariaDB sequences that new defaults use.
-fn sequence_statements(alteration: &SchemaAlteration) -> Vec<String> {
+fn sequence_statements(host: &MysqlHost, alteration: &SchemaAlteration) -> Vec<String> {
     let mut defaults = String::new();
     for table in &alteration.tables {
         let is_changed = |column: &&Column| table.old_column(&column.name) != Some(*column);
@@ -211,12 +212,24 @@ fn sequence_statements(alteration: &SchemaAlteration) -> Vec<String> {
             }
         }
     }
-    let objects = alteration.objects.iter();
-    let used =
-        objects.filter(|it| it.kind == "sequence" && defaults.contains(&quote_ident(&it.name)));
-    used.flat_map(|it| &it.statements)
-        .map(|sql| sql.replacen("SEQUENCE", "SEQUENCE IF NOT EXISTS", 1))
-        .collect()
+    let mut statements = Vec::new();
+    for sequence in alteration.objects.iter().filter(|it| it.kind == "sequence") {
+        let (database, name) = host.locate(&host.database, &sequence.kind, &sequence.name);
+        let qualifier = match host.selection {
+            Some(_) => quote_ident(&database) + ".",
+            None => String::new(),
+        };
+        if defaults.contains(&format!("{qualifier}{}", quote_ident(name))) {
+            let head = format!("SEQUENCE IF NOT EXISTS {qualifier}");
+            statements.extend(
+                sequence
+                    .statements
+                    .iter()
+                    .map(|sql| sql.replacen("SEQUENCE ", &head, 1)),
+            );
+        }
+    }
+    statements
 }
 
 fn named_table(name: &TableRef) -> TableSchema {
@@ -251,7 +264,6 @@ pub async fn parent_tables(
     database: &str,
     names: &[TableRef],
 ) -> Result<Vec<ParentTable>> {
-    const DATABASE_DENIED: u16 = 1044;
     let mut parents = Vec::new();
     for name in names {
         let table = named_table(name);
@@ -323,7 +335,8 @@ async fn read_tables(
         );
         for key in &mut table.foreign_keys {
             let schema = key.references_schema.take().or(table.schema.clone());
-            key.references_schema = schema.filter(|it| it != database);
+            key.references_schema =
+                schema.filter(|it| it != database || session.host().selection.is_some());
         }
         create_table_parser::parse_create_table(&create, table);
     }

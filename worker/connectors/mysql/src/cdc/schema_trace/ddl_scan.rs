@@ -7,6 +7,7 @@ use common::base::error_code::Code;
 use common::base::id::Millis;
 use common::base::limits;
 use common::cdc::{LogOrder, Position};
+use common::spec::group::DatabaseSelection;
 use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Result, Role};
 use mysql_common::binlog::events::Event;
@@ -27,6 +28,7 @@ use crate::cdc::prerequisites;
 use crate::cdc::stream::estimate_commit_ms;
 use crate::cdc::stream::event_handlers::{MARIADB_QUERY_COMPRESSED, is_alter_attempt};
 use crate::cdc::stream::transaction_buffer::MAX_STATEMENT_CHARS;
+use crate::connection::session::database_selection::is_selected;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 const QUERY: u8 = 2;
@@ -46,6 +48,8 @@ pub enum ParentChange {
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct SourceSettings {
     pub database: String,
+    /// The databases that take its place, if they are the job's schemas.
+    pub selection: Option<DatabaseSelection>,
     pub generation: u32,
     pub mariadb: bool,
     pub ignores_case: bool,
@@ -60,6 +64,7 @@ impl SourceSettings {
         let row = session.query_row(sql).await?.unwrap_or_default();
         Ok(SourceSettings {
             database: host.database.clone(),
+            selection: host.selection.clone(),
             generation: generation(host),
             mariadb: session.info.mariadb,
             ignores_case: text_column(&row, 0) != "0",
@@ -74,8 +79,21 @@ impl SourceSettings {
         left == right || (self.ignores_case && equals_ignoring_case(left, right))
     }
 
+    /// Returns the settings for the tables of one schema, whose names then identify them.
+    pub fn within(&self, schema: Option<&String>) -> SourceSettings {
+        SourceSettings {
+            database: schema.unwrap_or(&self.database).clone(),
+            selection: None,
+            system_time_zone: self.system_time_zone.clone(),
+            ..*self
+        }
+    }
+
     pub fn is_database(&self, name: &str) -> bool {
-        self.is_same_name(name, &self.database)
+        match &self.selection {
+            Some(selection) => is_selected(selection, name, self.ignores_case),
+            None => self.is_same_name(name, &self.database),
+        }
     }
 
     pub fn is_table(&self, table: &TableName, name: &str) -> bool {
@@ -91,6 +109,10 @@ impl SourceSettings {
                 .any(|table| self.is_table(table, name.unwrap_or(&table.name))),
         }
     }
+}
+
+fn table_key(database: &str, table: &str) -> String {
+    format!("{database}.{table}").to_lowercase()
 }
 
 pub fn equals_ignoring_case(left: &str, right: &str) -> bool {
@@ -179,11 +201,13 @@ impl DdlScan {
     /// Returns whether the range has such a change of the table before `statement`.
     pub fn has_change_before(
         &self,
-        table: &str,
+        (database, table): (&str, &str),
         change: ParentChange,
         statement: &LoggedDdl,
     ) -> bool {
-        let positions = self.parent_changes.get(&(table.to_lowercase(), change));
+        let positions = self
+            .parent_changes
+            .get(&(table_key(database, table), change));
         positions.is_some_and(|all| all.iter().any(|it| *it < statement.position))
     }
 
@@ -247,8 +271,9 @@ impl DdlScan {
                     && self.source.is_database(database)
                 {
                     self.mapped_tables
-                        .insert(table_id(data), table.to_lowercase());
-                    self.last_rows.insert(table.to_lowercase(), self.end());
+                        .insert(table_id(data), table_key(database, table));
+                    self.last_rows
+                        .insert(table_key(database, table), self.end());
                 }
             }
             kind if UPDATE_ROWS.contains(&kind) => self.record_rows(data, ParentChange::Update),
@@ -313,7 +338,7 @@ impl DdlScan {
         }
         let last_row = parts
             .first()
-            .and_then(|(_, table, _)| self.last_rows.get(&table.name.to_lowercase()));
+            .and_then(|(_, table, _)| self.last_rows.get(&table_key(&table.database, &table.name)));
         session.seconds = seconds;
         if session.time_zone == "SYSTEM" {
             session.time_zone.clone_from(&self.source.system_time_zone);

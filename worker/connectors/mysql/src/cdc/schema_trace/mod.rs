@@ -33,6 +33,7 @@ use super::ddl_parser::TableOperation;
 use super::statement_classifier::TableResolver;
 use super::{confirm_table_dropped, find_position};
 use crate::catalog::inspection::inspect;
+use crate::connection::quote::database_of;
 use crate::connection::session::{MysqlHost, SessionUse};
 
 /// The amount of binlog after which a scan ends if nothing suggests a schema change.
@@ -179,14 +180,19 @@ impl TraceRequest<'_> {
         catalog: &'a [TableSchema],
     ) -> Vec<ChangedTable<'a>> {
         let key = |name: &str| self.names.normalize_case(name);
-        let by_name: HashMap<_, _> = catalog.iter().map(|it| (key(&it.name), it)).collect();
-        let listed = |name: &str| by_name.get(&key(name)).copied();
+        let by_name: HashMap<_, _> = catalog
+            .iter()
+            .map(|it| ((&it.schema, key(&it.name)), it))
+            .collect();
         let (no_history, mut changed) = (TableHistory::default(), Vec::new());
         for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
             let since = self.request.since.get(&no).copied().unwrap_or_default();
-            if since == SKIP_ALL_CHANGES || plan.source.schema.is_some() {
+            if since == SKIP_ALL_CHANGES
+                || plan.source.schema.is_some() != self.host.selection.is_some()
+            {
                 continue;
             }
+            let listed = |name: &str| by_name.get(&(&plan.source.schema, key(name))).copied();
             let history = self.history.get(&no).unwrap_or(&no_history);
             let after = since.max(self.request.after.order);
             let mut replay = TableReplay::new(&scan.source, self.spec, plan, history, after);
@@ -197,9 +203,10 @@ impl TraceRequest<'_> {
                     replay.apply(statement);
                 }
             }
-            let new_name = replay
-                .name
-                .filter(|name| self.names.is_new(&self.host.database, name));
+            let new_name = replay.name.filter(|name| {
+                self.names
+                    .is_new(database_of(&self.host.database, &plan.source), name)
+            });
             let current = listed(&plan.source.name).or_else(|| listed(new_name?));
             let expected = new_name.or(replay
                 .name
@@ -240,27 +247,35 @@ impl TraceRequest<'_> {
         let mut ancestors = BTreeSet::new();
         while let Some(key) = keys.pop() {
             let parent = key.references_table.as_str();
-            if cascading_clause(key).is_some() && ancestors.insert(parent) {
+            if cascading_clause(key).is_some()
+                && ancestors.insert((key.references_schema.as_ref(), parent))
+            {
                 let tables = self
                     .request
                     .tables
                     .iter()
                     .map(|it| &it.source)
                     .chain(catalog);
-                let definitions = tables.filter(|it| scan.source.is_same_name(&it.name, parent));
+                let definitions = tables.filter(|it| {
+                    it.schema == key.references_schema && scan.source.is_same_name(&it.name, parent)
+                });
                 keys.extend(definitions.flat_map(|it| &it.foreign_keys));
             }
         }
-        let is_unsafe = |name: &str| {
-            let no = self.names.find(&self.host.database, name);
+        let is_unsafe = |(schema, name): (Option<&String>, &str)| {
+            let source = scan.source.within(schema);
+            let (no, table) = (
+                self.names.find(&source.database, name),
+                (source.database.as_str(), name),
+            );
             let since = no.map(|no| self.request.since.get(&no).copied().unwrap_or_default());
             let mut operations = scan.statements.iter().flat_map(|it| &it.operations);
             since.is_none_or(|since| since > self.request.after.order)
                 || operations.any(|it| {
-                    !matches!(it, TableOperation::Alter(..)) && scan.source.affects(it, Some(name))
+                    !matches!(it, TableOperation::Alter(..)) && source.affects(it, Some(name))
                 })
-                || scan.has_change_before(name, ParentChange::Delete, last)
-                || (follows_updates && scan.has_change_before(name, ParentChange::Update, last))
+                || scan.has_change_before(table, ParentChange::Delete, last)
+                || (follows_updates && scan.has_change_before(table, ParentChange::Update, last))
         };
         // The rows of a prepared XA transaction precede the scan.
         self.after.from.is_some() || ancestors.into_iter().any(is_unsafe)
@@ -281,7 +296,10 @@ impl TraceRequest<'_> {
                     .to_owned();
                 Box::pin(confirm_table_dropped(
                     self.host,
-                    &TableRef { schema: None, name },
+                    &TableRef {
+                        schema: table.replay.planned.schema.clone(),
+                        name,
+                    },
                 ))
                 .await?;
             }

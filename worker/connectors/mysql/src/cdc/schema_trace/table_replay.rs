@@ -40,7 +40,7 @@ struct NativeHistory {
 }
 
 pub struct TableReplay<'a> {
-    source: &'a SourceSettings,
+    source: SourceSettings,
     spec: &'a JobSpec,
     pub planned: &'a TableSchema,
     /// The table's name, or `None` once it has been dropped or moved to another database.
@@ -62,7 +62,7 @@ pub struct TableReplay<'a> {
 
 impl<'a> TableReplay<'a> {
     pub fn new(
-        source: &'a SourceSettings,
+        source: &SourceSettings,
         spec: &'a JobSpec,
         plan: &'a TablePlan,
         history: &TableHistory,
@@ -71,7 +71,7 @@ impl<'a> TableReplay<'a> {
         let native: NativeHistory = serde_json::from_str(&history.native).unwrap_or_default();
         let is_lost = is_lost_by_failover(history, after, source.generation);
         TableReplay {
-            source,
+            source: source.within(plan.source.schema.as_ref()),
             spec,
             planned: &plan.source,
             name: Some(&plan.source.name),
@@ -88,12 +88,11 @@ impl<'a> TableReplay<'a> {
     }
 
     pub fn apply(&mut self, statement: &'a LoggedDdl) {
-        let source = self.source;
         let affects = |name: &str| {
             statement
                 .operations
                 .iter()
-                .any(|it| source.affects(it, Some(name)))
+                .any(|it| self.source.affects(it, Some(name)))
         };
         if !self.name.is_some_and(affects) && !affects(&self.planned.name) {
             return;
@@ -103,14 +102,15 @@ impl<'a> TableReplay<'a> {
         for operation in &statement.operations {
             let Some(name) = self
                 .name
-                .filter(|name| source.affects(operation, Some(name)))
+                .filter(|name| self.source.affects(operation, Some(name)))
             else {
                 continue;
             };
             match operation {
                 TableOperation::Alter(_, clauses) => self.alter(statement, clauses),
                 TableOperation::Rename(from, to)
-                    if source.is_table(from, name) && source.is_database(&to.database) =>
+                    if self.source.is_table(from, name)
+                        && self.source.is_database(&to.database) =>
                 {
                     self.name = Some(&to.name);
                 }
@@ -245,9 +245,7 @@ impl<'a> TableReplay<'a> {
             table
                 .foreign_keys
                 .iter()
-                .filter(|key| {
-                    key.references_schema.is_none() && self.spec.chooses(&key.references_table)
-                })
+                .filter(|key| self.spec.chooses_parent(key))
                 .filter_map(cascading_clause)
                 .count()
         };

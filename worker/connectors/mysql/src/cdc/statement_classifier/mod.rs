@@ -146,7 +146,7 @@ impl StatementClassifier<'_> {
                 TableOperation::Create(table) | TableOperation::Rename(_, table)
                     if self.names.is_new(&table.database, &table.name) =>
                 {
-                    new.push(table.name.clone())
+                    new.push(self.names.full_name(&table.database, &table.name))
                 }
                 _ => {}
             }

@@ -7,8 +7,10 @@ use common::base::id::TableNo;
 use common::plan::TablePlan;
 use common::plan::naming::is_shadow_table;
 use common::schema::{Engine, TableRef};
+use common::spec::group::DatabaseSelection;
 use common::spec::job::JobSpec;
 
+use crate::connection::session::database_selection::is_selected;
 use crate::load::metadata_tables::METADATA_TABLES;
 
 /// A lookup from source database and table name to the job's table number.
@@ -23,6 +25,8 @@ pub struct TableResolver {
     ignores_case: bool,
     /// The job's source database, in which new tables can be selected.
     database: String,
+    /// The databases that take its place, if they are the job's schemas.
+    databases: Option<DatabaseSelection>,
     selection: Option<JobSpec>,
     /// Tables that the CDC task already knows about but does not replicate. They are not reported
     /// as new.
@@ -42,6 +46,7 @@ impl TableResolver {
             deferred: BTreeSet::new(),
             ignores_case,
             database: database.to_owned(),
+            databases: selection.as_ref().and_then(|it| it.source.databases()),
             selection,
             strangers: BTreeSet::new(),
         };
@@ -112,15 +117,36 @@ impl TableResolver {
         let Some(selection) = &self.selection else {
             return false;
         };
-        let chosen = |name: &str| !selection.select(&[name]).0.is_empty();
-        self.normalize_case(schema) == self.normalize_case(&self.database)
+        let chosen = |name: &str| selection.chooses(&self.full_name(schema, name));
+        let is_in_job = match &self.databases {
+            Some(databases) => is_selected(databases, schema, self.ignores_case),
+            None => self.normalize_case(schema) == self.normalize_case(&self.database),
+        };
+        is_in_job
             && self.find(schema, name).is_none()
-            && !self.strangers.contains(name)
+            && !self.strangers.contains(&self.full_name(schema, name))
             && !METADATA_TABLES.contains(&name)
             && chosen(name)
             && !is_shadow_table(name, |base| {
                 self.find(schema, base).is_some() || !chosen(base)
             })
+    }
+
+    /// Returns the name that a new table would have in the job.
+    pub(crate) fn full_name(&self, schema: &str, name: &str) -> String {
+        match self.databases {
+            Some(_) => format!("{schema}.{name}"),
+            None => name.to_owned(),
+        }
+    }
+
+    /// Returns whether a result of [`Self::full_name`] denotes a table of the job.
+    pub(crate) fn contains(&self, full_name: &str) -> bool {
+        if self.databases.is_none() {
+            return self.find(&self.database, full_name).is_some();
+        }
+        let mut dots = full_name.match_indices('.');
+        dots.any(|(at, _)| self.find(&full_name[..at], &full_name[at + 1..]).is_some())
     }
 
     pub(crate) fn normalize_case(&self, name: &str) -> String {

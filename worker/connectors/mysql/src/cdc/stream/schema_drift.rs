@@ -73,9 +73,7 @@ impl BinlogChangeStream {
         if self.group.as_ref().is_none_or(|group| !group.begun) {
             // A table that the history follows to its next name is not new.
             self.use_layouts_at(position);
-            touched
-                .new
-                .retain(|name| self.names.find(&self.host.database, name).is_none());
+            touched.new.retain(|name| !self.names.contains(name));
         }
         self.handle_notice(DriftNotice::new(touched, sql, true), seconds)
             .await

@@ -5,6 +5,7 @@
 //! nodes' commits before reading. A session returns to the pool unless it had an error, took a lock
 //! or is in a transaction. An interrupted session is closed immediately.
 
+pub(crate) mod database_selection;
 pub(crate) mod host_state;
 pub(super) mod instance_identity;
 mod setup;
@@ -16,6 +17,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits;
+use common::spec::group::DatabaseSelection;
 use connector_base::shared::connection::host_list::HostList;
 use connector_base::shared::connection::lazy_timeout::with_lazy_timeout;
 use connector_base::shared::connection::own_statement_counts;
@@ -65,6 +67,8 @@ pub struct MysqlHost {
     pub options: HostList<MysqlConnectOptions>,
     /// The database named in the URL.
     pub database: String,
+    /// The databases that serve as the job's schemas. `database` then only holds Sterna's tables.
+    pub(crate) selection: Option<DatabaseSelection>,
     /// `user@host:port/database` with every listed host, for messages.
     pub name: String,
     /// Whether the URL has `local-infile=off`, which forces loading with literal `INSERT`

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use common::base::error_code::Code;
 use common::engine::server_url::{MAINTENANCE_OPTION, SESSION_ATTRS_OPTION};
+use common::spec::group::database_schemas::DATABASES_OPTION;
 use common::spec::job::Endpoint;
 use connector_base::Error;
 use connector_base::shared::connection::host_list::HostList;
@@ -39,6 +40,7 @@ impl MysqlHost {
             database: options.database.clone(),
             options,
             no_infile,
+            selection: endpoint.databases(),
             instance: None,
         })
     }
@@ -78,7 +80,7 @@ fn parse_single_host(url: &str, password: Password) -> Result<(MysqlConnectOptio
             ("ssl-ca", path) => roots.push(PathBuf::from(path)),
             ("ssl-cert", path) => certificate = Some(PathBuf::from(path)),
             ("ssl-key", path) => secret = Some(PathBuf::from(path)),
-            (MAINTENANCE_OPTION | SESSION_ATTRS_OPTION, _) => {}
+            (DATABASES_OPTION | MAINTENANCE_OPTION | SESSION_ATTRS_OPTION, _) => {}
             (other, _) => {
                 return Err(usage(&format!(
                     "option {other:?} is unknown or has an invalid value; supported options \

@@ -10,7 +10,7 @@ use common::base::limits;
 use common::plan::hash_split::CLASSES_MAX;
 use common::schema::TableSchema;
 
-use crate::connection::quote::{quote_ident, table_name, text_literal};
+use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::MysqlSession;
 use crate::error::MysqlError;
 
@@ -27,19 +27,29 @@ pub async fn correct_size_estimates(
     tables: &mut [TableSchema],
     split_bytes_min: u64,
 ) -> Result<(), MysqlError> {
-    // Free extents do not come from the statistics, and only a file of several megabytes has any.
-    let sql = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND engine = 'InnoDB' \
+    let mut names = BTreeSet::new();
+    for database in session.databases().await? {
+        // Free extents do not come from the statistics, and only a file of several megabytes has any.
+        let sql = format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND engine = 'InnoDB' \
          AND (table_rows * {ROW_OVERHEAD_BYTES} > data_length OR (data_free > 0 AND data_length < {split_bytes_min}))",
-        text_literal(database)
-    );
-    let rows = session
-        .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
-        .await?;
-    let names: BTreeSet<String> = rows.into_iter().flatten().flatten().collect();
+            text_literal(&database)
+        );
+        let rows = session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+        names.extend(
+            rows.into_iter()
+                .flatten()
+                .flatten()
+                .map(|name| (database.clone(), name)),
+        );
+    }
     let mut suspects: Vec<&mut TableSchema> = tables
         .iter_mut()
-        .filter(|table| names.contains(&table.name))
+        .filter(|table| {
+            names.contains(&(database_of(database, table).to_owned(), table.name.clone()))
+        })
         .collect();
     if !suspects.is_empty() {
         session.run("SET SESSION lock_wait_timeout = 1").await?;

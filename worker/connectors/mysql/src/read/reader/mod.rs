@@ -13,7 +13,7 @@ use common::base::error_code::Code;
 use common::base::limits;
 use common::row::batch::RowBatch;
 use common::row::row_hash::RowHash;
-use common::schema::{CellForm, KeyBound, KeyRange};
+use common::schema::{CellForm, KeyBound, KeyRange, TableRef};
 use common::verify::split::slice_condition;
 use connector_base::shared::lock_yield::SessionWatch;
 use connector_base::shared::read::null_count::{NullCheck, ServerCounts};
@@ -183,6 +183,7 @@ impl ReadConnection {
 struct ReadValidator {
     table: String,
     columns: Vec<ValidatedColumn>,
+    place: TableRef,
 }
 
 struct ValidatedColumn {
@@ -330,7 +331,7 @@ pub async fn read_matching_rows(
     while let Some(row) = session.next_row().await? {
         append_driver_row(&expected, &mut batch, row)?;
     }
-    Box::pin(warnings::check_session(session, &expected.table)).await?;
+    Box::pin(warnings::check_session(session, &expected.place)).await?;
     Ok(batch)
 }
 
@@ -373,7 +374,11 @@ impl ReadValidator {
             let what = format!("table {table} has no columns to copy");
             return Err(Error::permanent(Code::UnsupportedTable, what));
         }
-        Ok(ReadValidator { table, columns })
+        Ok(ReadValidator {
+            table,
+            columns,
+            place: request.table.place(),
+        })
     }
 
     /// Fails if a value exceeds the size limit or could not be converted to UTF-8 without loss.
@@ -444,7 +449,7 @@ impl SourceReader for MysqlReader {
                 },
             };
             if !self.running {
-                Box::pin(warnings::check(conn, &validator.table, self.is_commit_sent)).await?;
+                Box::pin(warnings::check(conn, &validator.place, self.is_commit_sent)).await?;
             }
         }
         self.counts.pass((!batch.is_empty()).then_some(batch))

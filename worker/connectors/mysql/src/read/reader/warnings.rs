@@ -3,6 +3,7 @@
 //! The end of each result has the number of warnings, so a read without any costs no round trip.
 
 use common::base::error_code::{Code, Failure};
+use common::schema::TableRef;
 use connector_base::{Error, Result};
 
 use super::ReadConnection;
@@ -21,7 +22,7 @@ const HARMLESS: [&str; 8] = [
 
 /// Checks the result that has just ended. With `is_shown`, [`SHOW`] and COMMIT were sent with the
 /// query, because MySQL's COMMIT clears the warnings.
-pub async fn check(link: &mut ReadConnection, table: &str, is_shown: bool) -> Result<()> {
+pub async fn check(link: &mut ReadConnection, table: &TableRef, is_shown: bool) -> Result<()> {
     let rows = match link {
         ReadConnection::Driver(session) => return check_session(session, table).await,
         ReadConnection::Direct(rows) => rows,
@@ -45,7 +46,7 @@ pub async fn check(link: &mut ReadConnection, table: &str, is_shown: bool) -> Re
 }
 
 /// Like [`check`] for a driver session.
-pub async fn check_session(session: &mut MysqlSession, table: &str) -> Result<()> {
+pub async fn check_session(session: &mut MysqlSession, table: &TableRef) -> Result<()> {
     if !session.has_warnings() {
         return Ok(());
     }
@@ -61,15 +62,23 @@ pub async fn check_session(session: &mut MysqlSession, table: &str) -> Result<()
 }
 
 /// A virtual column gives every reader the warnings of its expression, such as a division by zero.
-fn virtual_column_query(table: &str) -> String {
+fn virtual_column_query(table: &TableRef) -> String {
     format!(
-        "SELECT 1 FROM information_schema.columns WHERE table_schema = DATABASE() AND \
+        "SELECT 1 FROM information_schema.columns WHERE table_schema = {} AND \
          table_name = {} AND extra LIKE '%VIRTUAL%' LIMIT 1",
-        text_literal(table)
+        table
+            .schema
+            .as_deref()
+            .map_or("DATABASE()".to_owned(), text_literal),
+        text_literal(&table.name)
     )
 }
 
-fn judge(table: &str, shown: &[Option<String>], virtual_columns: &[Option<String>]) -> Result<()> {
+fn judge(
+    table: &TableRef,
+    shown: &[Option<String>],
+    virtual_columns: &[Option<String>],
+) -> Result<()> {
     for warning in shown.chunks(3) {
         let [Some(level), Some(number), Some(message)] = warning else {
             continue;

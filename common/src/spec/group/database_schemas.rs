@@ -1,0 +1,74 @@
+//! A job whose schemas are the databases of a server. Its URLs select them, and each of its tables and
+//! objects is named with its database.
+
+use super::DatabaseSelection;
+use crate::base::glob_pattern::{Pattern, escape};
+use crate::engine::url_encoding::decode_component;
+use crate::schema::ForeignKey;
+use crate::spec::job::{Endpoint, JobSpec};
+
+/// The URL option with the patterns, separated by commas. An exclusion starts with `!`.
+pub const DATABASES_OPTION: &str = "databases";
+/// Ends an exclude pattern that covers everything in a database.
+const ALL_CONTENTS: &str = ".*";
+/// Marks a database in a list of unrelated tables. No engine allows it in a name.
+const ENTRY_PREFIX: char = '\0';
+
+impl Endpoint {
+    /// Returns the databases that serve as schemas, or `None` if the endpoint is a single database.
+    pub fn databases(&self) -> Option<DatabaseSelection> {
+        let (_, query) = self.url.split_once('?')?;
+        let mut options = query.rsplit('&').filter_map(|it| it.split_once('='));
+        let (_, patterns) = options.find(|(name, _)| *name == DATABASES_OPTION)?;
+        let mut selection = DatabaseSelection::default();
+        for pattern in patterns.split(',') {
+            match pattern.strip_prefix('!') {
+                Some(pattern) => selection.exclude.push(decode_component(pattern)),
+                None => selection.include.push(decode_component(pattern)),
+            }
+        }
+        Some(selection)
+    }
+}
+
+impl JobSpec {
+    /// Returns whether an exclude pattern such as `archive.*` leaves out the database with its objects.
+    pub fn excludes_database(&self, name: &str) -> bool {
+        let mut patterns = self
+            .exclude
+            .iter()
+            .filter_map(|it| it.strip_suffix(ALL_CONTENTS));
+        patterns.any(|it| Pattern::stored(it).is_match(name))
+    }
+
+    /// Returns whether the job selects the parent of `key`, on an engine whose schemas are databases.
+    pub fn chooses_parent(&self, key: &ForeignKey) -> bool {
+        let is_selected =
+            |name: &String| self.source.databases().is_some_and(|it| it.selects(name));
+        key.references_schema.iter().all(is_selected) && self.chooses(&key.parent().to_string())
+    }
+}
+
+/// Makes the table patterns that name no database apply to all. A space marks an object's pattern.
+pub(super) fn qualify_patterns(spec: &mut JobSpec) {
+    for pattern in spec.include.iter_mut().chain(&mut spec.exclude) {
+        if !pattern.contains(['.', ' ']) {
+            pattern.insert_str(0, "*.");
+        }
+    }
+}
+
+/// Returns the entry for a database that only the new side of a cutover has.
+pub fn unrelated_entry(database: &str) -> String {
+    format!("{ENTRY_PREFIX}{database}")
+}
+
+/// Removes the results of [`unrelated_entry`] from a list of tables, and returns their exclude patterns.
+pub(crate) fn take_unrelated(entries: &mut Vec<String>) -> Vec<String> {
+    let names = entries
+        .iter()
+        .filter_map(|it| it.strip_prefix(ENTRY_PREFIX));
+    let patterns = Vec::from_iter(names.map(|name| escape(name) + ALL_CONTENTS));
+    entries.retain(|it| !it.starts_with(ENTRY_PREFIX));
+    patterns
+}

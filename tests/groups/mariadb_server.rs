@@ -1,0 +1,224 @@
+//! One job moves the databases of a MariaDB server, with everything that connects them.
+
+use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::test_env::Kind;
+use test_support::wait::until;
+
+use super::fixture::{ACCOUNT, LIVE, RunningGroup, Server, query_strings, with_job_file};
+use crate::faults::fixture::server_control::HeldSession;
+
+/// Tables, views and sequences share their names across databases.
+const SCHEMA: [&str; 19] = [
+    "CREATE DATABASE app CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT 'it''s */ ours'",
+    "CREATE DATABASE `app.eu` CHARACTER SET latin1",
+    "CREATE DATABASE app_empty COLLATE utf8mb4_czech_ci",
+    "CREATE DATABASE tmp_1",
+    "CREATE TABLE tmp_1.items (id INT PRIMARY KEY)",
+    "CREATE SEQUENCE app.ids START WITH 500",
+    "CREATE SEQUENCE `app.eu`.ids START WITH 100 NOCACHE",
+    "CREATE TABLE app.items (id INT AUTO_INCREMENT PRIMARY KEY)",
+    "CREATE TABLE `app.eu`.items (id INT PRIMARY KEY DEFAULT NEXTVAL(`app.eu`.ids), parent INT, \
+     CONSTRAINT up FOREIGN KEY (parent) REFERENCES app.items (id) ON DELETE CASCADE)",
+    "CREATE TABLE `app.eu`.audit (id INT)",
+    "CREATE FUNCTION `app.eu`.twice(n INT) RETURNS INT DETERMINISTIC RETURN 2 * n",
+    "CREATE VIEW `app.eu`.report AS SELECT id, parent FROM `app.eu`.items",
+    "CREATE VIEW app.report AS SELECT `app.eu`.twice(r.id) AS n FROM `app.eu`.report r JOIN app.items i ON i.id = r.parent",
+    "CREATE EVENT `app.eu`.sweep ON SCHEDULE EVERY 1 YEAR STARTS '2037-01-01' DO DELETE FROM audit",
+    "INSERT INTO app.items VALUES (1), (2), (3)",
+    "INSERT INTO `app.eu`.items (parent) VALUES (1), (2), (3)",
+    "INSERT INTO `app.eu`.audit VALUES (1), (1)",
+    "CREATE TABLE app.secrets (id INT PRIMARY KEY)",
+    "CREATE TABLE `app.eu`.secrets (id INT PRIMARY KEY)",
+];
+
+async fn query(server: &Server, sql: &str) -> Vec<String> {
+    query_strings(&server.database(""), sql).await
+}
+
+/// Describes the definitions and rows of the databases whose names start with `app`.
+async fn dump(server: &Server) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (columns, catalog, database) in [
+        (
+            "default_collation_name, schema_comment",
+            "schemata",
+            "schema_name",
+        ),
+        (
+            "table_name, column_name, column_type, column_default",
+            "columns",
+            "table_schema",
+        ),
+        (
+            "table_name, unique_constraint_schema, delete_rule",
+            "referential_constraints",
+            "constraint_schema",
+        ),
+        ("table_name, view_definition", "views", "table_schema"),
+        (
+            "routine_name, database_collation",
+            "routines",
+            "routine_schema",
+        ),
+        (
+            "trigger_name, action_statement",
+            "triggers",
+            "trigger_schema",
+        ),
+        ("event_name", "events", "event_schema"),
+    ] {
+        let sql = format!(
+            "SELECT CONCAT_WS('|', {database}, {columns}) FROM information_schema.{catalog} WHERE {database} LIKE 'app%'"
+        );
+        lines.extend(query(server, &sql).await);
+    }
+    let selects = "SELECT CONCAT('SELECT CONCAT_WS(0x7C, ', QUOTE(table_schema), ', ', QUOTE(table_name), ', ', \
+        GROUP_CONCAT(column_name ORDER BY ordinal_position), ') FROM `', table_schema, '`.', table_name) \
+        FROM information_schema.columns WHERE table_schema LIKE 'app%' AND table_name <> 'ids' \
+        GROUP BY table_schema, table_name";
+    for sql in query(server, selects).await {
+        lines.extend(query(server, &sql).await);
+    }
+    lines.retain(|line| !line.contains("sterna_") && !line.contains("secrets"));
+    lines.sort();
+    lines
+}
+
+async fn servers() -> (Server, Server, String) {
+    let settings = ["log_bin_trust_function_creators=1"];
+    let (source, target) = (
+        Server::start(Kind::Mariadb, &settings).await,
+        Server::start(Kind::Mariadb, &settings).await,
+    );
+    source.process.exec(&SCHEMA).await;
+    let job = format!(
+        "source = {{ url = '{}' }}\ntarget = {{ url = '{}' }}\ndatabases = {{ exclude = ['tmp_*'] }}\n\
+         tables = {{ exclude = ['secrets'] }}\n",
+        source.server_url().await,
+        target.server_url().await
+    );
+    (source, target, job)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_keeps_objects_and_accounts_that_span_databases() {
+    let ((source, target, job), dir) = (servers().await, TestDir::new());
+    source.process.exec(&[
+        "CREATE TRIGGER app.audited AFTER INSERT ON app.items FOR EACH ROW INSERT INTO `app.eu`.audit VALUES (NEW.id)",
+        "CREATE USER reader IDENTIFIED BY 'secret', clerk",
+        "GRANT SELECT, PROCESS ON *.* TO reader",
+        "GRANT INSERT ON `app\\_%`.* TO clerk",
+        "GRANT UPDATE (parent) ON `app.eu`.items TO clerk",
+    ]).await;
+    target
+        .process
+        .exec(&[&format!(
+            "GRANT CREATE USER, GRANT OPTION ON *.* TO {ACCOUNT}"
+        )])
+        .await;
+    for command in ["check", "plan"] {
+        with_job_file(&dir, &job, &[command])
+            .run()
+            .await
+            .expect_ok();
+    }
+    assert_eq!(dump(&target).await, [""; 0]);
+
+    for command in [&["clone", "--grants"][..], &["verify"]] {
+        with_job_file(&dir, &job, command).run().await.expect_ok();
+    }
+    for server in [&source, &target] {
+        server
+            .process
+            .exec(&[
+                "INSERT INTO app.items VALUES ()",
+                "INSERT INTO `app.eu`.items (parent) VALUES (4)",
+            ])
+            .await;
+    }
+    assert_eq!(dump(&target).await, dump(&source).await);
+    for sql in ["SHOW GRANTS FOR reader", "SHOW GRANTS FOR clerk"] {
+        assert_eq!(query(&target, sql).await, query(&source, sql).await);
+    }
+    let excluded = "SELECT table_name FROM information_schema.tables WHERE table_name = 'secrets' OR table_schema = 'tmp_1'";
+    assert_eq!(query(&target, excluded).await, [""; 0]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changes_and_new_databases_survive_cutover_and_failback() {
+    let (source, target, job) = servers().await;
+    target
+        .create(
+            "other",
+            &["CREATE EVENT tick ON SCHEDULE EVERY 1 YEAR STARTS '2037-01-01' DO DO 1"],
+        )
+        .await;
+    let job = job + &LIVE.replace("[follow]", "[follow]\ndrift = 'apply'");
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    let readers =
+        "SELECT command FROM information_schema.processlist WHERE command LIKE 'Binlog Dump%'";
+    until("a single binlog reader", short_wait(), || async {
+        (query(&source, readers).await.len() == 1).then_some(())
+    })
+    .await;
+
+    for (verb, old, new) in [("cutover", &source, &target), ("reverse", &target, &source)] {
+        target
+            .process
+            .exec(&[&format!(
+                "CREATE TABLE other.before_{verb} (id INT PRIMARY KEY)"
+            )])
+            .await;
+        old.process
+            .exec(&[
+                "DELETE FROM app.items ORDER BY id LIMIT 1",
+                &format!("ALTER TABLE `app.eu`.items ADD at_{verb} INT DEFAULT 7"),
+                "INSERT INTO `app.eu`.items (parent) VALUES (3)",
+                &format!("CREATE DATABASE app_empty_{verb} CHARACTER SET latin2"),
+                &format!("CREATE DATABASE app_{verb} CHARACTER SET ascii"),
+                &format!("CREATE TABLE app_{verb}.items (id INT PRIMARY KEY) SELECT 1 AS id"),
+                &format!("CREATE VIEW app_{verb}.report AS SELECT id FROM app.items"),
+            ])
+            .await;
+        let added = format!(
+            "SELECT table_name FROM information_schema.tables WHERE table_schema = 'app_{verb}'"
+        );
+        until("the new table", short_wait(), || async {
+            query(new, &added).await.pop()
+        })
+        .await;
+        group.switch(verb).await;
+        assert_eq!(dump(new).await, dump(old).await, "{verb}");
+
+        let mut session = HeldSession::connect(&old.database("app")).await;
+        for table in ["app.items", "`app.eu`.audit", &format!("app_{verb}.items")] {
+            assert!(
+                session
+                    .run(&format!("INSERT INTO {table} VALUES (99)"))
+                    .await
+                    .is_err(),
+                "{table}"
+            );
+        }
+        let events =
+            "SELECT event_name FROM information_schema.events WHERE status = 'ENABLED' ORDER BY 1";
+        let running = [
+            query(&source, events).await.join(" "),
+            query(&target, events).await.join(" "),
+        ];
+        assert_eq!(
+            running,
+            if verb == "cutover" {
+                ["", "sweep tick"]
+            } else {
+                ["sweep", "tick"]
+            }
+        );
+        target
+            .process
+            .exec(&[&format!("INSERT INTO other.before_{verb} VALUES (1)")])
+            .await;
+    }
+    group.complete().await;
+    assert_eq!(query(&source, "SHOW DATABASES LIKE 'other'").await, [""; 0]);
+}
