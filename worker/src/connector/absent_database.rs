@@ -16,7 +16,7 @@ use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::{
     ApplierRequest, CheckRequest, Connector, DatabaseIdentity, DdlRequest, Error, HostInfo,
     IdentityMarker, Inspection, LoadProbe, ReadRequest, ResolveRequest, Result, Role, SourceReader,
-    TargetApplier, TargetConnector, TargetTableState, TargetWriter,
+    TargetApplier, TargetConnector, TargetTableState, TargetWriter, WriteBlocker,
 };
 
 /// The checks of a target whose results are the same in each of its databases.
@@ -122,6 +122,10 @@ impl Connector for AbsentDatabase {
 
     fn extension_data(&self) -> Result<&dyn ExtensionData> {
         self.database.extension_data()
+    }
+
+    fn guardable(&self) -> Result<&dyn WriteBlocker> {
+        self.server.guardable()
     }
 
     fn writable(&self) -> Result<&dyn TargetConnector> {

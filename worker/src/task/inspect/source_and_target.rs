@@ -79,7 +79,10 @@ async fn create_missing_database(ctx: &TaskContext, source: &dyn Connector) -> R
         ..databases::with_absent_target(&ctx.job.spec)
     };
     let target = connector::open(&spec.target, secrets)?;
-    let seen = Box::pin(inspect_both(source, &*target, spec)).await?;
+    let mut seen = Box::pin(inspect_both(source, &*target, spec)).await?;
+    if let Some(failure) = seen.target_conflict.take() {
+        return Err(Error::refused(failure));
+    }
     Box::pin(seen.require_checks(source, &*target, spec)).await?;
     let catalog = Box::pin(seen.build_catalog(source, spec, 1)).await?;
     build_plan(catalog, spec, 0, 1).map_err(Error::refused)?;
