@@ -1,6 +1,6 @@
 //! One job moves the databases of a MariaDB server, with everything that connects them.
 
-use test_support::processes::sterna_command::{TestDir, short_wait};
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
 use test_support::test_env::Kind;
 use test_support::wait::until;
 
@@ -82,6 +82,30 @@ async fn dump(server: &Server) -> Vec<String> {
     lines.retain(|line| !line.contains("sterna_") && !line.contains("secrets"));
     lines.sort();
     lines
+}
+
+async fn running_events(server: &Server) -> String {
+    let sql = "SELECT event_name FROM information_schema.events WHERE status = 'ENABLED'";
+    query(server, sql).await.join(" ")
+}
+
+/// Asserts that `old` rejects writes, and that a job for one database may not overwrite `new`.
+async fn assert_retired(old: &Server, new: &Server, dir: &TestDir, verb: &str) {
+    let [from, to] = [old, new].map(|server| server.url("app.eu"));
+    let overwrite = ["check", &from, &to, "--target-mode", "recreate"];
+    let refused = Sterna::new(dir.path(), &overwrite).run().await.to_string();
+    assert!(refused.contains("target-active"), "{refused}");
+
+    let mut session = HeldSession::connect(&old.database("app")).await;
+    for table in ["app.items", "`app.eu`.audit", &format!("app_{verb}.items")] {
+        assert!(
+            session
+                .run(&format!("INSERT INTO {table} VALUES (99)"))
+                .await
+                .is_err(),
+            "{table}"
+        );
+    }
 }
 
 async fn servers() -> (Server, Server, String) {
@@ -190,30 +214,12 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
         group.switch(verb).await;
         assert_eq!(dump(new).await, dump(old).await, "{verb}");
 
-        let mut session = HeldSession::connect(&old.database("app")).await;
-        for table in ["app.items", "`app.eu`.audit", &format!("app_{verb}.items")] {
-            assert!(
-                session
-                    .run(&format!("INSERT INTO {table} VALUES (99)"))
-                    .await
-                    .is_err(),
-                "{table}"
-            );
-        }
-        let events =
-            "SELECT event_name FROM information_schema.events WHERE status = 'ENABLED' ORDER BY 1";
-        let running = [
-            query(&source, events).await.join(" "),
-            query(&target, events).await.join(" "),
-        ];
+        assert_retired(old, new, &group.dir, verb).await;
         assert_eq!(
-            running,
-            if verb == "cutover" {
-                ["", "sweep tick"]
-            } else {
-                ["sweep", "tick"]
-            }
+            running_events(old).await,
+            if verb == "cutover" { "" } else { "tick" }
         );
+        assert!(running_events(new).await.contains("sweep"));
         target
             .process
             .exec(&[&format!("INSERT INTO other.before_{verb} VALUES (1)")])

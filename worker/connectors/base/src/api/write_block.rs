@@ -55,6 +55,11 @@ pub trait WriteBlocker: Send + Sync {
         self.fencing_token(work).await.map(|_| Duration::ZERO)
     }
 
+    /// Like [`Self::gates`], with the write blocks that are kept in other databases but may cover this one.
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
+        self.gates(role).await
+    }
+
     /// Lists the write blocks that cutovers of any job have installed in this database. Modifies
     /// nothing.
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {

@@ -11,13 +11,18 @@ use crate::catalog::inspection;
 use crate::connection::privileges::Grants;
 use crate::connection::quote::{quote_ident, quote_string};
 use crate::connection::server_variables::current_account;
+use crate::connection::session::host_state::find_control_tables;
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
 #[async_trait]
 impl DatabaseServer for MysqlHost {
     async fn list_databases(&self) -> Result<Vec<String>> {
         let mut session = self.open(Role::Source, SessionUse::Read).await?;
-        Ok(session.all_databases().await?)
+        let mut names = session.all_databases().await?;
+        // A job connects to the first database, in which it must find its write block again.
+        let controls = find_control_tables(&mut session).await?;
+        names.sort_by_key(|name| !controls.contains(&(name.clone(), true)));
+        Ok(names)
     }
 
     async fn listing_grant(&self) -> Result<Option<String>> {

@@ -114,6 +114,13 @@ pub async fn read_rules(
         .iter()
         .filter(|it| is_server && it.kind == AccessKind::Attribute);
     grantees.extend(holders.map(|it| it.account.clone()));
+    // A failback leaves out the accounts of the target's unrelated databases.
+    if is_server && spec.is_some_and(|it| it.reverse.is_none()) {
+        let ordinary = accounts
+            .iter()
+            .filter(|(name, it)| !it.is_admin && **name != own);
+        grantees.extend(ordinary.map(|(name, _)| name.clone()));
+    }
     let listed = match scope {
         AccountScope::Target => accounts.keys().cloned().collect(),
         AccountScope::Source | AccountScope::Backup => with_members(&grantees, &edges, &accounts),

@@ -17,7 +17,7 @@ pub mod stream;
 
 use std::sync::Arc;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::base::id::JobUid;
 use common::cdc::{CdcAvailability, LogState, Position, StartPosition};
 use common::schema::history::SchemaHistory;
@@ -210,6 +210,17 @@ pub async fn confirm_table_dropped(host: &MysqlHost, table: &TableRef) -> Result
         None => host.locate(&host.database, "table", &table.name),
     };
     let database = database.as_str();
+    if host
+        .selection
+        .as_ref()
+        .is_some_and(|it| !it.selects(database))
+    {
+        let what =
+            format!("the job has tables in database {database}, which its patterns do not select");
+        let fix =
+            format!("select the database again, and exclude its tables with -x '{database}.*'");
+        return Err(Error::refused(Failure::new(Code::Usage, what).fix(fix)));
+    }
     let other = format!(
         "SELECT 1 FROM information_schema.tables WHERE table_schema = {} AND table_name = {} AND \
          table_type NOT IN ('BASE TABLE', 'SYSTEM VERSIONED')",

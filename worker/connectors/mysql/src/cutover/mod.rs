@@ -10,6 +10,7 @@
 //! XA transaction releases the lock but can still commit, so Sterna waits for those separately.
 
 mod active_writers;
+mod block_listing;
 mod blocked_tables;
 pub(crate) mod events;
 mod foreign_keys;
@@ -32,10 +33,8 @@ use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
-use common::schema::{TableRef, TableSchema};
-use connector_base::api::write_block::{
-    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
-};
+use common::schema::TableSchema;
+use connector_base::api::write_block::{BLOCK_TRIGGER_PREFIX, WriteBlockListing};
 use connector_base::shared::fault_injection;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{
@@ -48,7 +47,7 @@ use self::blocked_tables::{BlockedTables, tables_to_block};
 use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
-use crate::connection::session::host_state::CONTROL_TABLE;
+use crate::connection::session::host_state::{CONTROL_TABLE, SERVER_COMMENT};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
 use crate::load::metadata_tables;
@@ -210,7 +209,10 @@ async fn ensure_control_row(
     let create = format!(
         "CREATE TABLE IF NOT EXISTS {control} (job CHAR(32) NOT NULL PRIMARY KEY, closed TINYINT NOT NULL, \
          turn BIGINT UNSIGNED NOT NULL, table_list LONGTEXT CHARACTER SET utf8mb4) \
-         ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin"
+         ENGINE=InnoDB DEFAULT CHARACTER SET ascii COLLATE ascii_bin{}",
+        host.selection
+            .as_ref()
+            .map_or(String::new(), |_| format!(" COMMENT '{SERVER_COMMENT}'"))
     );
     session.run(&create).await?;
     work.current.still_ours().await?;
@@ -597,47 +599,6 @@ pub async fn drop_trigger_statements(
     Ok(names.map(drop).collect())
 }
 
-/// Lists the write blocks of all jobs in this database. Reads the control table directly, because
-/// `information_schema` silently hides tables.
-async fn list_write_blocks(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
-    let mut session = host.open(role, SessionUse::Read).await?;
-    // The columns are job, closed, turn and, unless an older version created the table, table_list.
-    let sql = format!("SELECT * FROM {}", control_table(host));
-    let rows = match session.query_rows(&sql).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
-        Err(failed) if failed.error.failure.code == Code::Privileges => {
-            return Ok(WriteBlockListing::Unknown(failed.error.failure));
-        }
-        rows => rows?,
-    };
-    let cell =
-        |row: &[Option<String>], at: usize| row.get(at).cloned().flatten().unwrap_or_default();
-    let mut found = Vec::new();
-    for row in rows {
-        let job = cell(&row, 0);
-        let sql = format!(
-            "SELECT event_object_schema, event_object_table, action_statement FROM \
-             information_schema.triggers WHERE LOCATE({}, trigger_name) = 1",
-            text_literal(&format!("{BLOCK_TRIGGER_PREFIX}{job}"))
-        );
-        let mut triggers = session
-            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
-            .await?;
-        // The job's source and target may both be on this server.
-        triggers.retain(|trigger| cell(trigger, 2).contains(&control_table(host)));
-        let tables = triggers.iter().map(|trigger| TableRef {
-            schema: Some(cell(trigger, 0)),
-            name: cell(trigger, 1),
-        });
-        found.push(InstalledWriteBlock {
-            job,
-            is_open: cell(&row, 1).parse::<u8>() == Ok(OPEN),
-            tables: tables.chain(parse_table_list(&cell(&row, 3))).collect(),
-        });
-    }
-    Ok(WriteBlockListing::Known(found))
-}
-
 #[async_trait]
 impl WriteBlocker for MysqlConnector {
     async fn findings(&self, work: &WriteBlockRequest, role: CutoverRole) -> Vec<Check> {
@@ -652,7 +613,11 @@ impl WriteBlocker for MysqlConnector {
     }
 
     async fn gates(&self, role: Role) -> Result<WriteBlockListing> {
-        list_write_blocks(&self.host, role).await
+        block_listing::list(&self.host, role).await
+    }
+
+    async fn covering_gates(&self, role: Role) -> Result<WriteBlockListing> {
+        block_listing::list_covering(&self.host, role).await
     }
 
     async fn overlaps(&self, work: &WriteBlockRequest, other: &str) -> Result<bool> {

@@ -87,7 +87,7 @@ async fn check_database_objects(
     if let Some(failed) = Box::pin(check_external_tables(ctx, name, &missing)).await? {
         return Ok(failed);
     }
-    let refused = rejected_by_binlog_rules(ctx, &missing).await?;
+    let refused = rejected_by_binlog_rules(ctx, database, &missing).await?;
     if refused.is_empty() {
         return check_definers(ctx, name, database, &missing).await;
     }
@@ -271,6 +271,7 @@ async fn objects_to_create(ctx: &mut MysqlCheckContext<'_>) -> Result<Vec<Schema
 /// restrictions.
 async fn rejected_by_binlog_rules(
     ctx: &mut MysqlCheckContext<'_>,
+    database: &str,
     missing: &[SchemaObject],
 ) -> Result<Vec<String>> {
     let logged = missing
@@ -282,7 +283,7 @@ async fn rejected_by_binlog_rules(
     if logged.is_empty() || trusted.as_deref() != Some("OFF") || writes.as_deref() != Some("ON") {
         return Ok(Vec::new());
     }
-    let rejects_all = lacks_super_for_triggers(&mut ctx.session, &ctx.host.database).await?;
+    let rejects_all = lacks_super_for_triggers(&mut ctx.session, database).await?;
     let refused = logged.into_iter().filter(|object| {
         rejects_all || (object.kind == "function" && !is_replication_safe(object))
     });

@@ -11,6 +11,8 @@ use crate::connection::replica_status::is_replica;
 
 /// Name of the write block's control table, which has one row per job.
 pub const CONTROL_TABLE: &str = "sterna_gate";
+/// The comment of a control table whose write block covers other databases too.
+pub const SERVER_COMMENT: &str = "several databases";
 /// Control row state: this job has made the server read-only, and no other job may claim it. The
 /// write-blocking triggers ignore this state.
 pub const READ_ONLY: u8 = 3;
@@ -48,4 +50,15 @@ async fn is_blocked_by_cutover(session: &mut MysqlSession, database: &str) -> Re
         // The table exists only around a cutover.
         Ok(None) | Err(_) => Ok(false),
     }
+}
+
+/// Returns the databases that have a control table, and whether it has [`SERVER_COMMENT`].
+pub async fn find_control_tables(session: &mut MysqlSession) -> Result<Vec<(String, bool)>> {
+    let sql = format!(
+        "SELECT table_schema, table_comment FROM information_schema.tables WHERE table_name = '{CONTROL_TABLE}'"
+    );
+    let rows = session.query_rows(&sql).await?;
+    Ok(Vec::from_iter(rows.iter().map(|row| {
+        (text_column(row, 0), text_column(row, 1) == SERVER_COMMENT)
+    })))
 }

@@ -1,0 +1,85 @@
+//! Lists the write blocks that any job has installed.
+
+use common::base::error_code::Code;
+use common::base::limits;
+use common::schema::TableRef;
+use connector_base::api::write_block::{
+    BLOCK_TRIGGER_PREFIX, InstalledWriteBlock, WriteBlockListing, parse_table_list,
+};
+use connector_base::{Result, Role};
+
+use super::OPEN;
+use crate::connection::quote::{quote_ident, text_literal};
+use crate::connection::session::host_state::{CONTROL_TABLE, find_control_tables};
+use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::error::NO_SUCH_TABLE;
+
+pub async fn list(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
+    list_in(
+        &mut host.open(role, SessionUse::Read).await?,
+        &host.database,
+    )
+    .await
+}
+
+/// Implements `WriteBlocker::covering_gates`.
+pub async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteBlockListing> {
+    let mut session = host.open(role, SessionUse::Read).await?;
+    let mut databases = Vec::from_iter(host.selection.is_none().then(|| host.database.clone()));
+    for (name, covers_others) in find_control_tables(&mut session).await? {
+        if !databases.contains(&name)
+            && (covers_others || host.selection.as_ref().is_some_and(|it| it.selects(&name)))
+        {
+            databases.push(name);
+        }
+    }
+    let mut all = Vec::new();
+    for database in databases {
+        match list_in(&mut session, &database).await? {
+            WriteBlockListing::Known(blocks) => all.extend(blocks),
+            unknown => return Ok(unknown),
+        }
+    }
+    Ok(WriteBlockListing::Known(all))
+}
+
+/// Lists the write blocks of all jobs in this database. Reads the control table directly, because
+/// `information_schema` silently hides tables.
+async fn list_in(session: &mut MysqlSession, database: &str) -> Result<WriteBlockListing> {
+    let control = format!("{}.{}", quote_ident(database), quote_ident(CONTROL_TABLE));
+    // The columns are job, closed, turn and, unless an older version created the table, table_list.
+    let sql = format!("SELECT * FROM {control}");
+    let rows = match session.query_rows(&sql).await {
+        Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
+        Err(failed) if failed.error.failure.code == Code::Privileges => {
+            return Ok(WriteBlockListing::Unknown(failed.error.failure));
+        }
+        rows => rows?,
+    };
+    let cell =
+        |row: &[Option<String>], at: usize| row.get(at).cloned().flatten().unwrap_or_default();
+    let mut found = Vec::new();
+    for row in rows {
+        let job = cell(&row, 0);
+        let sql = format!(
+            "SELECT event_object_schema, event_object_table, action_statement FROM \
+             information_schema.triggers WHERE LOCATE({}, trigger_name) = 1",
+            text_literal(&format!("{BLOCK_TRIGGER_PREFIX}{job}"))
+        );
+        let mut triggers = session
+            .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+            .await?;
+        // The job's source and target may both be on this server.
+        triggers.retain(|trigger| cell(trigger, 2).contains(&control));
+        let tables = triggers.iter().map(|trigger| TableRef {
+            schema: Some(cell(trigger, 0)),
+            name: cell(trigger, 1),
+        });
+        found.push(InstalledWriteBlock {
+            job,
+            is_open: cell(&row, 1).parse::<u8>() == Ok(OPEN),
+            tables: tables.chain(parse_table_list(&cell(&row, 3))).collect(),
+        });
+    }
+    Ok(WriteBlockListing::Known(found))
+}
