@@ -33,6 +33,7 @@ pub async fn run(args: VerifyArgs, global: &GlobalArgs, signals: Signals) -> Res
         global,
         member: None,
         plans: Vec::new(),
+        unmatched: args.job.tables.clone(),
     };
     if let Some(name) = &args.of {
         return Box::pin(on_cluster::run(name, &mut reporter, signals)).await;
@@ -189,11 +190,47 @@ struct Reporter<'a> {
     member: Option<String>,
     /// The repair plans so far, which share one file.
     plans: Vec<RepairPlan>,
+    /// The `--table` patterns that no compared table has matched so far.
+    unmatched: Vec<String>,
 }
 
 impl Reporter<'_> {
+    /// Fails after the last database of a server if a pattern has matched in none. A single database
+    /// accepts such a pattern, which may be meant for another.
+    fn require_matches(&mut self, found: &Comparison<'_>) -> Result<()> {
+        if !found.spec.moves_database_of_server() {
+            return Ok(());
+        }
+        self.unmatched.retain(|pattern| {
+            let spec = JobSpec {
+                include: vec![pattern.clone()],
+                ..found.spec.clone()
+            };
+            !found
+                .status
+                .tables
+                .iter()
+                .any(|table| spec.chooses(&table.name))
+        });
+        let is_last = self.member.is_none()
+            || found
+                .extension
+                .group
+                .iter()
+                .all(|it| it.index + 1 == it.members.len());
+        if !is_last || self.unmatched.is_empty() {
+            return Ok(());
+        }
+        let what = format!(
+            "no compared table of any database matches {}",
+            self.unmatched.join(", ")
+        );
+        Err(Failure::new(Code::NoTableMatches, what))
+    }
+
     /// Writes and prints the reports, and returns the exit status.
     fn report(&mut self, found: Comparison<'_>) -> Result<u8> {
+        self.require_matches(&found)?;
         let (args, global) = (self.args, self.global);
         let mut report = VerifyReport::from_status(found.status, args.plan.as_deref())?;
         report.inventory.clone_from(found.inventory);
