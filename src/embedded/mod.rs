@@ -18,7 +18,7 @@ use common::cdc::FollowMode;
 use common::spec::group::expansion::MemberJob;
 use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides, RewritePreview};
 use common::state::Phase;
-use common::status::{JobStatus, JobStatusExtension, NO_WORKER};
+use common::status::{JobStatus, JobStatusExtension, NO_WORKER, StepProgress};
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -495,6 +495,16 @@ fn control_hint(embedded: &EmbeddedCluster, verbs: &str, spec: &JobSpec) -> Stri
     )
 }
 
+async fn poll(
+    client: &ClusterClient,
+    options: &RunOptions<'_>,
+) -> Result<(JobStatus, Vec<StepProgress>)> {
+    match options.group {
+        Some(group) => Ok((group::poll(client, options.spec, group).await?, Vec::new())),
+        None => client.status_and_steps(&options.spec.name).await,
+    }
+}
+
 /// Polls the job and shows its progress until it ends. Prints the given hint once if the copy takes
 /// long.
 async fn watch_job(
@@ -510,13 +520,7 @@ async fn watch_job(
     let mut known_notes: Option<Vec<String>> = None;
     loop {
         let polled_at = Instant::now();
-        let (mut status, steps) = match options.group {
-            Some(group) => (
-                Box::pin(group::poll(client, spec, group)).await?,
-                Vec::new(),
-            ),
-            None => client.status_and_steps(&spec.name).await?,
-        };
+        let (mut status, steps) = Box::pin(poll(client, options)).await?;
         // The embedded workers are about to join, so do not tell the user to start one.
         status.limited_by.take_if(|why| why == NO_WORKER);
         progress.print_hazards(&mut status);
