@@ -32,6 +32,13 @@ pub struct GroupRun {
 }
 
 impl GroupRun {
+    fn start_over_advice(&self) -> &'static str {
+        match self.spec.kind {
+            GroupKind::Merge(_) => "to start over, add --cancel, then empty the target",
+            _ => START_OVER,
+        }
+    }
+
     fn is_server(&self) -> bool {
         matches!(self.spec.kind, GroupKind::Server(_))
     }
@@ -95,7 +102,8 @@ impl GroupStart<'_> {
                 Err(failure) if failure.code != Code::OptionFixed => return Err(failure),
                 Err(_) if self.may_overwrite(&before) => {}
                 Err(failure) => {
-                    return Err(resume::advise_original_options(failure).fix(START_OVER));
+                    return Err(resume::advise_original_options(failure)
+                        .fix(self.group.start_over_advice()));
                 }
             }
         }
@@ -249,8 +257,9 @@ async fn require_checks(
     if let Some(failure) = job_group::refusal(&checks) {
         return Err(failure);
     }
-    for spec in previews {
-        let checks = Box::pin(preflight::run_with(spec, secrets, &[])).await;
+    for (spec, (_, extension)) in previews.iter().zip(members) {
+        let group = extension.group.as_ref();
+        let checks = Box::pin(preflight::run_member(spec, group, secrets, &[])).await;
         if let Some(mut error) = preflight::blocking_error(&checks) {
             error
                 .failure

@@ -70,7 +70,8 @@ pub async fn run(
         .and_then(|input| Ok((make_scannable(&input.catalog, &input.spec)?, input)));
     // Check the job that will run, because a refused plan would hide problems of its definitions.
     let checked = prepared.as_ref().map_or(spec, |(job, _)| &job.spec);
-    let mut checks = match run_checks(checked, secrets, signals.clone()).await {
+    let group = extension.group.as_ref();
+    let mut checks = match run_checks(checked, group, secrets, signals.clone()).await {
         Ok(checks) => checks,
         Err(stop) => return Ok(Err(stop)),
     };

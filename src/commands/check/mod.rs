@@ -11,6 +11,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::glob_pattern::Pattern;
 use common::base::id::JobUid;
 use common::plan::preflight_result::{Check, CheckOutcome};
+use common::spec::group::GroupMember;
 use common::status::API_VERSION;
 use worker::preflight;
 
@@ -139,7 +140,7 @@ async fn check_all(
             ))
             .await?
         } else {
-            run_checks(&spec, secrets, signals)
+            run_checks(&spec, job.1.group.as_ref(), secrets, signals)
                 .await
                 .map(|checks| (checks, None))
         };
@@ -171,12 +172,13 @@ async fn check_all(
 
 async fn run_checks(
     spec: &JobSpec,
+    group: Option<&GroupMember>,
     secrets: &Secrets,
     mut signals: Signals,
 ) -> Interruptible<Vec<Check>> {
     let opposite = Vec::from_iter(state_dir::find_opposite_job(spec).map(JobUid));
     let mut checks = tokio::select! {
-        checks = Box::pin(preflight::run_with(spec, secrets, &opposite)) => checks,
+        checks = Box::pin(preflight::run_member(spec, group, secrets, &opposite)) => checks,
         stop = signals.wait_for_stop() => return Err(stop),
     };
     checks.extend(preflight::check_saved_rows(

@@ -88,9 +88,10 @@ async fn preview_all(jobs: &[MemberJob], secrets: &Secrets, slots: u32) -> Resul
     let mut reports = Vec::new();
     for job in jobs {
         let spec = job_group::preview_spec(job, secrets).await;
-        let previewing = Box::pin(plan_preview::preview(&spec, secrets, slots));
+        let group = job.1.group.as_ref();
+        let previewing = Box::pin(plan_preview::preview_member(&spec, group, secrets, slots));
         let mut seen = previewing.await.map_err(|error| error.failure)?;
-        if job.1.group.iter().any(|member| member.is_primary()) {
+        if group.is_some_and(|member| member.is_primary()) {
             let checks = Box::pin(preflight::group::check_members(jobs, secrets)).await;
             seen.problems.extend(job_group::refusal(&checks));
             seen.warnings.extend(
