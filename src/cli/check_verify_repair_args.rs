@@ -73,6 +73,7 @@ pub struct VerifyArgs {
     pub job: JobArgs,
     /// Verify the tables of this cluster job, using the cluster's workers
     #[arg(short = 'j', long = "job", value_name = "JOB", conflicts_with_all = ["source", "target", "file"])]
+    #[arg(conflicts_with_all = ["all_databases", "databases", "exclude_databases"])]
     pub of: Option<String>,
     /// Compare only these columns and the key columns (may be repeated)
     #[arg(long = "columns", value_name = "TABLE.COLUMN", value_parser = parse_column)]

@@ -360,7 +360,12 @@ impl AdminService {
         self.shared.confirm_leadership().await?;
         if self.is_group(&request.job) {
             return self
-                .propose_to_members(&request.job, |job, _| Some(Command::Resync { job }.into()))
+                .propose_to_members(&request.job, |job, member| {
+                    member
+                        .plan
+                        .is_some()
+                        .then(|| Command::Resync { job }.into())
+                })
                 .await;
         }
         let job = self.find_job(&request.job)?;

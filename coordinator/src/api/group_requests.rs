@@ -103,6 +103,11 @@ impl AdminService {
                 members.filter_map(|(id, job)| Some((job.spec.name.clone(), command(id, job)?))),
             )
         });
+        if commands.is_empty() {
+            let what =
+                format!("the request applies to no member of group {group} in its current phase");
+            return Err(invalid_request(Code::WrongState, what));
+        }
         let (total, mut accepted, mut refusal) = (commands.len(), 0, None);
         for (name, command) in commands {
             match self.shared.propose(command).await {

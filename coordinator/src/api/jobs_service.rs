@@ -81,8 +81,11 @@ impl JobsService {
         if self.admin.is_group(&request.job) {
             return self
                 .admin
-                .propose_to_members(&request.job, |job, _| {
-                    Some(ExtendedCommand::Resync { job, overrides })
+                .propose_to_members(&request.job, |job, member| {
+                    member
+                        .plan
+                        .is_some()
+                        .then_some(ExtendedCommand::Resync { job, overrides })
                 })
                 .await;
         }

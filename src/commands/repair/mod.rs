@@ -113,8 +113,14 @@ async fn repair(
                 owner.status.job
             );
             output::print_note(global.quiet, &message);
+            // Each further member of a group occupies a slot with its stream.
+            let siblings = plan
+                .group
+                .as_ref()
+                .map_or(0, |it| it.members.len() as u32 - 1);
+            let size = (args.workers, args.slots + siblings.div_ceil(args.workers));
             let outcome = tokio::select! {
-                outcome = Box::pin(owner.sync(&spec, &request, args, &secrets)) => outcome?,
+                outcome = Box::pin(owner.sync(&spec, &request, size, &secrets)) => outcome?,
                 stop = signals.wait_for_stop() => return Ok(embedded::report_stopped(stop, &message, None, global)),
             };
             if !owner.is_streaming() && selects_all_rows(&request) {

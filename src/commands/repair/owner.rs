@@ -177,7 +177,7 @@ impl Owner {
         &mut self,
         repair: &JobSpec,
         request: &SyncRequest,
-        args: &RepairArgs,
+        (workers, slots): (u32, u32),
         secrets: &Secrets,
     ) -> Result<SyncOutcome> {
         let mut embedded = None;
@@ -186,8 +186,7 @@ impl Owner {
             Place::Process(address) => ClusterClient::new(std::slice::from_ref(address))?,
             Place::Directory(dir) => {
                 let data = state_dir::coordinator_dir(dir);
-                let starting =
-                    EmbeddedCluster::start(&data, args.workers, args.slots, secrets.clone(), None);
+                let starting = EmbeddedCluster::start(&data, workers, slots, secrets.clone(), None);
                 ClusterClient::new(&embedded.insert(Box::pin(starting).await?).addresses())?
             }
         };
