@@ -12,6 +12,7 @@ use crate::spec::job::{Endpoint, JobSpec, JobSpecExtension, RewriteOverrides};
 /// Any command of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "the field types are public")]
 pub enum ExtendedCommand {
     Released(Box<Command>),
     SubmitJob {
