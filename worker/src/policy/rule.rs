@@ -4,13 +4,23 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use common::archive::is_archive;
-use common::engine::server_url::{SESSION_ATTRS_OPTION, is_host_list, split_hosts};
+use common::engine::server_url::{
+    ABSENT_OPTION, MAINTENANCE_OPTION, SESSION_ATTRS_OPTION, is_host_list, split_hosts,
+};
 use common::schema::Engine;
+use common::spec::group::database_schemas::DATABASES_OPTION;
 use common::spec::job::{Endpoint, SecretRef};
 use url::Url;
 
 /// URL options that neither lead to another host nor weaken a connection. An archive's key is checked as a secret.
-const IGNORED_OPTIONS: [&str; 3] = ["schema", "age", SESSION_ATTRS_OPTION];
+/// A maintenance database is checked when it is opened.
+const IGNORED_OPTIONS: [&str; 5] = [
+    "schema",
+    "age",
+    SESSION_ATTRS_OPTION,
+    MAINTENANCE_OPTION,
+    ABSENT_OPTION,
+];
 const WILDCARD: &str = "*";
 const MASKS: &str = "masks";
 
@@ -142,9 +152,16 @@ impl Destination {
         };
         match (self, other) {
             (Destination::Database(one), Destination::Database(two)) => {
+                let is_server = one.path().strip_prefix('/') == Some(WILDCARD);
+                // A selection reaches further databases, which only a rule for all of them covers.
+                let others = two
+                    .query_pairs()
+                    .filter(|(name, _)| *name != DATABASES_OPTION);
+                let covers_selection =
+                    is_server && one.authority() == two.authority() && one.query_pairs().eq(others);
                 Engine::of_url(one.as_str()) == Engine::of_url(two.as_str())
-                    && is_same_account(one, two)
-                    && (one.path() == two.path() || one.path().strip_prefix('/') == Some(WILDCARD))
+                    && (is_same_account(one, two) || covers_selection)
+                    && (one.path() == two.path() || is_server)
             }
             (Destination::Directory(one), Destination::Directory(two)) => two.starts_with(one),
             (Destination::Bucket(one), Destination::Bucket(two)) => {
@@ -317,6 +334,15 @@ mod tests {
         };
         Rule::for_endpoint(&endpoint)
             .is_ok_and(|needed| needed.iter().all(|needed| rule(line).allows(needed)))
+    }
+
+    #[test]
+    fn a_selection_of_databases_needs_a_rule_for_all() {
+        let url = "mysql://app@db:3306/shop?databases=%2A&maintenance_db=sys";
+        for (rule, expected) in [("*", true), ("shop", false), ("*?ssl-mode=required", false)] {
+            let line = format!("secret file /run/pw to mysql://app@db:3306/{rule}");
+            assert_eq!(allows(&line, url, None), expected, "{rule}");
+        }
     }
 
     #[test]

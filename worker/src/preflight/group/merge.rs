@@ -8,7 +8,7 @@ use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::row::batch::DigestColumn;
 use common::row::digest::{Digest, RowHasher};
-use common::schema::{CellForm, PartitionRole, TableSchema};
+use common::schema::{CanonicalType, CellForm, PartitionRole, TableSchema};
 use common::spec::group::{GroupMember, ShardMap};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
@@ -182,14 +182,22 @@ async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest>
 fn find_difference(one: &TableSchema, other: &TableSchema) -> Option<String> {
     let parts = |table: &TableSchema| {
         let columns = table.columns.iter().map(|it| {
-            let definition = (&it.native_type, it.nullable, &it.collation, &it.generated);
+            let labels =
+                matches!(it.canonical, CanonicalType::Enum { .. }).then_some(&it.canonical);
+            let definition = (
+                &it.native_type,
+                labels,
+                it.nullable,
+                &it.collation,
+                &it.generated,
+            );
             (format!("column {}", it.name), format!("{definition:?}"))
         });
         let unique = table.indexes.iter().filter(|it| it.unique);
         let unique = unique.map(|it| {
             (
                 format!("unique key {}", it.name),
-                format!("{:?}", it.columns),
+                format!("{:?}", (&it.columns, &it.partial)),
             )
         });
         let key = ("primary key".to_owned(), table.primary_key.join(","));
