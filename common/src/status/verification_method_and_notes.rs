@@ -137,6 +137,11 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         let names = plan.source_names(job.unconfirmed.iter().copied());
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
+    if job.spec.is_sharded() && job.is_group_member() && job.complete && job.authority.is_source() {
+        let note = "completion stops each shard at its own moment: a row that changes its shard \
+                    meanwhile can be missing from the target, or be there twice";
+        notes.push(note.to_owned());
+    }
     notes.extend(inexact_generated_notes(job));
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));

@@ -18,6 +18,7 @@ const HAZARDS: &[&str] = &[
     "owner-privileges",
     "row-security-lost",
     "scope",
+    "shard-collations",
     "shard-consistency",
     "shard-counters",
     "shard-foreign-keys",

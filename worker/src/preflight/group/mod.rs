@@ -5,14 +5,15 @@ pub(crate) mod server;
 
 use std::collections::BTreeMap;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::spec::group::GroupKind;
 use common::spec::job::{Endpoint, FollowMode, JobSpec, JobSpecExtension};
-use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
+use connector_base::{Connector, Error, Result};
 
+use super::same_database::ensure_distinct;
 use crate::connector;
 
 /// Runs the group-wide checks of all members.
@@ -22,6 +23,15 @@ pub async fn check_members(
 ) -> Vec<Check> {
     let sources = Vec::from_iter(members.iter().map(|(spec, _)| spec.source.clone()));
     let mut found = Box::pin(check_streams(members, secrets)).await;
+    if let Err(error) = Box::pin(ensure_distinct_members(members, secrets)).await
+        && error.failure.code == Code::TargetIsSource
+    {
+        found.push(super::check_from_error(
+            "another-database",
+            CheckScope::Both,
+            &error,
+        ));
+    }
     for (spec, extension) in members {
         let mut extension = extension.clone();
         extension.merged_sources.clone_from(&sources);
@@ -35,6 +45,40 @@ pub async fn check_members(
         }
     }
     checks
+}
+
+/// Fails if two shards or merged sources are one database under different addresses.
+async fn ensure_distinct_members(
+    members: &[(JobSpec, JobSpecExtension)],
+    secrets: &Secrets,
+) -> Result<()> {
+    let mut earlier: Vec<(&Endpoint, Box<dyn Connector>)> = Vec::new();
+    for (spec, _) in members
+        .iter()
+        .filter(|(it, _)| it.fills_shard() || it.is_merged())
+    {
+        let own = if spec.fills_shard() {
+            &spec.target
+        } else {
+            &spec.source
+        };
+        let opened = connector::open(own, secrets)?;
+        for (other, connector) in &earlier {
+            let pair = JobSpec::new(&spec.name, Endpoint::clone(other), own.clone());
+            if let Err(error) = ensure_distinct(&**connector, &*opened, &pair, &[]).await {
+                let what = format!(
+                    "{} and {} are the same database, or replicas",
+                    other.url, own.url
+                );
+                let failure = Failure::new(error.failure.code, what);
+                return Err(Error::refused(
+                    failure.fix("-- give each member its own database"),
+                ));
+            }
+        }
+        earlier.push((own, opened));
+    }
+    Ok(())
 }
 
 /// Runs one member's share of the checks, before any member has created a table.

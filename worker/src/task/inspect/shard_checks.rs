@@ -12,7 +12,7 @@ use common::plan::naming::ParentTableIndex;
 use common::plan::partitioner::TableSplit;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::plan::{Plan, TablePlan, build_plan};
-use common::schema::{Column, PartitionRole};
+use common::schema::{CanonicalType, Column, PartitionRole};
 use common::spec::group::{GroupMember, ShardMap};
 use common::spec::job::{FollowMode, JobSpec};
 use common::transform::Expression;
@@ -23,6 +23,8 @@ use super::planned_catalog::PlannedCatalog;
 
 const SAMPLED_TABLES_MAX: usize = 8;
 const SAMPLED_RANGES_MAX: usize = 32;
+/// The largest distance between sampled rows, all of which are read.
+const SAMPLE_STRIDE_MAX: usize = 20;
 const SAMPLED_ROWS_PER_TABLE: usize = 100_000;
 /// The ratio of the largest shard to the average one that gives a warning.
 const SKEW_WARNING: f64 = 1.5;
@@ -63,6 +65,7 @@ pub async fn check(
         );
         checks.push(Check::passed("shard-map", CheckScope::Source, found));
         if spec.fills_shard() {
+            checks.extend(check_collations(&plan, &keys));
             checks.extend([
                 check_unique_keys(&plan, &keys),
                 check_foreign_keys(&plan, &keys),
@@ -100,6 +103,26 @@ fn consistency_warning() -> Check {
     .fix("-- stop writes during the copy, or use --follow and a cutover")
 }
 
+fn check_collations(plan: &Plan, keys: &ShardKeys<'_>) -> Option<Check> {
+    let names = Vec::from_iter(keys.iter().filter_map(|(no, key)| {
+        let table = &plan.table(*no).source;
+        plan.source.engine.dialect().case_folding(table, key)?;
+        matches!(key.canonical, CanonicalType::Text { .. })
+            .then(|| format!("{}.{}", table.full_name(), key.name))
+    }));
+    (!names.is_empty()).then(|| {
+        warning(
+            "shard-collations",
+            format!(
+                "the source ignores letter case in these shard keys: {}",
+                format_name_list(&names)
+            ),
+        )
+        .means("two spellings of one key can belong to different shards")
+        .fix("-- store each key in one spelling")
+    })
+}
+
 fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
     const NAME: &str = "shard-unique-keys";
     let mut crossing = Vec::new();
@@ -108,12 +131,17 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
         let name = table.full_name();
         // The cutover gives each shard its own series of generated values.
         let is_distinct = |name: &String| {
-            *name == key.name || table.column(name).is_some_and(|it| it.auto_increment)
+            *name == key.name
+                || (!plan.target.engine.facts().is_file
+                    && table.column(name).is_some_and(|it| it.auto_increment))
         };
         if !table.primary_key.is_empty() && !table.primary_key.iter().any(is_distinct) {
             crossing.push(format!("{name} (primary key)"));
         }
-        for index in table.indexes.iter().filter(|index| index.unique) {
+        for index in &table.indexes {
+            if !index.unique && !index.native.iter().any(|it| it.contains("EXCLUDE USING ")) {
+                continue;
+            }
             let columns = index
                 .partial
                 .as_ref()
@@ -282,7 +310,7 @@ pub async fn check_skew(source: &dyn Connector, spec: &JobSpec, plan: &Plan) -> 
     )
 }
 
-/// Counts the rows of each shard among the first rows of evenly spaced key ranges.
+/// Counts the rows of each shard in a sample from the start of evenly spaced key ranges.
 async fn sample_shards(
     source: &dyn Connector,
     table: &TablePlan,
@@ -308,6 +336,8 @@ async fn sample_shards(
     let filters: std::result::Result<Vec<_>, String> = (0..map.shards.len()).map(compile).collect();
     let filters = filters.map_err(|what| Error::permanent(Code::RuleInvalid, what))?;
     let (mut counts, quota) = (vec![0; filters.len()], SAMPLED_ROWS_PER_TABLE / parts.len());
+    let stride =
+        (table.source.rows_estimate as usize / SAMPLED_ROWS_PER_TABLE + 1).min(SAMPLE_STRIDE_MAX);
     for ranges in parts {
         let part = ReadRequest {
             key: request.key.clone(),
@@ -320,6 +350,7 @@ async fn sample_shards(
         {
             for row in Vec::from_iter(batch.cells())
                 .chunks(batch.columns().max(1))
+                .step_by(stride)
                 .take(left)
             {
                 left -= 1;
