@@ -227,21 +227,25 @@ async fn mariadb_shards_keep_their_series_through_a_merge() {
 }
 
 #[tokio::test]
-async fn equal_auto_increment_settings_refuse_a_cutover() {
+async fn equal_auto_increment_settings_refuse_a_split() {
     let all = Databases::create(Kind::Mariadb).await;
     all.whole
         .exec(&["CREATE TABLE notes (id int AUTO_INCREMENT PRIMARY KEY, tenant int)"])
         .await;
-    let (dir, job) = (TestDir::new(), all.split_job() + LIVE);
-    let checked = with_job_file(&dir, &job, &["check"]).run().await;
+    let job = all.split_job();
+    let output = with_job_file(&TestDir::new(), &job, &["check"]).run().await;
     assert!(
-        checked.to_string().contains("auto_increment_offset = 2"),
-        "{checked}"
+        output.code != 0 && output.to_string().contains("auto_increment_offset = 2"),
+        "{output}"
     );
-    let group = RunningGroup::start(dir, &job).await;
-    let output = group.run(&["cutover", "--yes", "--wait"]).await;
+    let output = with_job_file(&TestDir::new(), &job, &["clone"]).run().await;
     assert!(
         output.code != 0 && output.to_string().contains("shard-counters"),
         "{output}"
     );
+    let job = job.replace("method =", "ignore_auto_increment = true, method =");
+    with_job_file(&TestDir::new(), &job, &["clone"])
+        .run()
+        .await
+        .expect_ok();
 }

@@ -127,37 +127,38 @@ pub fn check_generated_keys(
         .fix("-- let one side generate odd and the other even values, as docs/guides/move-a-tenant.md shows")
 }
 
-/// Warns if a shard, whose auto-increment columns have the `actual` offset and increment, could generate
+/// Fails if a shard, whose auto-increment columns have the `actual` offset and increment, could generate
 /// the keys of another shard.
 pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) -> Option<Check> {
     let KeySeries { offset, shards } = series;
-    if actual == (offset, shards) {
-        return None;
-    }
-    let colliding = plan.tables.iter().filter_map(|planned| {
-        let table = &planned.target;
+    let map = plan
+        .shard_map()
+        .filter(|map| !map.ignore_auto_increment && actual != (offset, shards))?;
+    let colliding = plan.shard_keys(map).into_iter().filter_map(|(no, key)| {
+        let table = &plan.table(no).target;
         let column = table.columns.iter().find(|it| it.auto_increment)?;
-        let predicate = planned.target_predicate(plan.target.engine)?;
-        is_in_common_key(table, &column.name, &predicate.columns())
+        let key = column_name_on_side(plan.table(no), Side::Target, &key.name);
+        is_in_common_key(table, &column.name, &[key.as_str()])
             .then(|| format!("{}.{}", table.full_name(), column.name))
     });
     let found = format!(
         "several shards could generate the same values for {}",
         abbreviate_list(&Vec::from_iter(colliding))?
     );
-    let check = Check::warning(
+    let mut check = Check::failed(
         "shard-counters",
         CheckScope::Target,
         Code::CheckFound,
         found,
     )
-    .means("such rows could not be merged again, so a cutover with failback is refused");
-    Some(if plan.target.engine.facts().is_file {
-        check.fix("-- let the application generate these keys")
-    } else {
-        check.fix(format!("SET GLOBAL auto_increment_increment = {shards}, GLOBAL auto_increment_offset = {offset}"))
-            .fix("-- add both settings to the option file; each shard needs a server of its own")
-    })
+    .means("different rows would have the same key, and could not be merged again");
+    if !plan.target.engine.facts().is_file {
+        check = check.fix(format!("SET GLOBAL auto_increment_increment = {shards}, GLOBAL auto_increment_offset = {offset}"))
+            .fix("-- add both settings to the option file; each shard needs a server of its own");
+    }
+    Some(check.fix(
+        "-- if the application keeps these keys apart, set `sharding.ignore_auto_increment = true`",
+    ))
 }
 
 #[cfg(test)]

@@ -20,7 +20,6 @@ const HAZARDS: &[&str] = &[
     "scope",
     "shard-collations",
     "shard-consistency",
-    "shard-counters",
     "shard-foreign-keys",
     "shard-unique-keys",
     "similar-tables",

@@ -67,6 +67,9 @@ pub struct ShardMap {
     /// Whether the user has allowed a merge into tables that already have rows.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub keeps_target_rows: bool,
+    /// Whether the application keeps the auto-increment keys of a split's shards apart by itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignore_auto_increment: bool,
 }
 
 /// The function that maps a shard key to a shard.

@@ -199,6 +199,8 @@ sections! {
             "Shard key of the tables that `keys` and `reference` do not match.";
         "keys": StringMap = Unset, [], "Shard key by table pattern, such as `{ tenants = \"id\" }`.";
         "reference": Texts("patterns") = Unset, [], "Tables that every member holds in full.";
+        "ignore_auto_increment": Boolean = Bool(false), [],
+            "Allow shards without distinct auto-increment offsets.";
     }
     TABLES = "`[tables]`", "By default, a job migrates all tables." {
         "include": Texts("patterns") = Unset, ["--table"], "Migrate only the matching tables.";

@@ -112,7 +112,7 @@ impl JobFileParser {
                 .map(|node| self.read_shard_keys(node))
                 .unwrap_or_default(),
             reference: self.read_globs(&fields, "sharding.reference"),
-            keeps_target_rows: false,
+            ignore_auto_increment: self.read_bool(&fields, "sharding.ignore_auto_increment"),
             ..ShardMap::default()
         }
     }

@@ -59,7 +59,7 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
         );
     }
     found.extend(doubt);
-    found.extend(Box::pin(shards::check(ctx, step, needs_reverse(ctx, step))).await?);
+    found.extend(Box::pin(shards::check(ctx, step)).await?);
     found.extend(continuity::check(ctx, &new, None).await);
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);

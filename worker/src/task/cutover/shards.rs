@@ -48,7 +48,7 @@ pub async fn interleave_at_completion(ctx: &TaskContext) -> Result<()> {
     interleave_sequences(ctx, &plan, Side::Target).await
 }
 
-/// Warns if the auto-increment columns of a split's target could generate the keys of another shard.
+/// Fails if the auto-increment columns of a split's target could generate the keys of another shard.
 pub async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check> {
     let series = plan.strategy.group.as_ref()?.key_series()?;
     match target.guardable().ok()?.auto_increment_series().await {
@@ -58,22 +58,12 @@ pub async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check
 }
 
 /// Runs the checks with which the switch of a split begins.
-pub(super) async fn check(
-    ctx: &TaskContext,
-    step: &CutoverTask,
-    needs_reverse: bool,
-) -> Result<Option<Check>> {
+pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
     if group_of(ctx).is_none() || step.to.is_source() {
         return Box::pin(compare_reference_tables(ctx, step)).await;
     }
     let (target, plan) = (ctx.target()?, plan_without_dropped(ctx, step)?);
-    Ok(check_counters(&*target, &plan).await.map(|mut check| {
-        if needs_reverse {
-            check.grade = CheckOutcome::Failed;
-            check = check.fix("-- or cut over without failback, with --no-reverse");
-        }
-        check
-    }))
+    Ok(check_counters(&*target, &plan).await)
 }
 
 /// Compares a shard's reference tables with the source, which has received the primary's. Until writes
