@@ -1,5 +1,6 @@
 //! The placement of rows by a shard map, judged by the source server's own partitioning.
 
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
 use test_support::wait::until;
@@ -198,6 +199,49 @@ async fn check_names_unassigned_tables_skew_and_crossing_keys() {
                 !found.contains("users_k_fkey") && !found.contains("primary key"),
                 "{check}"
             );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_row_that_moves_after_a_shard_has_stopped_fails_the_split() {
+    let split = Split::start(
+        Kind::Postgres,
+        &[
+            "CREATE TABLE t (id int PRIMARY KEY, k int)",
+            "INSERT INTO t VALUES (1, 1)",
+            "CREATE VIEW v AS TABLE t",
+        ],
+    )
+    .await;
+    let job = split.job("method = 'modulo', key = 'k'", &[""; 2]);
+    for options in [&[][..], &["--snapshot"], &["--follow"]] {
+        let (dir, hold) = (TestDir::new(), FaultHold::new());
+        let clone = with_job_file(&dir, &job, &["clone"])
+            .args(options)
+            .env("STERNA_LOG", "warn");
+        let process = clone
+            .env("STERNA_FAULT", &hold.at_each("objects-midway"))
+            .spawn();
+        let (_dir, mut process) = if options == ["--follow"] {
+            let group = RunningGroup::attach(dir, process).await;
+            group.run(&["complete", "--yes"]).await.expect_ok();
+            (group.dir, group.process)
+        } else {
+            (dir, process)
+        };
+        process
+            .wait_output("fault point stalls", short_wait())
+            .await;
+        split.source.exec(&["UPDATE t SET k = k + 1"]).await;
+        hold.release();
+        let ended = process.finish(short_wait()).await;
+        assert!(
+            ended.code != 0 && ended.stderr.contains("lost or doubled"),
+            "{options:?}: {ended}"
+        );
+        for shard in &split.shards[..2] {
+            shard.exec(&["DROP TABLE t CASCADE"]).await;
         }
     }
 }

@@ -3,6 +3,8 @@
 //! A member defines objects only when all members have reached the same stage, and after the earlier
 //! ones. So each object is created once, keys are built and validated on consistent rows, and no
 //! trigger fires on a copied row. A cutover has its own barriers, between which the members take turns.
+//!
+//! Shards, split or merged, start their final verification only when all have received their last row.
 
 use crate::cutover::{CutoverOperation, Side};
 use crate::protocol::task::TaskKind;
@@ -10,9 +12,10 @@ use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
-    let group = job
-        .group()
-        .filter(|_| job.spec.is_merged() && job.is_group_member() && job.ending.is_none())?;
+    let verifies = job.phase == Phase::Verifying && job.spec.verifies_placement();
+    let group = job.group().filter(|_| {
+        (job.spec.is_merged() || verifies) && job.is_group_member() && job.ending.is_none()
+    })?;
     let index = |other: &Job| other.group().map_or(0, |it| it.index);
     let members = state.group_members(&group.name).into_iter();
     let mut others = members
@@ -29,6 +32,7 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
         own @ ((Phase::Creating | Phase::Indexing, _) | (Phase::Following, true)) => {
             others.find(|other| (stage(other), index(other)) < (own, group.index))
         }
+        (Phase::Verifying, _) if verifies => others.find(|other| stage(other).0 < Phase::Verifying),
         _ => None,
     }
 }

@@ -62,7 +62,7 @@ impl QueueStatus {
             }
             Shortage::MergedSource(job) => (
                 AwaitedResource::Unknown,
-                format!("{job} loads the same tables and must make progress first"),
+                format!("{job} of the same group must make progress first"),
                 "wait, or resume that job if it has stopped".to_owned(),
             ),
             Shortage::PolicyReports => (

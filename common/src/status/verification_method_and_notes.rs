@@ -137,7 +137,12 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         let names = plan.source_names(job.unconfirmed.iter().copied());
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
-    if job.spec.is_sharded() && job.is_group_member() && job.complete && job.authority.is_source() {
+    if job.spec.is_sharded()
+        && !job.spec.verifies_placement()
+        && job.is_group_member()
+        && job.complete
+        && job.authority.is_source()
+    {
         let note = "completion stops each shard at its own moment: a row that changes its shard \
                     meanwhile can be missing from the target, or be there twice";
         notes.push(note.to_owned());

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use super::{GroupKind, GroupMember, ShardBounds, ShardMap, ShardMethod, ShardValue};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet};
-use crate::spec::job::JobSpec;
+use crate::spec::job::{JobSpec, VerifyMode};
 use crate::spec::transform_rules::TableRule;
 
 /// The table names of a shard rule, whose filter is the [`GroupMember`] as JSON.
@@ -70,6 +70,15 @@ impl JobSpec {
     /// Returns whether the shard map is the only rule that keeps data from the target.
     pub fn hides_only_other_shards(&self) -> bool {
         (self.is_sharded() || self.is_merged()) && self.tables_with_hidden_data().len() == 1
+    }
+
+    /// Returns whether the final verification requires that no row has entered or left the shard. Members
+    /// that end without a cutover stop at different moments, between which a row could change its shard.
+    pub fn verifies_placement(&self) -> bool {
+        self.is_sharded()
+            && self.loads_live_database()
+            && self.verify == VerifyMode::Full
+            && !self.allow_changing_source
     }
 
     /// Returns the validated contents of the job's shard rule.

@@ -95,7 +95,7 @@ impl Job {
     }
 
     /// Continues the final verification of a table that has been read back, because the digest of
-    /// the copy does not cover generated columns.
+    /// the copy does not cover generated columns, or rows that have changed their shard since.
     pub(super) fn add_generated_comparison(&mut self, table: TableNo) {
         let has_generated = |plan: &Arc<Plan>| {
             plan.strategy.checks_columns
@@ -106,7 +106,8 @@ impl Job {
         };
         if self.phase == Phase::Verifying
             && self.totals[table.0 as usize].verified
-            && self.plan.iter().any(has_generated)
+            && (self.plan.iter().any(has_generated)
+                || (self.spec.verifies_placement() && !self.unmoved.contains(&table)))
         {
             self.add_table_comparison(table);
         }

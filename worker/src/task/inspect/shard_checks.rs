@@ -71,7 +71,7 @@ pub async fn check(
                 check_foreign_keys(&plan, &keys),
             ]);
         }
-        checks.extend((plan.follow != FollowMode::Live).then(consistency_warning));
+        checks.extend((plan.follow != FollowMode::Live).then(|| consistency_warning(spec)));
     }
     checks
 }
@@ -94,12 +94,15 @@ fn warning(name: &str, found: impl Into<String>) -> Check {
     Check::warning(name, CheckScope::Source, Code::CheckFound, found)
 }
 
-fn consistency_warning() -> Check {
+fn consistency_warning(spec: &JobSpec) -> Check {
     warning(
         "shard-consistency",
         "without --follow, each shard is copied as of a different moment",
     )
-    .means("a row that changes its shard meanwhile can be missing or copied twice")
+    .means(match spec.verifies_placement() {
+        true => "the final verification fails if rows are inserted, deleted or moved meanwhile",
+        false => "a row that changes its shard meanwhile can be missing or copied twice",
+    })
     .fix("-- stop writes during the copy, or use --follow and a cutover")
 }
 

@@ -9,17 +9,18 @@
 
 use std::borrow::Cow;
 
-use common::base::error_code::Code;
+use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::TableNo;
+use common::base::remedy::{Action, Remedy};
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
 use common::verify::row_diff::{RowMismatch, count_mismatches};
 use common::verify::{DifferenceCounts, DifferenceKind};
-use connector_base::Result;
 use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::fault_injection;
+use connector_base::{Error, Result};
 
 use super::in_flight_changes::AppliedState;
 use super::range_comparison::FirstPass;
@@ -60,6 +61,9 @@ pub async fn run(
     Box::pin(range.check_placement()).await?;
     let plan = ctx.plan()?;
     if plan.follow == FollowMode::Off && !plan.is_shared(&range.table) {
+        if ctx.job.spec.verifies_placement() {
+            ensure_same_keys(&range, &Box::pin(FirstPass::run(&range)).await?)?;
+        }
         let compared = Box::pin(generated_values::compare(&range)).await?;
         return Ok(TaskResult::Compared(compared));
     }
@@ -73,6 +77,26 @@ pub async fn run(
         return Err(generated_values::difference_error(&range, listed));
     }
     Ok(TaskResult::Compared(compared))
+}
+
+/// Fails if a shard's rows are not those that the source assigns to it. No log can excuse that, because
+/// another shard may have stopped before or after the same change.
+fn ensure_same_keys(range: &RangeReader<'_>, pass: &FirstPass) -> Result<()> {
+    let (missing, extra) = (pass.mismatches.counts.missing, pass.mismatches.counts.extra);
+    if missing + extra == 0 || !range.table.has_filter() {
+        return Ok(());
+    }
+    let what = format!(
+        "table {} has other rows than its source ({missing} missing, {extra} extra); without a \
+         cutover, a row that changes its shard can be lost or doubled",
+        range.table.source.full_name()
+    );
+    let repair = "stop writes on the source, run sterna verify -f JOB_FILE --plan repair.json, \
+                  apply that plan with `sterna repair`";
+    Err(Error::refused(
+        Failure::new(Code::Differences, what)
+            .remedy(Remedy::on_target(repair).then(Action::Resume)),
+    ))
 }
 
 async fn read_checkpoint(ctx: &TaskContext) -> Result<Checkpoint> {
@@ -118,6 +142,9 @@ async fn compare(
     if pass.mismatches.counts == DifferenceCounts::default() {
         compared.at_target = compared.at_source;
         return Ok(compared);
+    }
+    if ctx.job.spec.verifies_placement() && !writes_blocked {
+        ensure_same_keys(range, &pass)?;
     }
     let has_log = ctx.plan()?.follow != FollowMode::Off;
     if has_log && !writes_blocked && ctx.plan()?.log_gap(&copied.table).is_some() {
