@@ -108,11 +108,11 @@ pub fn is_fixed_by_revision(difference: &SchemaDifference, plan: &Plan, spec: &J
     let mut objects = plan.objects.iter();
     let planned =
         objects.rfind(|known| known.name == difference.name && kinds.contains(&known.kind));
-    let is_widened = difference.kind == "sequence"
+    let is_altered = ["sequence", SchemaObject::DATABASE].contains(&difference.kind.as_str())
         && difference.expected.is_some()
         && difference.found.is_some();
     let is_late =
-        is_widened || planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
+        is_altered || planned.is_none_or(|planned| planned.stage == ObjectStage::AfterData);
     let is_dropped = difference.expected.is_none();
     revises_objects(plan, spec) && !is_of_table && is_late && (!is_dropped || spec.mirrors_schema())
 }

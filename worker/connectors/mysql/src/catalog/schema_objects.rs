@@ -29,7 +29,7 @@ use crate::error::NO_SUCH_TABLE;
 pub struct CollectedObjects {
     pub objects: Vec<SchemaObject>,
     pub notes: Notes,
-    definers: BTreeSet<String>,
+    pub definers: BTreeSet<String>,
     /// The name of the source database, if the target database has a different name.
     renamed: Option<String>,
 }
@@ -37,6 +37,18 @@ pub struct CollectedObjects {
 /// Reads all non-table objects of `database` in creation order. Dependencies between views are not
 /// ordered.
 pub async fn read_objects(
+    session: &mut MysqlSession,
+    database: &str,
+    spec: &JobSpec,
+    tables: &[TableSchema],
+) -> Result<CollectedObjects> {
+    let mut found = collect_objects(session, database, spec, tables).await?;
+    found.note_definers();
+    Ok(found)
+}
+
+/// Like [`read_objects`], without the note about definers.
+pub async fn collect_objects(
     session: &mut MysqlSession,
     database: &str,
     spec: &JobSpec,
@@ -61,15 +73,7 @@ pub async fn read_objects(
     collect_triggers(session, listings, database, &missing, &mut found).await?;
     collect_events(session, listings, database, &mut found).await?;
     omit_duality_views(session, database, &mut found).await?;
-    if is_migrated && !found.definers.is_empty() {
-        let definers: Vec<&str> = found.definers.iter().map(String::as_str).collect();
-        found.notes.push(format!(
-            "if a definer ({}) does not exist on the target or the target user cannot assign \
-             it, its views and routines use SQL SECURITY INVOKER, and its triggers and events \
-             run as the target user",
-            definers.join(", ")
-        ));
-    }
+    found.definers.retain(|_| is_migrated);
     Ok(found)
 }
 
@@ -473,6 +477,18 @@ fn creation_settings(sql_mode: Option<&str>, collation: Option<&str>) -> Vec<Str
 }
 
 impl CollectedObjects {
+    pub fn note_definers(&mut self) {
+        if !self.definers.is_empty() {
+            let definers: Vec<&str> = self.definers.iter().map(String::as_str).collect();
+            self.notes.push(format!(
+                "if a definer ({}) does not exist on the target or the target user cannot assign \
+                 it, its views and routines use SQL SECURITY INVOKER, and its triggers and events \
+                 run as the target user",
+                definers.join(", ")
+            ));
+        }
+    }
+
     fn add(&mut self, kind: &str, name: &str, statements: Vec<String>) -> &mut SchemaObject {
         let create = statements.last().map_or("", String::as_str);
         let own = { self.renamed.iter() }

@@ -50,7 +50,7 @@ pub async fn read_objects(
             Err(failed) if [UNKNOWN_DATABASE, DATABASE_DENIED].contains(&failed.number) => continue,
             used => used?,
         }
-        let mut found = Box::pin(schema_objects::read_objects(
+        let mut found = Box::pin(schema_objects::collect_objects(
             session, &database, spec, tables,
         ))
         .await?;
@@ -58,8 +58,10 @@ pub async fn read_objects(
         all.objects.push(database_object(&row));
         contents.extend(found.objects);
         all.notes.merge(found.notes);
+        all.definers.extend(found.definers);
     }
     all.objects.extend(contents);
+    all.note_definers();
     let home = session.host().database.clone();
     session.use_database(&home).await?;
     Ok(all)

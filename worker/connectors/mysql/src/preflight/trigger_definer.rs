@@ -31,8 +31,7 @@ pub(super) fn predict(request: &CheckRequest, side: CheckScope) -> Option<Check>
     }
     let cascades_into_job = |key: &ForeignKey| {
         let actions = [key.on_delete.as_str(), key.on_update.as_str()];
-        (actions.contains(&"CASCADE") || actions.contains(&"SET NULL"))
-            && (key.references_schema.is_some() || !spec.chooses(&key.references_table))
+        (actions.contains(&"CASCADE") || actions.contains(&"SET NULL")) && !spec.chooses_parent(key)
     };
     let mut keys = request.tables.iter().flat_map(|table| &table.foreign_keys);
     let applies = match request.role {
