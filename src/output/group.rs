@@ -45,9 +45,10 @@ fn describe_state(member: &JobStatus) -> String {
         _ if member.intent == Intent::Pause => "paused",
         _ if member.stalled.is_some() => "stalled",
         _ if reverse.is_some_and(|it| !it.warnings.is_empty()) => "needs attention",
-        (_, Some(follow)) if member.phase == Phase::Following && follow.in_sync => "in sync",
-        _ if member.phase == Phase::Following => "catching up",
-        _ => "-",
+        _ if member.phase != Phase::Following => "-",
+        (_, Some(follow)) if follow.in_sync => "in sync",
+        (_, Some(follow)) if follow.lag_bytes.is_some() => "catching up",
+        _ => "unknown",
     };
     state.to_owned()
 }
