@@ -12,7 +12,7 @@ use connector_base::{Error, NotVisible, Probed, Result, Role};
 
 use super::binlog::server_status;
 use super::start_position_and_lag::probe_binlog_access;
-use crate::connection::quote::{database_of, quote_ident};
+use crate::connection::quote::{database_of, quote_ident, quote_relative};
 use crate::connection::server_variables::{
     cache_global_variables, current_account, global_variable,
 };
@@ -327,15 +327,8 @@ async fn find_unsupported_storage(
                 "table {name} uses storage engine {engine}, but CDC requires InnoDB \
                  transactions"
             );
-            let parts = table
-                .schema
-                .iter()
-                .chain([&table.name])
-                .map(|it| quote_ident(it));
-            let fix = format!(
-                "ALTER TABLE {} ENGINE = InnoDB",
-                Vec::from_iter(parts).join(".")
-            );
+
+            let fix = format!("ALTER TABLE {} ENGINE = InnoDB", quote_relative(&table));
             found.add_for_table(&name, what, Some(fix));
         }
         if cell(2) == "SYSTEM VERSIONED" {
@@ -371,7 +364,7 @@ fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut
             else {
                 continue;
             };
-            let name = &table.name;
+            let name = &table.full_name();
             let mut what = format!("foreign key {} of {name} has {rule}", key.name);
             if explained.insert(why) {
                 what.push_str(&format!(
@@ -382,13 +375,13 @@ fn find_unsupported_cascades(tables: &[TableSchema], spec: &JobSpec, found: &mut
                 let quoted: Vec<String> = names.iter().map(|name| quote_ident(name)).collect();
                 quoted.join(", ")
             };
-            let parent = key.references_schema.iter().chain([&key.references_table]);
+
             let fix = format!(
                 "ALTER TABLE {0} DROP FOREIGN KEY {1}, ADD FOREIGN KEY ({2}) REFERENCES {3} ({4})",
-                quote_ident(&table.name),
+                quote_relative(&table.place()),
                 quote_ident(&key.name),
                 columns(&key.columns),
-                Vec::from_iter(parent.map(|it| quote_ident(it))).join("."),
+                quote_relative(&key.parent()),
                 columns(&key.references_columns),
             );
             found.add_for_table(name, what, Some(fix));

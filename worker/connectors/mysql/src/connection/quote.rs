@@ -6,7 +6,7 @@
 
 use std::fmt::Write;
 
-use common::schema::TableSchema;
+use common::schema::{TableRef, TableSchema};
 use common::sql::lexer::read_quoted;
 
 /// Quotes an identifier with backticks.
@@ -35,6 +35,12 @@ pub fn table_name(default: &str, table: &TableSchema) -> String {
         quote_ident(database_of(default, table)),
         quote_ident(&table.name)
     )
+}
+
+/// Returns the quoted name of a table, with its database only if it specifies one.
+pub fn quote_relative(table: &TableRef) -> String {
+    let parts = table.schema.iter().chain([&table.name]);
+    Vec::from_iter(parts.map(|it| quote_ident(it))).join(".")
 }
 
 /// Returns a utf8mb4 string literal in hexadecimal form.
