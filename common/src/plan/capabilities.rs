@@ -48,8 +48,12 @@ impl TablePlan {
     /// Returns whether a rule keeps rows or values from the target. The spool is on the target, so it
     /// stores the changes of such a table after the rule was applied.
     pub fn hides_data(&self) -> bool {
+        self.has_filter() || self.hides_values()
+    }
+
+    pub(super) fn hides_values(&self) -> bool {
         let hides = |it: &ColumnRule| it.drop || it.mask.is_some() || !it.null_if.is_empty();
-        self.has_filter() || self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
+        self.rule.iter().flat_map(|rule| &rule.columns).any(hides)
     }
 
     /// Returns whether a rule changes key values, so that a target key may not find its source row.

@@ -56,7 +56,7 @@ pub async fn check(
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
         checks.extend(check_filtered_values(source, &plan).await);
-        checks.extend(check_similar_tables(&plan).filter(|_| !spec.hides_only_other_shards()));
+        checks.extend(check_similar_tables(&plan));
         if may_expect_reverse_ddl(spec) {
             checks.extend(check_reverse_ddl(&plan, spec));
         }
@@ -72,9 +72,10 @@ pub async fn check(
 
 /// Without the change log, nothing shows that two similar tables have exchanged their names.
 fn check_similar_tables(plan: &Plan) -> Option<Check> {
-    let protected = Vec::from_iter(plan.tables.iter().filter(|it| it.hides_data()));
+    let protected = Vec::from_iter(plan.tables.iter().filter(|it| it.hides_data_from_group()));
     let names = list_tables(plan, |table| {
-        !table.hides_data() && protected.iter().any(|it| may_take_place(it, &table.source))
+        !table.hides_data_from_group()
+            && protected.iter().any(|it| may_take_place(it, &table.source))
     })?;
     let found =
         format!("these tables hide nothing, but resemble one whose rule hides data: {names}");

@@ -45,5 +45,7 @@ pub(crate) fn from_checks(checks: &[Check]) -> Vec<String> {
 
 /// Returns whether a job's note is a warning that must be shown when the job starts.
 pub fn is_hazard(note: &str) -> bool {
-    note.starts_with(PREFIX)
+    // In a group's status, a note may start with the names of its members.
+    let own = note.strip_prefix('[').and_then(|it| it.split_once("] "));
+    own.map_or(note, |(_, text)| text).starts_with(PREFIX)
 }

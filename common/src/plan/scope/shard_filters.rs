@@ -259,6 +259,20 @@ impl JobSpec {
     }
 }
 
+impl TablePlan {
+    /// Like [`TablePlan::hides_data`], but ignores the rows that other members of the group copy.
+    pub fn hides_data_from_group(&self) -> bool {
+        let is_derived =
+            |it: &str| it == NO_ROWS || (it.ends_with(MARKER) && !it.contains(") && ("));
+        self.hides_values()
+            || self
+                .rule
+                .iter()
+                .flat_map(|it| &it.filter)
+                .any(|it| !is_derived(it))
+    }
+}
+
 impl Plan {
     /// Records the job's group, unless the job's shard rule has named it.
     pub fn in_group(mut self, group: Option<GroupMember>) -> Plan {

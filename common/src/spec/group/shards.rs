@@ -67,11 +67,6 @@ impl JobSpec {
             .is_some_and(|rule| rule.table == SPLIT_RULE)
     }
 
-    /// Returns whether the shard map is the only rule that keeps data from the target.
-    pub fn hides_only_other_shards(&self) -> bool {
-        (self.is_sharded() || self.is_merged()) && self.tables_with_hidden_data().len() == 1
-    }
-
     /// Returns whether the final verification requires that no row has entered or left the shard. Members
     /// that end without a cutover stop at different moments, between which a row could change its shard.
     pub fn verifies_placement(&self) -> bool {

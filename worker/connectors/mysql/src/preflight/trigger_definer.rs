@@ -34,11 +34,12 @@ pub(super) fn predict(request: &CheckRequest, side: CheckScope) -> Option<Check>
         (actions.contains(&"CASCADE") || actions.contains(&"SET NULL")) && !spec.chooses_parent(key)
     };
     let mut keys = request.tables.iter().flat_map(|table| &table.foreign_keys);
+    let has_other_tenants = spec.has_filters() && !spec.is_sharded();
     let applies = match request.role {
         Role::Source => {
-            spec.cutover.stop.is_triggers() && (spec.has_filters() || keys.any(cascades_into_job))
+            spec.cutover.stop.is_triggers() && (has_other_tenants || keys.any(cascades_into_job))
         }
-        Role::Target => spec.cutover.reverse && spec.has_filters() && spec.shares_tables(),
+        Role::Target => spec.cutover.reverse && has_other_tenants && spec.shares_tables(),
     };
     applies.then(|| warning(side))
 }

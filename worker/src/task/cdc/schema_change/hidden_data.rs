@@ -80,19 +80,19 @@ pub fn ensure_hidden(
     read: &[&TableSchema],
     presence: impl Fn(TableNo) -> Option<Presence>,
 ) -> Result<()> {
-    if read.is_empty() || spec.reverse.is_some() || spec.hides_only_other_shards() {
+    if read.is_empty() || spec.reverse.is_some() {
         return Ok(());
     }
     let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
     let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
     let unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
-        Some(plan) => !plan.hides_data(),
+        Some(plan) => !plan.hides_data_from_group(),
         None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
     }));
     for (no, plan) in (0u32..)
         .map(TableNo)
         .zip(plans)
-        .filter(|(_, it)| it.hides_data())
+        .filter(|(_, it)| it.hides_data_from_group())
     {
         let (Some(mut presence), old) = (presence(no), plan.source.full_name()) else {
             continue;
