@@ -102,6 +102,8 @@ fn hide_cdc_options(arg: clap::Arg) -> clap::Arg {
         | "auto_resync" | "dry_run" | "allow_mass_delete" | "no_save_rows" | "trust_source" => {
             arg.hide(true)
         }
+        // An archive holds one database.
+        "all_databases" | "databases" | "exclude_databases" => arg.hide(true),
         _ => arg,
     }
 }

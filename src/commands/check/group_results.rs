@@ -1,7 +1,7 @@
 //! Combines the check results of a group's members. An identical result appears once, and names its
 //! members unless all have it.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use common::assessment::decision::Decision;
 use common::plan::preflight_result::{Check, CheckOutcome};
@@ -13,12 +13,12 @@ use super::assessment::Assessment;
 
 /// Combines one result per member. There is an assessment only if every member has one.
 pub fn combine(group: &GroupMember, results: Vec<CheckResults>) -> CheckResults {
-    let (checks, assessments): (Vec<_>, Vec<_>) = results.into_iter().unzip();
-    let mut checks = merge(group, checks, Check::eq, |check| &mut check.found);
+    let (mut checks, assessments): (Vec<Vec<Check>>, Vec<_>) = results.into_iter().unzip();
     // The details of passed checks differ for nearly every database, and would bury the problems.
     if matches!(group.kind, GroupKind::Server(_)) {
         summarize_passed(&mut checks);
     }
+    let checks = merge(group, checks, Check::eq, |check| &mut check.found);
     let assessments: Option<Vec<Assessment>> = assessments.into_iter().collect();
     (
         checks,
@@ -26,14 +26,22 @@ pub fn combine(group: &GroupMember, results: Vec<CheckResults>) -> CheckResults 
     )
 }
 
-/// Keeps the first passed result of each check, as an example.
-fn summarize_passed(checks: &mut Vec<Check>) {
-    let mut seen = BTreeSet::new();
-    checks.retain(|check| {
-        check.grade != CheckOutcome::Passed
-            || check.name == super::assessment::CHECK_NAME
-            || seen.insert((check.name.clone(), check.end.word()))
-    });
+/// Drops the details of each passed check for which the members have different ones.
+fn summarize_passed(by_member: &mut [Vec<Check>]) {
+    let mut passed = BTreeMap::<_, Vec<&mut Check>>::new();
+    for check in by_member.iter_mut().flatten() {
+        if check.grade == CheckOutcome::Passed && check.name != super::assessment::CHECK_NAME {
+            let key = (check.name.clone(), check.end.word());
+            passed.entry(key).or_default().push(check);
+        }
+    }
+    for checks in passed.into_values() {
+        if checks.iter().any(|check| check.found != checks[0].found) {
+            for check in checks {
+                check.found = "no problem found".to_owned();
+            }
+        }
+    }
 }
 
 fn combine_assessments(group: &GroupMember, all: Vec<Assessment>) -> Assessment {
