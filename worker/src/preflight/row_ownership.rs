@@ -90,6 +90,10 @@ async fn claim_rows(
             None if !table.has_filter() => {
                 if state != TargetTableState::HoldsRows {
                     record_claim(planned.catalog_mut(), name.clone());
+                    // The unfiltered tables of shards are reference tables, which have no other writer.
+                    if spec.is_sharded() && !spec.auto_resync {
+                        continue;
+                    }
                 }
                 "no filter"
             }
@@ -117,9 +121,13 @@ async fn claim_rows(
         let found = "the job will own the target rows that match its filters";
         return Ok(Check::passed(NAME, CheckScope::Target, found));
     }
+    Ok(unclaimed_rows_check(spec, plan, &unclaimed))
+}
+
+fn unclaimed_rows_check(spec: &JobSpec, plan: &Plan, tables: &[String]) -> Check {
     let mut found = format!(
         "the job's rows cannot be told from others in {}",
-        format_name_list(&unclaimed)
+        format_name_list(tables)
     );
     if may_lose_snapshot(plan) {
         found += "; DDL on the source during the copy can therefore fail the job, whose rows \
@@ -131,14 +139,16 @@ async fn claim_rows(
     } else {
         Check::warning(NAME, CheckScope::Target, Code::TargetNotEmpty, found)
     };
-    Ok(check
+    check
         .means(
             "the job can neither resync nor fail back, and verification ignores rows that exist \
              only on the target",
         )
-        .fix(
-            "-- give each table a filter that selects only this job's rows, such as tenant_id == 7",
-        ))
+        .fix(if spec.is_merged() {
+            "-- if the sources are shards, state their `method` and `key` under [sharding]"
+        } else {
+            "-- give each table a filter that selects only this job's rows, such as tenant_id == 7"
+        })
 }
 
 fn contested_rows_check(tables: &[String]) -> Check {
