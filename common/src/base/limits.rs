@@ -196,7 +196,7 @@ pub const CUTOVER_CATCH_UP_MS: u64 = 600_000;
 /// Time for which the check for late writes stays valid. It is repeated if the commit point is
 /// delayed, for example by a leader change.
 pub const LATE_WRITE_CHECK_VALID_MS: u64 = 1_000;
-/// Number of a group's members that may run cutover steps at once, however few connections are free.
+/// Number of a group's members that may work during its write stop, however few connections are free.
 pub(crate) const SWITCHING_MEMBERS_MIN: usize = 2;
 /// Timeout for each preparatory cutover step, allowing for triggers on ten thousand tables of a
 /// busy server.

@@ -663,7 +663,7 @@ fn a_group_is_admitted_whole_and_switches_on_a_default_server() -> Result<(), &'
     );
     world.budget = Some(90);
     for phase in [Phase::Following, Phase::CutOver] {
-        for _ in 0..400 {
+        for _ in 0..1_000 {
             if (1..=20).all(|id| world.job(JobId(id)).phase == phase) {
                 break;
             }

@@ -32,8 +32,10 @@ const STREAM_CONNECTIONS: i64 = 2;
 const MONITOR_CONNECTIONS: i64 = 3;
 /// Connections of the turn that the CDC jobs of a server share, for each side that a job has on it.
 const SHARED_TURN_CONNECTIONS: i64 = 3;
-/// Connections of a group's member while it runs the tasks of a cutover step.
-const SWITCHING_CONNECTIONS: i64 = 4;
+/// Connections of a group's member while it runs a step of the write stop.
+const SWITCHING_CONNECTIONS: i64 = 5;
+/// The same for the earlier steps, which run many checks at once.
+const PREPARING_CONNECTIONS: i64 = 12;
 /// Connections that bulk work gives up so that a waiting job fits with one side, or with both.
 const WAITING_JOB_CONNECTIONS: [i64; 3] = [0, 8, 12];
 /// Idle connections that a job leaves in a worker's pool when it starts a task.
@@ -364,6 +366,10 @@ impl<'a> ConnectionLedger<'a> {
         member: JobId,
     ) -> Result<(), ConnectionShortage> {
         let working = self.switching.entry(run).or_default().clone();
+        let (least, connections) = match self.state.job(member).and_then(Job::cutover_step) {
+            Some(step) if step.stops_writes() => (SWITCHING_MEMBERS_MIN, SWITCHING_CONNECTIONS),
+            _ => (1, PREPARING_CONNECTIONS),
+        };
         let uses = self.uses(member);
         let limits = uses
             .iter()
@@ -371,20 +377,23 @@ impl<'a> ConnectionLedger<'a> {
         for (side, limit) in
             limits.filter(|(_, it)| !it.1.is_replication() && !working.contains(&member))
         {
-            let Some((capacity, bookings)) = self
+            let Some(bookings) = self.bookings.get(limit) else {
+                continue;
+            };
+            let (demand, sharers) = (
+                bookings.demand,
+                working.intersection(&bookings.migrations).count(),
+            );
+            // The streams are running, so the measurement includes their second connections. An idle
+            // server is measured only once the first members work.
+            let booked = demand.amount - demand.urgent - demand.streams;
+            let free = self
                 .servers
                 .capacities
                 .get(limit)
-                .zip(self.bookings.get(limit))
-            else {
-                continue;
-            };
-            let sharers = working.intersection(&bookings.migrations).count();
-            let sides = bookings.demand.shared / SHARED_TURN_CONNECTIONS;
-            let free = capacity.total - (bookings.demand.amount - bookings.demand.urgent);
-            if sharers >= SWITCHING_MEMBERS_MIN
-                && (sharers as i64 + 1) * sides * SWITCHING_CONNECTIONS > free
-            {
+                .map_or(0, |it| it.total - booked);
+            let sides = demand.shared / SHARED_TURN_CONNECTIONS;
+            if sharers >= least && (sharers as i64 + 1) * sides * connections > free {
                 return Err(self.shortage(id, side, limit));
             }
         }
