@@ -84,6 +84,22 @@ async fn dump(server: &Server) -> Vec<String> {
     lines
 }
 
+async fn change_server(server: &Server, verb: &str) {
+    server
+        .process
+        .exec(&[
+            "DELETE FROM app.items ORDER BY id LIMIT 1",
+            &format!("ALTER TABLE `app.eu`.items ADD at_{verb} INT DEFAULT 7"),
+            "INSERT INTO `app.eu`.items (parent) VALUES (3)",
+            &format!("ALTER DATABASE app_empty COMMENT '{verb}'"),
+            &format!("CREATE DATABASE app_empty_{verb} CHARACTER SET latin2"),
+            &format!("CREATE DATABASE app_{verb} CHARACTER SET ascii"),
+            &format!("CREATE TABLE app_{verb}.items (id INT PRIMARY KEY) SELECT 1 AS id"),
+            &format!("CREATE VIEW app_{verb}.report AS SELECT id FROM app.items"),
+        ])
+        .await;
+}
+
 async fn running_events(server: &Server) -> String {
     let sql = "SELECT event_name FROM information_schema.events WHERE status = 'ENABLED'";
     query(server, sql).await.join(" ")
@@ -193,17 +209,7 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
                 "CREATE TABLE other.before_{verb} (id INT PRIMARY KEY)"
             )])
             .await;
-        old.process
-            .exec(&[
-                "DELETE FROM app.items ORDER BY id LIMIT 1",
-                &format!("ALTER TABLE `app.eu`.items ADD at_{verb} INT DEFAULT 7"),
-                "INSERT INTO `app.eu`.items (parent) VALUES (3)",
-                &format!("CREATE DATABASE app_empty_{verb} CHARACTER SET latin2"),
-                &format!("CREATE DATABASE app_{verb} CHARACTER SET ascii"),
-                &format!("CREATE TABLE app_{verb}.items (id INT PRIMARY KEY) SELECT 1 AS id"),
-                &format!("CREATE VIEW app_{verb}.report AS SELECT id FROM app.items"),
-            ])
-            .await;
+        change_server(old, verb).await;
         let added = format!(
             "SELECT table_name FROM information_schema.tables WHERE table_schema = 'app_{verb}'"
         );
@@ -211,7 +217,13 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
             query(new, &added).await.pop()
         })
         .await;
-        group.switch(verb).await;
+        // A switch is refused until the new table has joined the job.
+        let switched = until("the reload to end", short_wait(), || async {
+            let output = group.run(&[verb, "--yes", "--wait"]).await;
+            (!output.to_string().contains("ST1007")).then_some(output)
+        })
+        .await;
+        switched.expect_ok();
         assert_eq!(dump(new).await, dump(old).await, "{verb}");
 
         assert_retired(old, new, &group.dir, verb).await;

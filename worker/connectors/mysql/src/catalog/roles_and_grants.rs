@@ -22,6 +22,8 @@ use crate::error::NO_SUCH_TABLE;
 /// The object of a privilege on the whole current database.
 pub const THIS_DATABASE: &str = "*";
 const GLOBAL_PRIVILEGES: &str = "the server-wide privileges";
+/// Errors for an account that was just dropped, or that the server ignores because of `skip_name_resolve`.
+const UNKNOWN_ACCOUNT: [u16; 3] = [1133, 1141, 1396];
 
 /// The accounts to list.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,6 +74,7 @@ pub async fn own_account(session: &mut MysqlSession) -> Result<String> {
 async fn query<const N: usize>(session: &mut MysqlSession, sql: &str) -> Result<Vec<[String; N]>> {
     let rows = match session.query_rows(sql).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
+        Err(failed) if UNKNOWN_ACCOUNT.contains(&failed.number) => Vec::new(),
         Err(failed) if failed.error.failure.code == common::base::error_code::Code::Privileges => {
             let mut error = failed.error;
             let grantee = current_account(session).await?;
