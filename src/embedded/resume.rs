@@ -258,7 +258,11 @@ pub async fn resync_preview(
     }
     let (known, preview) = client.resync_preview(name).await?;
     match known.reverse {
-        Some(_) => Ok((known, preview)),
+        // The name of reverse replication cannot be submitted.
+        Some(_) => {
+            let name = spec.name.clone();
+            Ok((JobSpec { name, ..known }, preview))
+        }
         None => Ok((resynced_spec(&known, spec), preview)),
     }
 }
