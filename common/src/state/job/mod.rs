@@ -202,11 +202,8 @@ pub struct Job {
     /// The tables that workers have split for comparison, by the number of their first range.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) comparison_splits: BTreeMap<u32, (TableNo, crate::schema::KeySample)>,
-    /// The digests of each table's NULL counts, as the source counted them and as they were read back.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) source_nulls: BTreeMap<TableNo, Digest>,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) target_nulls: BTreeMap<TableNo, Digest>,
+    #[serde(default, skip_serializing_if = "NullDigests::is_empty")]
+    pub(crate) nulls: NullDigests,
     /// The tables whose final comparison left out rows that the source had changed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) unconfirmed: BTreeSet<TableNo>,
@@ -261,6 +258,19 @@ pub struct Job {
     pub(crate) tasks: Vec<Task>,
     #[serde(skip)]
     pub(crate) index: JobIndex,
+}
+
+/// The digests of each table's NULL counts, as the source counted them and as they were read back.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct NullDigests {
+    pub source: BTreeMap<TableNo, Digest>,
+    pub target: BTreeMap<TableNo, Digest>,
+}
+
+impl NullDigests {
+    fn is_empty(&self) -> bool {
+        self.source.is_empty() && self.target.is_empty()
+    }
 }
 
 /// The state that only the members of a group have.
@@ -419,8 +429,7 @@ impl Job {
             totals: Vec::new(),
             verdicts: Vec::new(),
             comparison_splits: BTreeMap::new(),
-            source_nulls: BTreeMap::new(),
-            target_nulls: BTreeMap::new(),
+            nulls: NullDigests::default(),
             unconfirmed: BTreeSet::new(),
             replay_worker: None,
             differing: BTreeMap::new(),

@@ -54,7 +54,7 @@ impl Job {
             return;
         }
         if !at_source {
-            self.target_nulls.remove(&table);
+            self.nulls.target.remove(&table);
         }
         let archived = { self.plan.iter() }.any(|plan| plan.target.archive.is_some());
         // An archive indexes its files by the partition that wrote them.

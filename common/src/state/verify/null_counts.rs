@@ -16,19 +16,19 @@ impl Job {
         let counts_source = matches!(kind.snapshot(), Some(SnapshotTask::Count { .. }))
             || (matches!(kind, TaskKind::Catalogue { .. }) && self.is_followed());
         if counts_source {
-            self.source_nulls.clear();
+            self.nulls.source.clear();
         }
         let TaskResult::Batch(mut parts) = result else {
             return result;
         };
         match (kind, parts.as_slice()) {
             (TaskKind::Verify { table, .. }, [TaskResult::Digested(nulls), _]) => {
-                *self.target_nulls.entry(*table).or_default() += *nulls;
+                *self.nulls.target.entry(*table).or_default() += *nulls;
             }
             (_, [TaskResult::Batch(tables), _]) if counts_source => {
                 for (table, counted) in (0u32..).map(TableNo).zip(tables) {
                     if let TaskResult::Digested(nulls) = counted {
-                        self.source_nulls.insert(table, *nulls);
+                        self.nulls.source.insert(table, *nulls);
                     }
                 }
             }
@@ -44,8 +44,8 @@ impl Job {
         let Some(plan) = self.plan.clone() else {
             return Ok(false);
         };
-        for (no, counted) in self.source_nulls.clone() {
-            let found = self.target_nulls.get(&no).copied().unwrap_or_default();
+        for (no, counted) in self.nulls.source.clone() {
+            let found = self.nulls.target.get(&no).copied().unwrap_or_default();
             if found == counted || !self.totals.get(no.0 as usize).is_some_and(|it| it.verified) {
                 continue;
             }
