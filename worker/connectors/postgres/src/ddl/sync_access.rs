@@ -11,6 +11,7 @@ use common::base::limits;
 use common::schema::SchemaObject;
 use common::schema::access_control::{AccessKind, AccessRule, pending_changes};
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
+use connector_base::shared::connection::server_instance_pin::text_column;
 use connector_base::{Error, Result, Role};
 
 use super::create_objects::{self, object_key};
@@ -34,7 +35,9 @@ const REHEARSED_OBJECTS_MAX: usize = 1_000;
 pub async fn sync_access(host: &PgEndpoint, request: AccessRequest) -> Result<Vec<AccessGap>> {
     let mut session = host.open_new(Role::Target, PgPurpose::Ddl).await?;
     session.run(DDL_SETTINGS).await?;
-    let own_role = session.scalar("SELECT quote_ident(current_user)").await?;
+    // The server stores the name's bytes unconverted, so in another encoding it differs from the URL's.
+    let sql = "SELECT quote_ident(current_user), current_database()::text";
+    let names = session.row(sql).await?.unwrap_or_default();
     let mut sync = AccessSync {
         ddl: DdlSession {
             session,
@@ -43,8 +46,8 @@ pub async fn sync_access(host: &PgEndpoint, request: AccessRequest) -> Result<Ve
             schema: host.schema.clone(),
             same_engine: true,
         },
-        database: format!("DATABASE {}", ident(&host.database)),
-        own_role: own_role.unwrap_or_default(),
+        database: format!("DATABASE {}", ident(&text_column(&names, 1))),
+        own_role: text_column(&names, 0),
         wanted: request.rules,
         is_rehearsal: request.mode != AccessMode::Apply,
         gaps: Vec::new(),
