@@ -392,11 +392,7 @@ pub fn build_plan_among(
     let spec = &with_derived_rules(spec, &catalog, others)?;
     let (shaping, mapped) = transform_and_map(&mut catalog, spec, others, &mut notes.items)?;
     notes.extend(shaping.notes.into_iter().chain(mapped.notes));
-    let mut strategy = PlanStrategy::for_catalog(&catalog, slots);
-    strategy.untraced_children = unlogged_cascades::take(&mut catalog);
-    strategy.cutover_keys = foreign_keys::CutoverKeys::take(&mut catalog);
-    strategy.claimed_tables = scope::take_claims(&mut catalog);
-    strategy.unrelated_databases = scope::unrelated_databases::take(&mut catalog);
+    let strategy = take_strategy(&mut catalog, slots);
     let objects = objects_to_migrate(&mut catalog, spec, &mut notes);
     let writers = slots.min(catalog.target.writers_max).max(1);
     let shapes = shaping.tables.into_iter().zip(mapped.tables);
@@ -461,6 +457,16 @@ fn with_derived_rules(
         existing,
         (catalog.source.engine, catalog.target.engine),
     ))
+}
+
+/// Returns the strategy, with the findings that inspection has attached to the catalog.
+fn take_strategy(catalog: &mut Catalog, slots: u32) -> PlanStrategy {
+    let mut strategy = PlanStrategy::for_catalog(catalog, slots);
+    strategy.untraced_children = unlogged_cascades::take(catalog);
+    strategy.cutover_keys = foreign_keys::CutoverKeys::take(catalog);
+    strategy.claimed_tables = scope::take_claims(catalog);
+    strategy.unrelated_databases = scope::unrelated_databases::take(catalog);
+    strategy
 }
 
 /// Chooses hash classes, page ranges and table groups, which depend on the rest of the plan.

@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits::TRANSFER_DEADLINE_MS;
+use common::engine::url_encoding::decode_component;
 use common::schema::locale::DatabaseLocale;
 use common::spec::job::JobSpec;
 use connector_base::api::databases::DatabaseServer;
@@ -24,12 +25,20 @@ const SPARE_STREAMS: u64 = 4;
 impl DatabaseServer for PgEndpoint {
     async fn list_databases(&self) -> Result<Vec<String>> {
         // A limit of -2 marks a database whose DROP was interrupted.
-        let sql = "SELECT datname::text FROM pg_catalog.pg_database WHERE datconnlimit <> -2 AND \
+        // The names are bytes, which the connected database would convert from its own encoding.
+        let sql = "SELECT regexp_replace(encode(convert_to(datname::text, getdatabaseencoding()), \
+                   'hex'), '(..)', '%' || chr(92) || '1', 'g') \
+                   FROM pg_catalog.pg_database WHERE datconnlimit <> -2 AND \
                    datname NOT IN ('template0', 'template1', 'rdsadmin', 'cloudsqladmin', \
                    'alloydbadmin', 'alloydbmetadata', 'azure_maintenance', 'azure_sys') ORDER BY datname";
         let mut session = self.open(Role::Source, PgPurpose::Read).await?;
         let rows = session.rows(sql).await?;
-        Ok(rows.into_iter().flatten().flatten().collect())
+        Ok(rows
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|name| decode_component(&name))
+            .collect())
     }
 
     async fn is_in_use(&self) -> Result<bool> {
