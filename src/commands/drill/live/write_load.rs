@@ -2,6 +2,7 @@
 //! proxy. One direct writer per side ignores them, so that only the write block stops it. In a
 //! group, every writer visits the databases or shards in turn.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -24,8 +25,10 @@ use crate::output::error::{Result, io_failure};
 /// The side of each direct writer, or `None` for a routed one.
 const WRITERS: [Option<Side>; 4] = [None, None, Some(Side::Source), Some(Side::Target)];
 const WRITE_INTERVAL: Duration = Duration::from_millis(40);
-/// The number of transactions after which a writer moves to the next database, with a new session.
-pub const VISIT_TRANSACTIONS: i64 = 4;
+/// The number of transactions after which a writer moves to the next database.
+pub const VISIT_TRANSACTIONS: i64 = 8;
+/// On a side with more databases, a client keeps only one session, to leave the connections to the jobs.
+const SESSIONS_MAX: usize = 4;
 const TABLES: [&str; 4] = [
     "CREATE TABLE drill_keyed (id BIGINT NOT NULL PRIMARY KEY)",
     "CREATE TABLE drill_keyless (id BIGINT NOT NULL)",
@@ -63,10 +66,10 @@ struct Route {
     is_stopped: bool,
 }
 
-/// At most one session per side, opened on demand, with the index of its database.
+/// Sessions by side and database, opened on demand.
 struct Client {
     shared: Arc<Shared>,
-    sessions: [Option<(usize, Box<dyn ScratchSession>)>; 2],
+    sessions: [BTreeMap<usize, Box<dyn ScratchSession>>; 2],
 }
 
 impl WriteLoad {
@@ -214,7 +217,7 @@ impl Client {
     fn new(shared: &Arc<Shared>) -> Client {
         Client {
             shared: Arc::clone(shared),
-            sessions: [None, None],
+            sessions: Default::default(),
         }
     }
 
@@ -223,17 +226,20 @@ impl Client {
     async fn run(&mut self, side: Side, key: i64, sql: &str) -> Result<Vec<i64>> {
         let connectors = &self.shared.connectors[side as usize];
         let database = key as usize % connectors.len();
-        let open = self.sessions[side as usize].take();
-        let mut session = match open.filter(|(index, _)| *index == database) {
-            Some((_, session)) => session,
+        let sessions = &mut self.sessions[side as usize];
+        let mut session = match sessions.remove(&database) {
+            Some(session) => session,
             None => {
+                if connectors.len() > SESSIONS_MAX {
+                    sessions.clear();
+                }
                 let opened = connectors[database].scratch_session().await;
                 opened.map_err(|error| error.failure)?
             }
         };
         let result = session.run_sql(sql).await;
         if result.is_ok() || session.run_sql("ROLLBACK").await.is_ok() {
-            self.sessions[side as usize] = Some((database, session));
+            sessions.insert(database, session);
         }
         result.map_err(|error| error.failure)
     }
