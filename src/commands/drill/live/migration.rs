@@ -81,6 +81,8 @@ impl<'a> Migration<'a> {
         name.clone_into(&mut spec.name);
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
         let options = &mut spec.cutover;
+        // A large group cannot be verified while writes are blocked, and the drill compares rows itself.
+        options.max_proof_age_ms = None;
         options.max_write_stop_ms = match scenario.faults {
             LiveFaults::Outage => OUTAGE_WRITE_STOP_MS,
             _ => WRITE_STOP_MS_MAX,
