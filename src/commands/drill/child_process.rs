@@ -34,10 +34,15 @@ pub struct ChildProcess {
 impl ChildProcess {
     /// Returns the command that runs `sterna ROLE --name NAME`.
     pub fn command(role: &str, name: &str) -> Result<Command> {
+        ChildProcess::sterna(&[role, "--name", name, "--exit-with-stdin"])
+    }
+
+    /// Returns the command that runs `sterna ARGS` without the user's settings.
+    pub fn sterna(args: &[&str]) -> Result<Command> {
         let program = std::env::current_exe();
-        let program = program.map_err(|error| io_failure(Code::Internal, name, &error))?;
+        let program = program.map_err(|error| io_failure(Code::Internal, "sterna", &error))?;
         let mut command = Command::new(program);
-        command.args([role, "--name", name, "--exit-with-stdin"]);
+        command.args(args);
         let is_setting = |key: &OsStr| key.as_encoded_bytes().starts_with(b"STERNA_");
         for (key, _) in std::env::vars_os() {
             if is_setting(&key) && key != INHERITED_VARIABLE {

@@ -12,12 +12,12 @@ use common::status::{PeersStatus, WorkerStatus, WorkersStatus};
 use proto::v1;
 use rustix::process::Signal;
 use secrecy::{ExposeSecret, SecretString};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::child_process::ChildProcess;
 use super::relay::{LinkState, Relay};
 use crate::cluster_client::{AdminStub, ClusterClient};
-use crate::output::error::Result;
+use crate::output::error::{Result, io_failure};
 
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 /// The coordinator that serves the dashboard. It hands over the leadership before a leader is killed.
@@ -27,6 +27,7 @@ pub const WORKER_SLOTS: u32 = 2;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// Maximum wait for an election, or for workers to join or leave.
 pub const SETTLE_DEADLINE: Duration = Duration::from_secs(120);
+const VERIFY_DEADLINE: Duration = Duration::from_secs(900);
 /// Time that an idle worker gets to exit after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(15);
 
@@ -154,6 +155,24 @@ impl LocalCluster {
             Ok(names.iter().all(has_joined).then_some(()))
         })
         .await
+    }
+
+    /// Runs `sterna verify` on a job or group, and fails unless both sides are equal.
+    pub async fn verify(&self, job: &str) -> Result<()> {
+        let mut command = ChildProcess::sterna(&["verify", "-j", job, "-C", &self.addresses()])?;
+        command.process_group(0).kill_on_drop(true);
+        let output = timeout(VERIFY_DEADLINE, command.output()).await;
+        let output = output.map_err(|_| timeout_failure("the verification"))?;
+        let output = output.map_err(|error| io_failure(Code::Internal, "sterna verify", &error))?;
+        if output.status.success() {
+            return Ok(());
+        }
+        let printed = [output.stdout, output.stderr].concat();
+        let what = format!(
+            "the verification failed:\n{}",
+            String::from_utf8_lossy(&printed)
+        );
+        Err(Failure::new(Code::CutoverRefused, what))
     }
 
     /// Returns the workers that the leader has not declared lost.

@@ -81,8 +81,6 @@ impl<'a> Migration<'a> {
         name.clone_into(&mut spec.name);
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
         let options = &mut spec.cutover;
-        // A large group cannot be verified while writes are blocked, and the drill compares rows itself.
-        options.max_proof_age_ms = None;
         options.max_write_stop_ms = match scenario.faults {
             LiveFaults::Outage => OUTAGE_WRITE_STOP_MS,
             _ => WRITE_STOP_MS_MAX,
@@ -171,6 +169,11 @@ impl<'a> Migration<'a> {
     async fn migrate(&mut self) -> Result<()> {
         for to in [Side::Target, Side::Source] {
             self.wait_for_replication().await?;
+            // A group may have too many tables to verify them all while writes are blocked.
+            if self.databases.layout != Layout::Job {
+                self.log.step("verifying the group");
+                Box::pin(self.injector.cluster.verify(GROUP_NAME)).await?;
+            }
             let (mut action, mut steps): (Action, &[CutoverStep]) = (Action::KillWorker, &[]);
             match self.scenario.faults {
                 LiveFaults::Replication(side) if side == to => {

@@ -22,8 +22,9 @@ use crate::commands::drill::databases::{Databases, file_path};
 use crate::commands::drill::target_cleanup::{ATTEMPTS, BEYOND_JOB, RETRY_DELAY, remove_job};
 use crate::output::error::Result;
 
-/// The highest job number in a scenario's cluster, per member. Each attempt to switch adds one job.
-const JOBS_MAX: u64 = 6;
+/// The highest job number in a scenario's cluster, per member. Each attempt to switch and each
+/// verification adds one job.
+const JOBS_MAX: u64 = 8;
 
 /// The scratch databases of one scenario.
 pub struct Scratch<'a> {
