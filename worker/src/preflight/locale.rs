@@ -1,5 +1,5 @@
 //! The check `locale`: compares the encoding and locale of two databases of one product. A job does
-//! not create its target database, so it cannot migrate them.
+//! not alter an existing target database, so it cannot migrate them.
 
 use common::base::error_code::Code;
 use common::plan::objects::is_other_product;

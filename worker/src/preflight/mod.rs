@@ -10,7 +10,6 @@ mod cdc_hazards;
 mod change_ownership;
 mod clock_and_disk;
 pub mod ddl_dry_run;
-mod deferred_tables;
 pub(crate) mod direction;
 mod generated_columns;
 pub mod group;
@@ -23,8 +22,8 @@ mod overwritten_tables;
 pub mod plan_preview;
 pub(crate) mod row_ownership;
 pub mod same_database;
-mod sync_pause;
 pub(crate) mod table_limit;
+mod table_sync;
 pub(crate) mod target_exposure;
 mod text_encoding;
 
@@ -48,6 +47,7 @@ use connector_base::shared::preflight::check_result_builders::{self, format_name
 use connector_base::{CheckRequest, Connector, Error, Inspection, Result, Role, TargetTableState};
 
 pub use self::overwritten_tables::{OverwrittenTable, find_overwritten_tables};
+use self::table_sync::{deferred_tables, sync_pause};
 use crate::connector;
 use crate::runtime::saved_row_store::SavedRowStore;
 use crate::task::copy::large_objects;
