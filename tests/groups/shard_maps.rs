@@ -45,17 +45,22 @@ impl Split {
 
 #[tokio::test]
 async fn hashed_rows_follow_their_keys_and_a_misplaced_row_is_reported() {
-    let split = Split::start(Kind::Postgres, &[
-        "CREATE TABLE numbers (id int PRIMARY KEY, k bigint, body text)",
-        "ALTER TABLE numbers ALTER body SET STORAGE EXTERNAL",
-        "INSERT INTO numbers SELECT n, nullif(n, 0) * 3000000019, repeat('x', 4000) FROM generate_series(-20, 20) n",
-        "CREATE TABLE words (k text PRIMARY KEY) PARTITION BY HASH (k)",
-        "CREATE TABLE all_words PARTITION OF words FOR VALUES WITH (MODULUS 1, REMAINDER 0)",
-        "INSERT INTO words SELECT left('é' || md5(n::text), n) FROM generate_series(0, 30) n",
-        "CREATE TABLE uuids (k uuid PRIMARY KEY)",
-        "INSERT INTO uuids SELECT md5(n::text)::uuid FROM generate_series(1, 20) n",
-        "CREATE TABLE countries (id int PRIMARY KEY)",
-    ]).await;
+    let split = Split::start(
+        Kind::Postgres,
+        &[
+            "CREATE TABLE numbers (id int PRIMARY KEY, k bigint, body text)",
+            "ALTER TABLE numbers ALTER body SET STORAGE EXTERNAL",
+            "INSERT INTO numbers SELECT n, nullif(n, 0) * 3000000019, repeat('x', 4000)
+             FROM generate_series(-20, 20) n",
+            "CREATE TABLE words (k text PRIMARY KEY) PARTITION BY HASH (k)",
+            "CREATE TABLE all_words PARTITION OF words FOR VALUES WITH (MODULUS 1, REMAINDER 0)",
+            "INSERT INTO words SELECT left('é' || md5(n::text), n) FROM generate_series(0, 30) n",
+            "CREATE TABLE uuids (k uuid PRIMARY KEY)",
+            "INSERT INTO uuids SELECT md5(n::text)::uuid FROM generate_series(1, 20) n",
+            "CREATE TABLE countries (id int PRIMARY KEY)",
+        ],
+    )
+    .await;
     let job = split.job(
         "method = 'hash', key = 'k', reference = ['countries']",
         &[""; 3],
@@ -71,14 +76,20 @@ async fn hashed_rows_follow_their_keys_and_a_misplaced_row_is_reported() {
         ])
         .await;
     group.run(&["verify"]).await.expect_ok();
-    // The key 1000 belongs to one shard, so it is misplaced on at least one of these two.
-    let stray = "INSERT INTO numbers VALUES (1000, 1000)";
-    for shard in &split.shards[..2] {
-        shard.exec(&[stray]).await;
-        assert_ne!(group.run(&["verify"]).await.code, 0);
-        shard.exec(&["DELETE FROM numbers WHERE id = 1000"]).await;
-    }
-    split.source.exec(&["CREATE TABLE later (k int PRIMARY KEY); INSERT INTO later SELECT generate_series(1, 20)"]).await;
+    // NULL belongs to the first shard.
+    let shard = &split.shards[1];
+    shard
+        .exec(&["INSERT INTO numbers VALUES (1000, NULL)"])
+        .await;
+    assert_eq!(group.run(&["verify"]).await.code, 10);
+    shard.exec(&["DELETE FROM numbers WHERE id = 1000"]).await;
+    split
+        .source
+        .exec(&[
+            "CREATE TABLE later (k int PRIMARY KEY)",
+            "INSERT INTO later SELECT generate_series(1, 20)",
+        ])
+        .await;
     for shard in &split.shards {
         until("the new table", short_wait(), || async {
             query_strings(
@@ -92,6 +103,10 @@ async fn hashed_rows_follow_their_keys_and_a_misplaced_row_is_reported() {
     }
     group.until_in_sync().await;
     group.complete().await;
+    assert_hash_placement(&split).await;
+}
+
+async fn assert_hash_placement(split: &Split) {
     for table in ["numbers", "words", "uuids", "later"] {
         split
             .source
@@ -121,10 +136,15 @@ async fn hashed_rows_follow_their_keys_and_a_misplaced_row_is_reported() {
 
 #[tokio::test]
 async fn each_method_places_every_row_once() {
-    let split = Split::start(Kind::Mariadb, &[
-        "CREATE TABLE t (id bigint unsigned PRIMARY KEY, k int, name varchar(9))",
-        "INSERT INTO t VALUES (1, -1, 'a'), (2, NULL, 'Z'), (3, 4, NULL), (4, -2, 'é'), (5, 7, 'm')",
-    ]).await;
+    let split = Split::start(
+        Kind::Mariadb,
+        &[
+            "CREATE TABLE t (id bigint unsigned PRIMARY KEY, k int, name varchar(9))",
+            "INSERT INTO t
+             VALUES (1, -1, 'a'), (2, NULL, 'Z'), (3, 4, NULL), (4, -2, 'é'), (5, 7, 'm')",
+        ],
+    )
+    .await;
     let long_list = format!("values = {:?}", Vec::from_iter(-1..999));
     for (sharding, bounds, expected) in [
         ("method = 'hash', key = 'id'", ["", ""], ["12", "345"]),
@@ -159,11 +179,16 @@ async fn each_method_places_every_row_once() {
 
 #[tokio::test]
 async fn check_names_unassigned_tables_skew_and_crossing_keys() {
-    let split = Split::start(Kind::Postgres, &[
-        "CREATE TABLE tenants (id int PRIMARY KEY)",
-        "CREATE TABLE users (id serial PRIMARY KEY, k int REFERENCES tenants, mail text UNIQUE, boss int REFERENCES users)",
-        "INSERT INTO tenants VALUES (2), (4)",
-    ]).await;
+    let split = Split::start(
+        Kind::Postgres,
+        &[
+            "CREATE TABLE tenants (id int PRIMARY KEY)",
+            "CREATE TABLE users (id serial PRIMARY KEY, k int REFERENCES tenants,
+             mail text UNIQUE, boss int REFERENCES users)",
+            "INSERT INTO tenants VALUES (2), (4)",
+        ],
+    )
+    .await;
     let keys = "key = 'k', keys = { tenants = 'id' }";
     for (keys, expected) in [
         ("key = 'k'", vec![("shard-map", "failed", "tenants")]),

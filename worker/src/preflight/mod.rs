@@ -90,11 +90,7 @@ pub async fn run_member(
         return vec![refusal];
     }
     let spec = &match (&at_source, &at_target) {
-        (Ok(from), Ok(to)) => {
-            let all: Vec<&TableSchema> = tables.iter().collect();
-            let engines = (from.facts.engine, to.facts.engine);
-            naming::add_case_renames(&spec.reading(&from.facts), &all, &to.tables, engines)
-        }
+        (Ok(from), Ok(to)) => with_case_renames(spec, &tables, from, to),
         _ => spec.clone(),
     };
     let mut objects = Vec::new();
@@ -147,6 +143,16 @@ pub async fn run_member(
         checks.extend(failure.map(omissions_not_checked));
     }
     checks
+}
+
+fn with_case_renames(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    from: &Inspection,
+    to: &Inspection,
+) -> JobSpec {
+    let (all, engines) = (Vec::from_iter(tables), (from.facts.engine, to.facts.engine));
+    naming::add_case_renames(&spec.reading(&from.facts), &all, &to.tables, engines)
 }
 
 /// Returns a warning if a resync of the job could not keep its saved rows on this host.
