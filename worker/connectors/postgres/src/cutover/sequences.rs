@@ -256,13 +256,10 @@ pub async fn advance_to_values(
     let shared =
         BTreeSet::from_iter(tables.filter_map(|(at, table)| scope.shares(table).then_some(at)));
     let mut statements = Vec::new();
-    let mode = |name: &str, may_rewind: bool| match (
-        scope.keeps_series || is_shared(name, &columns, &shared),
-        may_rewind,
-    ) {
-        (true, _) => SequenceMove::Shared,
-        (false, true) => SequenceMove::Exact,
-        (false, false) => SequenceMove::Forward,
+    let mode = |name: &str, may_rewind: bool| match may_rewind {
+        _ if scope.keeps_series || is_shared(name, &columns, &shared) => SequenceMove::Shared,
+        true => SequenceMove::Exact,
+        false => SequenceMove::Forward,
     };
     for (name, next) in &by_name {
         let mode = mode(
