@@ -65,6 +65,7 @@ impl State {
         };
         job.check_cutover_allowed(to)?;
         let stream = self.replication_job_for_cutover(id)?;
+        self.share_verified_tables(id, stream);
         let mut attempt = CutoverAttempt {
             dry_run,
             last: last.filter(|_| dry_run),

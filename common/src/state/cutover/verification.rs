@@ -12,7 +12,7 @@ use crate::cdc::StartPosition;
 use crate::cutover::{CutoverOperation, VerificationCoverage, schema_changes};
 use crate::engine::type_name_parser::contains_word;
 use crate::plan::TablePlan;
-use crate::plan::preflight_result::{Check, CheckScope};
+use crate::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use crate::protocol::task::TaskKind;
 use crate::state::{Job, Phase, State, Task};
 use crate::verify::{DifferenceCounts, SchemaDifference};
@@ -68,6 +68,23 @@ impl State {
             failed(format!(
                 "the last verification is {minutes} min old, which exceeds max_proof_age"
             ))
+        }
+    }
+
+    /// Limits a member of a group to its share of the tables that one job verifies while writes are
+    /// blocked, unless it lacks a recent verification.
+    pub(super) fn share_verified_tables(&mut self, id: JobId, stream: JobId) {
+        let job = &self.jobs[&id];
+        let Some(group) = job.group().filter(|it| it.members.len() > 1) else {
+            return;
+        };
+        let share = CUTOVER_VERIFY_TABLES
+            .saturating_sub(group.index)
+            .div_ceil(group.members.len());
+        let share = job.spec.cutover.max_proof_age_ms.and(Some(share));
+        self.existing_job(stream).cutover_evidence.table_share = share;
+        if self.proof(id).grade == CheckOutcome::Failed {
+            self.existing_job(stream).cutover_evidence.table_share = None;
         }
     }
 
@@ -236,13 +253,18 @@ impl Job {
         sizes
     }
 
+    fn within_share<'a>(&self, sizes: &'a [(u64, u32)]) -> &'a [(u64, u32)] {
+        let share = self.cutover_evidence.table_share.unwrap_or(usize::MAX);
+        within_time_budget(&sizes[..share.min(sizes.len())])
+    }
+
     /// Returns all tables if they are small enough to verify while writes are blocked, and
     /// otherwise `None`.
     pub fn tables_to_prove(&self) -> Option<Vec<TableNo>> {
         self.plan.as_ref()?;
         // Start with the largest table.
         let sizes = self.table_sizes();
-        let all = within_time_budget(&sizes).len() == sizes.len();
+        let all = self.within_share(&sizes).len() == sizes.len();
         all.then(|| sizes.iter().map(|(_, no)| TableNo(*no)).collect())
     }
 
@@ -258,7 +280,7 @@ impl Job {
         let mut sizes = self.table_sizes();
         sizes.retain(|(_, no)| checkpoint.touched.contains(&TableNo(*no)));
         sizes.reverse();
-        let some = within_time_budget(&sizes).iter();
+        let some = self.within_share(&sizes).iter();
         some.map(|(_, no)| TableNo(*no)).collect()
     }
 

@@ -363,6 +363,10 @@ pub(crate) struct CutoverEvidence {
     /// The worker that checks the hooks of the latest cutover attempt, and runs its steps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) checked_worker: Option<WorkerId>,
+    /// For the stream of a recently verified member of a group, its share of the tables that the
+    /// write stop verifies again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) table_share: Option<usize>,
 }
 
 impl CutoverEvidence {
