@@ -102,7 +102,7 @@ pub fn run_options<'a>(
         resync: args.resync,
         overrides: args.rewrite.overrides(args.trust_source),
         preview: None,
-        repair: None,
+        extension: None,
         not_migrated: args.not_migrated.as_deref(),
         dashboard_port: (!args.no_dashboard).then_some(args.dashboard_port),
     }

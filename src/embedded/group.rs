@@ -162,7 +162,7 @@ impl GroupStart<'_> {
                 .print_message("cancelling the previous run's group and starting a new one");
             resume::cancel(self.client, name).await?;
         }
-        if members.len() > 1 && !template.adopt {
+        if members.len() > 1 {
             self.progress.print_message(&format!(
                 "checking {}",
                 plural(members.len() as u64, "member")
@@ -257,7 +257,7 @@ async fn require_checks(
     if let Some(failure) = job_group::refusal(&checks) {
         return Err(failure);
     }
-    for (spec, (_, extension)) in previews.iter().zip(members) {
+    for (spec, (_, extension)) in previews.iter().zip(members).filter(|(spec, _)| !spec.adopt) {
         let group = extension.group.as_ref();
         let checks = Box::pin(preflight::run_member(spec, group, secrets, &[])).await;
         if let Some(mut error) = preflight::blocking_error(&checks) {

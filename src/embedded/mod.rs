@@ -75,7 +75,7 @@ pub struct RunOptions<'a> {
     /// Makes a verification job the dry run of a resync.
     pub preview: Option<RewritePreview>,
     /// The further options of a repair, or of another job that serves a member of a group.
-    pub repair: Option<&'a JobSpecExtension>,
+    pub extension: Option<&'a JobSpecExtension>,
     /// The path of the file of omitted definitions (`--not-migrated`).
     pub not_migrated: Option<&'a Path>,
     /// The loopback port of the dashboard. 0 selects a free port, and `None` serves no dashboard.

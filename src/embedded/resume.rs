@@ -221,7 +221,7 @@ pub async fn start_or_resume(
 fn needs_new_job(options: &RunOptions<'_>) -> bool {
     !options.overrides.is_default()
         || options
-            .repair
+            .extension
             .is_some_and(|repair| repair.knows_cdc_job || repair.repairs_schema)
 }
 
@@ -313,7 +313,7 @@ async fn submit(
     }
     let uid = new_uid();
     dir.save(Some(SubmittedJob::new(&uid, spec)))?;
-    let mut extension: JobSpecExtension = options.repair.cloned().unwrap_or_default();
+    let mut extension: JobSpecExtension = options.extension.cloned().unwrap_or_default();
     extension.overrides = options.overrides;
     extension.preview.clone_from(&options.preview);
     if spec.adopt || options.preview.is_some() || matches!(spec.purpose, JobPurpose::Repair(_)) {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::cluster_observations::ClusterView;
-use super::merge_order::awaited_member;
+use super::member_order::awaited_member;
 use super::shortage::Shortage;
 use super::worker_slots::available_workers;
 use crate::base::id::{JobId, WorkerId};
@@ -36,7 +36,7 @@ pub(crate) fn queued_jobs(state: &State, view: &ClusterView) -> BTreeMap<JobId, 
     let mut admitted = BTreeSet::new();
     for (id, job) in waiting {
         if let Some(other) = awaited_member(state, job) {
-            queue.insert(id, Shortage::MergedSource(other.spec.name.clone()));
+            queue.insert(id, Shortage::OtherMember(other.spec.name.clone()));
             continue;
         }
         if queue.contains_key(&id) {

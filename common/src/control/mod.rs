@@ -4,7 +4,7 @@ pub(crate) mod admission;
 pub mod cluster_observations;
 pub mod failure_detector;
 pub mod leader_command_batch;
-mod merge_order;
+mod member_order;
 pub mod parallelism;
 pub mod placement;
 pub mod planning;

@@ -13,17 +13,17 @@ pub(crate) enum Shortage {
     Server(ConnectionShortage),
     /// Whether the job fits depends on which workers may run it, which they have yet to report.
     PolicyReports,
-    /// The named member of the job's merge must make progress first.
-    MergedSource(String),
+    /// The named member of the job's group must make progress first.
+    OtherMember(String),
 }
 
 impl Shortage {
-    /// Returns whether the job waits only for the workers' reports, or for its turn in a merge.
+    /// Returns whether the job waits only for the workers' reports, or for its turn in a group.
     pub fn is_undecided(&self) -> bool {
         match self {
             Shortage::WorkerSlot | Shortage::GroupSlots(_) => false,
             Shortage::Server(shortage) => shortage.resource == ScarceResource::Unmeasured,
-            Shortage::PolicyReports | Shortage::MergedSource(_) => true,
+            Shortage::PolicyReports | Shortage::OtherMember(_) => true,
         }
     }
 }

@@ -40,7 +40,7 @@ impl Job {
     }
 
     /// Returns whether the job is completed or cancelled, so that it can never run again.
-    pub(crate) fn is_finished(&self) -> bool {
+    pub fn is_finished(&self) -> bool {
         matches!(self.phase, Phase::Completed | Phase::Cancelled)
     }
 

@@ -60,7 +60,7 @@ impl QueueStatus {
                 };
                 (resource, shortage.to_string(), shortage.remedy())
             }
-            Shortage::MergedSource(job) => (
+            Shortage::OtherMember(job) => (
                 AwaitedResource::Unknown,
                 format!("{job} of the same group must make progress first"),
                 "wait, or resume that job if it has stopped".to_owned(),

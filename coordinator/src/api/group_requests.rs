@@ -9,7 +9,7 @@ use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid};
 use common::control::cluster_observations::ClusterView;
 use common::spec::job::{JobSpec, JobSpecExtension};
-use common::state::{Command, ExtendedCommand, Job, Phase, State};
+use common::state::{Command, ExtendedCommand, Job, State};
 use common::status;
 use proto::v1;
 use serde_json::{Value, json};
@@ -207,8 +207,7 @@ impl AdminService {
 /// Returns the members that have not completed or been cancelled, or else all members.
 pub(super) fn unfinished_members<'a>(state: &'a State, group: &str) -> Vec<(JobId, &'a Job)> {
     let mut members = state.group_members(group);
-    let is_unfinished =
-        |(_, job): &(JobId, &Job)| !matches!(job.phase, Phase::Completed | Phase::Cancelled);
+    let is_unfinished = |(_, job): &(JobId, &Job)| !job.is_finished();
     if members.iter().any(is_unfinished) {
         members.retain(is_unfinished);
     }

@@ -195,7 +195,7 @@ async fn scan(
         resync: false,
         overrides: Default::default(),
         preview: None,
-        repair: Some(extension),
+        extension: Some(extension),
         dashboard_port: None,
         not_migrated: None,
     };

@@ -173,7 +173,7 @@ async fn run_repair_job(
         resync: false,
         overrides: args.rewrite.overrides(false),
         preview: None,
-        repair: Some(extension),
+        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
     };

@@ -84,7 +84,7 @@ async fn run_embedded(
         resync: false,
         overrides: Default::default(),
         preview: None,
-        repair: Some(extension),
+        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
     };

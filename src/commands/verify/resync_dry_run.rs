@@ -90,7 +90,7 @@ async fn compare(
         resync: false,
         group: None,
         preview: extension.preview.clone(),
-        repair: Some(extension),
+        extension: Some(extension),
         not_migrated: None,
         dashboard_port: None,
         ..options

@@ -9,7 +9,7 @@ use crate::base::error_code::Failure;
 use crate::base::id::JobId;
 use crate::cutover::{HookKind, Side};
 use crate::protocol::task::TaskKind;
-use crate::spec::group::{GroupKind, GroupMember};
+use crate::spec::group::GroupMember;
 use crate::state::{Applied, CutoverStep, Job, Phase, Rejected, State};
 
 /// Failures to reopen one old database after which the clients of the others are resumed.
@@ -27,12 +27,10 @@ impl Job {
 
     /// Returns whether all members of the job's group are switching to one database.
     fn shares_new_side(&self) -> bool {
-        let to = self.cutover.as_deref().map(|attempt| attempt.to);
-        matches!(
-            (self.group().map(|it| &it.kind), to),
-            (Some(GroupKind::Split(_)), Some(Side::Source))
-                | (Some(GroupKind::Merge(_)), Some(Side::Target))
-        )
+        let shared = self.group().and_then(GroupMember::shared_side);
+        self.cutover
+            .iter()
+            .any(|attempt| shared == Some(attempt.to))
     }
 
     /// Returns false if the primary enables writes on the active side for this member.
