@@ -5,13 +5,26 @@
 //! trigger fires on a copied row. A cutover has its own barriers, between which the members take turns.
 //!
 //! Shards, split or merged, start their final verification only when all have received their last row.
+//! The members of a split or a live server write nothing until the primary has checked the group.
 
 use crate::cutover::{CutoverOperation, Side};
 use crate::protocol::task::TaskKind;
+use crate::spec::job::FollowMode;
 use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
+    let starts_together = || {
+        job.spec.fills_shard() || (job.spec.follow == FollowMode::Live && job.spec.moves_server())
+    };
+    if job.phase == Phase::Creating
+        && job.is_group_member()
+        && job.ending.is_none()
+        && starts_together()
+    {
+        let (_, primary) = *state.group_members(&job.group()?.name).first()?;
+        return primary.plan.is_none().then_some(primary);
+    }
     let verifies = job.phase == Phase::Verifying && job.spec.verifies_placement();
     let group = job.group().filter(|_| {
         (job.spec.is_merged() || verifies) && job.is_group_member() && job.ending.is_none()

@@ -10,7 +10,7 @@ use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
 use crate::schema::inventory::Item;
-use crate::spec::job::JobSpecExtension;
+use crate::spec::job::{Endpoint, JobSpecExtension};
 
 /// Further job data. An older coordinator sends none, which yields the default.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,10 @@ pub struct JobContextExtension {
     /// The partitions that a new snapshot reads first. They change without a new revision.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub protected_partitions: Vec<PartitionSpec>,
+    /// For the checks of a group's primary, the source and target of each member that has no change
+    /// stream yet.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub starting_members: Vec<(Endpoint, Endpoint)>,
     pub rewrite_stage: RewriteStage,
     /// Set while a resync is starting, unless the user trusts the source. Workers must not cache it,
     /// because starting a resync does not change the job's revision.

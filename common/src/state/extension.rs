@@ -71,6 +71,17 @@ impl State {
         }
     }
 
+    fn starting_members(&self, job: &Job) -> Vec<(Endpoint, Endpoint)> {
+        let group = job
+            .group()
+            .filter(|it| it.is_primary() && job.is_group_member() && job.plan.is_none());
+        let members = group
+            .into_iter()
+            .flat_map(|it| self.group_members(&it.name));
+        let starting = members.filter(|(_, it)| it.plan.is_none() || it.phase == Phase::Creating);
+        Vec::from_iter(starting.map(|(_, it)| (it.spec.source.clone(), it.spec.target.clone())))
+    }
+
     fn merged_sources(&self, job: &Job) -> Vec<Endpoint> {
         match job
             .group()
@@ -103,6 +114,7 @@ impl State {
                 merged_sources: self.merged_sources(job),
                 ..job.extension.clone()
             },
+            starting_members: self.starting_members(job),
             sync: job.sync_context(),
             suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),

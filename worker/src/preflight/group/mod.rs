@@ -22,16 +22,7 @@ pub async fn check_members(
     secrets: &Secrets,
 ) -> Vec<Check> {
     let sources = Vec::from_iter(members.iter().map(|(spec, _)| spec.source.clone()));
-    let mut found = Box::pin(check_streams(members, secrets)).await;
-    if let Err(error) = Box::pin(ensure_distinct_members(members, secrets)).await
-        && error.failure.code == Code::TargetIsSource
-    {
-        found.push(super::check_from_error(
-            "another-database",
-            CheckScope::Both,
-            &error,
-        ));
-    }
+    let mut found = Box::pin(check_endpoints(members, secrets)).await;
     for (spec, extension) in members {
         let mut extension = extension.clone();
         extension.merged_sources.clone_from(&sources);
@@ -45,6 +36,24 @@ pub async fn check_members(
         }
     }
     checks
+}
+
+/// Checks that the members' databases are distinct, and that their servers have enough slots.
+pub(crate) async fn check_endpoints(
+    members: &[(JobSpec, JobSpecExtension)],
+    secrets: &Secrets,
+) -> Vec<Check> {
+    let mut found = Box::pin(check_streams(members, secrets)).await;
+    if let Err(error) = Box::pin(ensure_distinct_members(members, secrets)).await
+        && error.failure.code == Code::TargetIsSource
+    {
+        found.push(super::check_from_error(
+            "another-database",
+            CheckScope::Both,
+            &error,
+        ));
+    }
+    found
 }
 
 /// Fails if two shards or merged sources are one database under different addresses.
@@ -95,7 +104,7 @@ pub(crate) async fn check_member(
         return Vec::new();
     };
     let checked = match &member.kind {
-        GroupKind::Server(selection) if member.is_primary() => {
+        GroupKind::Server(selection) => {
             Box::pin(server::check_selection(spec, member, selection, secrets)).await
         }
         GroupKind::Merge(map) => {
@@ -176,7 +185,7 @@ async fn check_server(
     let (found, fixes): (Vec<String>, Vec<String>) = shortages.into_iter().unzip();
     let check = match end {
         _ if found.is_empty() => return Ok(None),
-        CheckScope::Source => Check::failed(NAME, end, Code::LogUnusable, found.join("; ")).means(
+        CheckScope::Source => Check::failed(NAME, end, Code::CheckFailed, found.join("; ")).means(
             "each member needs a replication slot and a WAL sender, so the group cannot start",
         ),
         _ => Check::warning(NAME, end, Code::LogUnusable, found.join("; "))

@@ -40,7 +40,8 @@ pub(super) async fn check_selection(
         CheckScope::Source,
         Vec::new(),
     );
-    if selection.literal_names().is_none()
+    if member.is_primary()
+        && selection.literal_names().is_none()
         && let Some(grant) = source.database_server()?.listing_grant().await?
     {
         let found = "the account sees only the databases in which it has privileges";
@@ -50,23 +51,14 @@ pub(super) async fn check_selection(
     if !spec.moves_database_of_server() {
         return Ok(checks);
     }
-    let mut unmatched = spec.clone();
-    for database in &member.members {
-        if unmatched.include.is_empty() && unmatched.rules.is_empty() {
-            break;
-        }
-        let source = connector::open(&spec.source.with_database(database), secrets)?;
-        let names = Vec::from_iter(
-            source
-                .source_tables(spec)
-                .await?
-                .iter()
-                .map(TableSchema::full_name),
+    let unmatched = Box::pin(find_unmatched(spec, member, secrets)).await?;
+    if !unmatched.exclude.is_empty() {
+        let found = format!(
+            "no table of any database matches {}",
+            format_name_list(&unmatched.exclude)
         );
-        unmatched.include = unmatched
-            .select(&Vec::from_iter(names.iter().map(String::as_str)))
-            .1;
-        unmatched.rules.retain(|rule| !names.contains(&rule.table));
+        let check = Check::warning("exclude-patterns", end, Code::NoTableMatches, found);
+        checks.push(check.means("these exclude patterns have no effect"));
     }
     let mut names = unmatched.include;
     names.extend(unmatched.rules.into_iter().map(|rule| rule.table));
@@ -83,6 +75,40 @@ pub(super) async fn check_selection(
         );
     }
     Ok(checks)
+}
+
+/// Returns the job with only the rules and table patterns that match in no database. Every member
+/// checks the rules, because a misspelled one would let it copy a table unmasked.
+async fn find_unmatched(
+    spec: &JobSpec,
+    member: &GroupMember,
+    secrets: &Secrets,
+) -> Result<JobSpec> {
+    let mut unmatched = spec.clone();
+    unmatched.include.retain(|_| member.is_primary());
+    // A space marks the pattern of an object.
+    unmatched
+        .exclude
+        .retain(|it| member.is_primary() && !it.contains(' '));
+    let (earlier, from_own) = member
+        .members
+        .split_at(member.index.min(member.members.len()));
+    for database in from_own.iter().chain(earlier) {
+        if unmatched.include.is_empty()
+            && unmatched.exclude.is_empty()
+            && unmatched.rules.is_empty()
+        {
+            break;
+        }
+        let source = connector::open(&spec.source.with_database(database), secrets)?;
+        let tables = source.source_tables(spec).await?;
+        let owned = Vec::from_iter(tables.iter().map(TableSchema::full_name));
+        let names = Vec::from_iter(owned.iter().map(String::as_str));
+        unmatched.include = unmatched.select(&names).1;
+        unmatched.exclude = unmatched.idle_excludes(&names);
+        unmatched.rules.retain(|rule| !owned.contains(&rule.table));
+    }
+    Ok(unmatched)
 }
 
 /// Fails if the `active` side has a selected database that is not in the group. `unrelated` are

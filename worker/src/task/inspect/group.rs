@@ -5,7 +5,7 @@ use common::plan::preflight_result::Check;
 use common::plan::scope::unrelated_databases;
 use common::schema::Catalog;
 use common::spec::group::GroupKind;
-use common::spec::job::FollowMode;
+use common::spec::job::{FollowMode, JobSpec, JobSpecExtension};
 use connector_base::Result;
 
 use crate::databases;
@@ -16,7 +16,19 @@ use crate::runtime::work_unit_context::TaskContext;
 /// Fails if one of the member's checks does, and otherwise returns them.
 pub async fn require_checks(ctx: &TaskContext) -> Result<Vec<Check>> {
     let (job, secrets) = (&ctx.job, &ctx.shared.secrets);
-    let checks = preflight::group::check_member(&job.spec, &job.extension.options, secrets).await;
+    let members = job.extension.starting_members.iter().cloned();
+    let members = Vec::from_iter(members.map(|(source, target)| {
+        (
+            JobSpec {
+                source,
+                target,
+                ..job.spec.clone()
+            },
+            JobSpecExtension::default(),
+        )
+    }));
+    let mut checks = Box::pin(preflight::group::check_endpoints(&members, secrets)).await;
+    checks.extend(preflight::group::check_member(&job.spec, &job.extension.options, secrets).await);
     blocking_error(&checks).map_or(Ok(checks), Err)
 }
 

@@ -25,7 +25,7 @@ pub fn unmatched_exclude_notes(
         .filter_map(|one| spec.excluding(one))
         .collect();
     let idle = spec.idle_excludes(&names).into_iter();
-    let idle = idle.filter(|_| !spec.moves_database_of_server());
+    let idle = idle.filter(|glob| !spec.moves_database_of_server() || glob.contains(' '));
     let idle = idle.filter(|glob| !of_objects.contains(&glob.as_str()));
     let idle = idle.filter(|glob| {
         !items

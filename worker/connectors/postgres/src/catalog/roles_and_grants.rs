@@ -120,12 +120,13 @@ pub async fn read_rules(
 }
 
 /// Reads the comment, connection limit and template flag of the session's database as settings.
+/// A limit of 0 stops the clients of one side, and must not follow them.
 pub async fn read_database_properties(session: &mut PgSession) -> Result<Vec<AccessRule>> {
     let sql = format!(
         "SELECT 'setting' AS kind, 'PUBLIC' AS account, '{THIS_DATABASE}' AS object, v.sql AS \"grant\", true AS \
          optional FROM pg_database d, LATERAL (VALUES ('COMMENT ON {THIS_DATABASE} IS ' || \
          quote_literal(shobj_description(d.oid, 'pg_database'))), ('ALTER {THIS_DATABASE} CONNECTION LIMIT ' || \
-         nullif(d.datconnlimit, -1)), ('ALTER {THIS_DATABASE} IS_TEMPLATE ' || nullif(d.datistemplate, false))) \
+         nullif(greatest(d.datconnlimit, 0), 0)), ('ALTER {THIS_DATABASE} IS_TEMPLATE ' || nullif(d.datistemplate, false))) \
          v(sql) WHERE d.datname = current_database() AND v.sql IS NOT NULL"
     );
     query_as(session, &sql).await
