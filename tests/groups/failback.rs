@@ -1,6 +1,7 @@
 //! Switching between one database and its shards: generated keys, write blocks, and the rows that
 //! could be lost when shards are merged again.
 
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
 use test_support::wait::until;
@@ -248,4 +249,32 @@ async fn equal_auto_increment_settings_refuse_a_split() {
         .run()
         .await
         .expect_ok();
+}
+
+#[tokio::test]
+async fn unblock_reopens_only_the_source_of_an_interrupted_split() {
+    let all = Databases::create(Kind::Postgres).await;
+    let (dir, job, hold) = (TestDir::new(), all.split_job() + LIVE, FaultHold::new());
+    let clone =
+        with_job_file(&dir, &job, &["clone"]).env("STERNA_FAULT", &hold.at("cutover-settled"));
+    let mut group = RunningGroup::attach(dir, clone.env("STERNA_LOG", "warn").spawn()).await;
+    group.run(&["cutover", "--yes"]).await.expect_ok();
+    group
+        .process
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    group.process.kill().await;
+    for is_reopened in [true, false] {
+        let unblock = with_job_file(
+            &group.dir,
+            &job,
+            &["operator", "unblock", "--yes", "-o", "json"],
+        );
+        let report = unblock.ok().await.json();
+        assert_eq!(report["active_side"], "source", "{report}");
+        assert_eq!(report["reopened"], is_reopened, "{report}");
+    }
+    all.whole
+        .exec(&["INSERT INTO orders (tenant) VALUES (0), (1)"])
+        .await;
 }

@@ -14,6 +14,14 @@ use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
+    if job.spec.fills_shard() && job.leads_cutover() && lifts_source(job) {
+        // The primary's write block keeps the source from issuing keys that another shard has used.
+        let members = state.group_members(&job.group()?.name).into_iter();
+        return members
+            .skip(1)
+            .map(|(_, it)| it)
+            .find(|it| lifts_source(it));
+    }
     let starts_together = || {
         job.spec.fills_shard() || (job.spec.follow == FollowMode::Live && job.spec.moves_server())
     };
@@ -64,6 +72,12 @@ fn stage(job: &Job) -> (Phase, bool) {
         ),
         phase => (phase, false),
     }
+}
+
+fn lifts_source(job: &Job) -> bool {
+    let lift = CutoverOperation::Lift { side: Side::Source };
+    let mut tasks = job.waiting_tasks().chain(job.leased_tasks());
+    tasks.any(|(_, task)| matches!(&task.kind, TaskKind::Cutover(step) if step.act == lift))
 }
 
 fn runs_ddl(job: &Job) -> bool {

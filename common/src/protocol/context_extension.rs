@@ -25,6 +25,9 @@ pub struct JobContextExtension {
     /// stream yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub starting_members: Vec<(Endpoint, Endpoint)>,
+    /// In a split, the primary's shard. Workers must not cache it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_shard: Option<Box<Endpoint>>,
     pub rewrite_stage: RewriteStage,
     /// Set while a resync is starting, unless the user trusts the source. Workers must not cache it,
     /// because starting a resync does not change the job's revision.

@@ -82,6 +82,12 @@ impl State {
         Vec::from_iter(starting.map(|(_, it)| (it.spec.source.clone(), it.spec.target.clone())))
     }
 
+    fn first_shard(&self, job: &Job) -> Option<Box<Endpoint>> {
+        let group = job.group().filter(|_| job.spec.fills_shard())?;
+        let (_, primary) = *self.group_members(&group.name).first()?;
+        Some(Box::new(primary.spec.target.clone()))
+    }
+
     fn merged_sources(&self, job: &Job) -> Vec<Endpoint> {
         match job
             .group()
@@ -115,6 +121,7 @@ impl State {
                 ..job.extension.clone()
             },
             starting_members: self.starting_members(job),
+            first_shard: self.first_shard(job),
             sync: job.sync_context(),
             suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),

@@ -129,16 +129,10 @@ impl MergedSource<'_> {
         if self.member.is_primary() || self.map.reference.is_empty() {
             return Ok(None);
         }
-        let (primary, own, mut names) = (self.open(0)?, self.open(self.member.index)?, Vec::new());
-        for table in tables {
-            if self.map.is_reference(&table.full_name()) {
-                let (expected, actual) = tokio::try_join!(
-                    Box::pin(digest(&*primary, table)),
-                    Box::pin(digest(&*own, table))
-                )?;
-                names.extend((expected != actual).then(|| table.full_name()));
-            }
-        }
+        let (primary, own) = (self.open(0)?, self.open(self.member.index)?);
+        let mut tables = tables.to_vec();
+        tables.retain(|table| self.map.is_reference(&table.full_name()));
+        let names = differing_tables(&*primary, &*own, &tables).await?;
         let (own, primary) = (self.member.label(), &self.member.members[0]);
         let found = format!(
             "{own} and {primary} have different rows in {}",
@@ -156,6 +150,21 @@ impl MergedSource<'_> {
         .fix("-- make the tables equal; `sterna verify` with the two sources lists the rows");
         Ok((!names.is_empty()).then_some(check))
     }
+}
+
+/// Returns the names of the `tables` whose rows differ between two databases of one engine.
+pub(crate) async fn differing_tables(
+    one: &dyn Connector,
+    other: &dyn Connector,
+    tables: &[&TableSchema],
+) -> Result<Vec<String>> {
+    let mut names = Vec::new();
+    for table in tables {
+        let (expected, actual) =
+            tokio::try_join!(Box::pin(digest(one, table)), Box::pin(digest(other, table)))?;
+        names.extend((expected != actual).then(|| table.full_name()));
+    }
+    Ok(names)
 }
 
 async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest> {

@@ -202,7 +202,18 @@ impl BlockedJobs {
             (Vec::<BlockedPair>::new(), Vec::new(), Vec::new());
         for (spec, extension) in jobs {
             let group = extension.group.as_ref();
-            let pair = BlockedPair::inspect_member(spec, group, secrets).await?;
+            let is_optional = group.is_some_and(|it| it.shared_side().is_none());
+            let pair = match BlockedPair::inspect_member(spec, group, secrets).await {
+                // The database was created after the group had started.
+                Err(error) if is_optional && error.failure.code == Code::NoSuchDatabase => {
+                    let (_, blocks) = BlockedSide::list_blocks(spec, secrets, Side::Source).await?;
+                    if blocks.iter().any(|block| !block.is_open) {
+                        return Err(error);
+                    }
+                    continue;
+                }
+                pair => pair?,
+            };
             let is_delegated = group.is_some_and(|it| it.delegates_write_block(spec, Side::Source));
             let owner = pairs.first().filter(|_| is_delegated).unwrap_or(&pair);
             match (&owner.source.block, &pair.target.block) {

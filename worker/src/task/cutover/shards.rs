@@ -1,19 +1,23 @@
 //! Keeps shards mergeable: their sequences generate different keys, and their copies of reference tables
 //! are equal at a failback.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::cutover::key_generators::check_shard_counters;
 use common::cutover::sequence_values::map_sequence_values;
 use common::cutover::{CutoverOperation, CutoverTask, Side};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
+use common::schema::TableSchema;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
-use connector_base::{Connector, Result};
+use connector_base::{Connector, Error, Result};
 
 use super::endpoint::{group_of, plan_without_dropped, write_block_request};
+use crate::connector;
+use crate::preflight::group::merge::differing_tables;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::inspect::schema_drift;
-use crate::task::verify::range_comparison::count_differing_rows;
+use crate::stored_tables::mapped_definitions;
 
 /// Confines the sequences of `side` to the series of that shard, if it is the target of a split.
 pub(super) async fn interleave_sequences(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
@@ -66,7 +70,7 @@ pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Optio
     Ok(check_counters(&*target, &plan).await)
 }
 
-/// Compares a shard's reference tables with the source, which has received the primary's. Until writes
+/// Compares a shard's reference tables with the primary's, which the source receives. Until writes
 /// are blocked, a difference may be in flight and is only a warning.
 pub(super) async fn compare_reference_tables(
     ctx: &TaskContext,
@@ -75,48 +79,42 @@ pub(super) async fn compare_reference_tables(
     let Some(group) = group_of(ctx).filter(|it| it.leaves_to_primary(step.to)) else {
         return Ok(None);
     };
-    let (plan, mut names, mut differs) = (ctx.plan()?, Vec::new(), false);
-    let (tables, mut current) = (&plan.reference_tables() - &step.dropped, Vec::new());
-    if step.act == CutoverOperation::Look && !tables.is_empty() {
-        current = ctx.target()?.writable()?.definitions().await?;
-    }
-    for no in tables {
-        let table = plan.table(no);
-        let name = table.target.full_name();
-        let now = current
+    let plan = ctx.plan()?;
+    let folded_name = |table: &TableSchema| table.full_name().to_lowercase();
+    let planned = &plan.reference_tables() - &step.dropped;
+    let planned = BTreeSet::from_iter(
+        planned
             .iter()
-            .filter(|it| it.place() == table.target.place());
-        let added = now
-            .flat_map(|it| &it.columns)
-            .filter(|it| table.target.column(&it.name).is_none());
-        names.extend(
-            added.map(|it| format!("{name}.{} (a new column, which is not compared)", it.name)),
-        );
-        match Box::pin(count_differing_rows(ctx, table.clone())).await {
-            Ok(0) => {}
-            Ok(_) => {
-                differs = true;
-                names.push(name);
-            }
-            Err(error) => {
-                let error =
-                    Box::pin(schema_drift::explain_table_error(ctx, table, error, false)).await;
-                if error.failure.code != Code::SchemaDrift {
-                    return Err(error);
-                }
-                names.push(format!("{name} (altered, so its rows are not compared)"));
-            }
-        }
+            .map(|no| folded_name(&plan.table(*no).target)),
+    );
+    if planned.is_empty() {
+        return Ok(None);
     }
+    let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let missing = || Error::permanent(Code::Internal, "the first shard is unknown");
+    let primary = connector::open(
+        current.first_shard.as_deref().ok_or_else(missing)?,
+        &ctx.shared.secrets,
+    )?;
+    // The tables may have been altered since the cutover.
+    let own = ctx.target()?;
+    let mut tables = own.writable()?.definitions().await?;
+    tables.extend(mapped_definitions(&*own, &ctx.job.spec).await?);
+    let tables = Vec::from_iter(
+        tables
+            .iter()
+            .filter(|it| planned.contains(&folded_name(it))),
+    );
+    let names = differing_tables(&*primary, &*own, &tables).await?;
     let (shard, first) = (group.label(), &group.members[0]);
     let found = format!(
-        "reference tables of shard {shard} may differ from those replicated from shard {first}: {}",
+        "shards {shard} and {first} have different rows in {}",
         format_name_list(&names)
     );
     let mut check = Check::warning("reference-copies", CheckScope::Target, Code::Differences, found)
         .means("a failback keeps only the first shard's rows, so it is rolled back if they still differ when writes stop")
         .fix("-- give these tables the same rows on every shard");
-    if differs && step.act == CutoverOperation::Settle {
+    if step.act == CutoverOperation::Settle {
         check.grade = CheckOutcome::Failed;
     }
     Ok((!names.is_empty()).then_some(check))

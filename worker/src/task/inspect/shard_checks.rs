@@ -66,6 +66,7 @@ pub async fn check(
         checks.push(Check::passed("shard-map", CheckScope::Source, found));
         if spec.fills_shard() {
             checks.extend(check_collations(&plan, &keys));
+            checks.extend(check_cycling_sequences(&plan));
             checks.extend([
                 check_unique_keys(&plan, &keys),
                 check_foreign_keys(&plan, &keys),
@@ -124,6 +125,33 @@ fn check_collations(plan: &Plan, keys: &ShardKeys<'_>) -> Option<Check> {
         .means("two spellings of one key can belong to different shards")
         .fix("-- store each key in one spelling")
     })
+}
+
+fn check_cycling_sequences(plan: &Plan) -> Option<Check> {
+    let cycles = |sql: &String| {
+        sql.split([' ', ')'])
+            .any(|word| word.eq_ignore_ascii_case("cycle"))
+    };
+    let sequences = plan
+        .objects
+        .iter()
+        .filter(|it| it.kind == "sequence" && it.statements.iter().any(cycles));
+    let tables = plan.tables.iter().filter(|it| {
+        it.target
+            .native_ddl
+            .iter()
+            .any(|sql| sql.contains(" CYCLE)"))
+    });
+    let identities = tables.map(|it| format!("the identity of {}", it.source.full_name()));
+    let names = Vec::from_iter(sequences.map(|it| it.name.clone()).chain(identities));
+    let found = format!(
+        "cycling sequences are not interleaved: {}",
+        format_name_list(&names)
+    );
+    let check = warning("shard-sequences", found)
+        .means("all shards draw the same values from them")
+        .fix("-- if these values must be unique, alter the sequences so that they do not cycle");
+    (!names.is_empty()).then_some(check)
 }
 
 fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {

@@ -10,7 +10,7 @@ use std::collections::HashSet;
 
 use common::base::error_code::Code;
 use common::base::limits::DIFFERENCES_PER_RANGE;
-use common::plan::{PartitionSpec, TablePlan};
+use common::plan::PartitionSpec;
 use common::protocol::task::TaskResult;
 use common::row::digest::Digest;
 use common::spec::job::JobPurpose;
@@ -77,16 +77,6 @@ pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResul
         problems: Vec::new(),
     };
     Ok((result, mismatches))
-}
-
-/// Compares a whole table once, without rechecking its differences.
-pub async fn count_differing_rows(ctx: &TaskContext, table: TablePlan) -> Result<u64> {
-    let range = RangeReader::new(ctx, table, Vec::new(), Vec::new(), None)?;
-    Ok(Box::pin(FirstPass::run(&range))
-        .await?
-        .mismatches
-        .counts
-        .differing())
 }
 
 /// The result of reading each side of a range once.
