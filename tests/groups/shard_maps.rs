@@ -221,7 +221,7 @@ async fn check_names_unassigned_tables_skew_and_crossing_keys() {
                 "{check}"
             );
             assert!(
-                !found.contains("users_k_fkey") && !found.contains("primary key"),
+                !found.contains("users_k_fkey") && !found.contains("tenants (primary key)"),
                 "{check}"
             );
         }

@@ -68,10 +68,7 @@ impl Plan {
             return self.merges_shard(spec).then(|| filter.clone());
         }
         // A merge may omit rows on purpose, by a filter that is combined with the shard's.
-        let (map, columns) = (group.shard_map()?, table.source.columns.iter());
-        columns
-            .filter_map(|key| map.row_filter(group.index, key).ok())
-            .find(|own| filter.contains(own.as_str()))
+        table.shard_condition(group).map(|(condition, _)| condition)
     }
 }
 

@@ -72,9 +72,14 @@ pub async fn check(
 
 /// Without the change log, nothing shows that two similar tables have exchanged their names.
 fn check_similar_tables(plan: &Plan) -> Option<Check> {
-    let protected = Vec::from_iter(plan.tables.iter().filter(|it| it.hides_data_from_group()));
+    let group = plan.strategy.group.as_ref();
+    let protected = Vec::from_iter(
+        plan.tables
+            .iter()
+            .filter(|it| it.hides_data_from_group(group)),
+    );
     let names = list_tables(plan, |table| {
-        !table.hides_data_from_group()
+        !table.hides_data_from_group(group)
             && protected.iter().any(|it| may_take_place(it, &table.source))
     })?;
     let found =

@@ -260,16 +260,33 @@ impl JobSpec {
 }
 
 impl TablePlan {
-    /// Like [`TablePlan::hides_data`], but ignores the rows that other members of the group copy.
-    pub fn hides_data_from_group(&self) -> bool {
-        let is_derived =
-            |it: &str| it == NO_ROWS || (it.ends_with(MARKER) && !it.contains(") && ("));
-        self.hides_values()
-            || self
+    /// Inverts `combine`. Returns the shard's condition, and whether the user has added a filter.
+    /// Unlike [`Plan::shard_keys`], this needs no other table, even for a table partition.
+    pub(crate) fn shard_condition(&self, member: &GroupMember) -> Option<(String, bool)> {
+        let filter = self.rule.as_ref()?.filter.as_ref()?.strip_suffix(MARKER)?;
+        let map = member.shard_map()?;
+        let found = map.key.iter().chain(map.keys.values()).find_map(|key| {
+            let condition = map
+                .row_filter(member.index, self.source.column(key)?)
+                .ok()?;
+            let has_own = !filter.strip_suffix(condition.as_str())?.is_empty();
+            Some((condition, has_own))
+        });
+        // The whole filter is at least as strict.
+        Some(found.unwrap_or_else(|| (filter.to_owned(), true)))
+    }
+
+    /// Like [`TablePlan::hides_data`], but ignores the rows that other members of `group` copy.
+    pub fn hides_data_from_group(&self, group: Option<&GroupMember>) -> bool {
+        let has_own_filter = match group.and_then(|member| self.shard_condition(member)) {
+            Some((_, has_own)) => has_own,
+            None => self
                 .rule
                 .iter()
                 .flat_map(|it| &it.filter)
-                .any(|it| !is_derived(it))
+                .any(|it| it != NO_ROWS),
+        };
+        has_own_filter || self.hides_values()
     }
 }
 

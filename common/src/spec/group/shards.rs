@@ -77,7 +77,7 @@ impl JobSpec {
     }
 
     /// Returns the validated contents of the job's shard rule.
-    pub(crate) fn shard_member(&self) -> Result<Option<GroupMember>, Failure> {
+    pub fn shard_member(&self) -> Result<Option<GroupMember>, Failure> {
         if !self.is_sharded() {
             return Ok(None);
         }

@@ -160,13 +160,7 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
     for (no, key) in keys {
         let table = &plan.table(*no).source;
         let name = table.full_name();
-        // The cutover gives each shard its own series of generated values.
-        let is_distinct = |name: &String| {
-            *name == key.name
-                || (!plan.target.engine.facts().is_file
-                    && table.column(name).is_some_and(|it| it.auto_increment))
-        };
-        if !table.primary_key.is_empty() && !table.primary_key.iter().any(is_distinct) {
+        if !table.primary_key.is_empty() && !table.primary_key.contains(&key.name) {
             crossing.push(format!("{name} (primary key)"));
         }
         for index in &table.indexes {
@@ -179,7 +173,7 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
                 .map_or(&index.columns, |it| &it.columns);
             if !columns
                 .iter()
-                .any(|it| it.prefix.is_none() && is_distinct(&it.name))
+                .any(|it| it.prefix.is_none() && it.name == key.name)
             {
                 crossing.push(format!("{name} ({})", index.name));
             }
@@ -189,7 +183,7 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
         return Check::passed(
             NAME,
             CheckScope::Source,
-            "every unique key has the shard key or a generated value",
+            "every unique key has the shard key",
         );
     }
     warning(
@@ -200,7 +194,7 @@ fn check_unique_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {
         ),
     )
     .means("each shard enforces them only for its own rows, and a duplicate prevents a failback")
-    .fix("-- add the shard key to these keys, or let the application keep the values unique")
+    .fix("-- add the shard key to these keys, unless sequences or the application keep the values apart")
 }
 
 fn check_foreign_keys(plan: &Plan, keys: &ShardKeys<'_>) -> Check {

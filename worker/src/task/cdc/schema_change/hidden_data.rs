@@ -83,16 +83,17 @@ pub fn ensure_hidden(
     if read.is_empty() || spec.reverse.is_some() {
         return Ok(());
     }
+    let group = spec.shard_member().ok().flatten();
     let known = BTreeMap::from_iter(plans.iter().map(|it| (it.source.full_name(), it)));
     let read = BTreeMap::from_iter(read.iter().map(|it| (it.full_name(), *it)));
     let unprotected = Vec::from_iter(read.iter().filter(|(name, now)| match known.get(*name) {
-        Some(plan) => !plan.hides_data_from_group(),
+        Some(plan) => !plan.hides_data_from_group(group.as_ref()),
         None => spec.rule_of(now).is_none() && !spec.include.contains(&exact_pattern(name)),
     }));
     for (no, plan) in (0u32..)
         .map(TableNo)
         .zip(plans)
-        .filter(|(_, it)| it.hides_data_from_group())
+        .filter(|(_, it)| it.hides_data_from_group(group.as_ref()))
     {
         let (Some(mut presence), old) = (presence(no), plan.source.full_name()) else {
             continue;
