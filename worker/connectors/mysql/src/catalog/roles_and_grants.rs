@@ -74,7 +74,11 @@ pub async fn own_account(session: &mut MysqlSession) -> Result<String> {
 async fn query<const N: usize>(session: &mut MysqlSession, sql: &str) -> Result<Vec<[String; N]>> {
     let rows = match session.query_rows(sql).await {
         Err(failed) if failed.number == NO_SUCH_TABLE => Vec::new(),
-        Err(failed) if UNKNOWN_ACCOUNT.contains(&failed.number) => Vec::new(),
+        Err(failed)
+            if UNKNOWN_ACCOUNT.contains(&failed.number) && session.host().selection.is_some() =>
+        {
+            Vec::new()
+        }
         Err(failed) if failed.error.failure.code == common::base::error_code::Code::Privileges => {
             let mut error = failed.error;
             let grantee = current_account(session).await?;

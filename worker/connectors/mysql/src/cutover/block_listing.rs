@@ -35,9 +35,19 @@ pub async fn list_covering(host: &MysqlHost, role: Role) -> Result<WriteBlockLis
     }
     let mut all = Vec::new();
     for database in databases {
+        let is_own = host
+            .selection
+            .as_ref()
+            .map_or(database == host.database, |it| it.selects(&database));
         match list_in(&mut session, &database).await? {
-            WriteBlockListing::Known(blocks) => all.extend(blocks),
-            unknown => return Ok(unknown),
+            // A block without tables counts as covering all of them.
+            WriteBlockListing::Known(blocks) => all.extend(
+                blocks
+                    .into_iter()
+                    .filter(|it| is_own || !it.tables.is_empty()),
+            ),
+            unknown if is_own => return Ok(unknown),
+            WriteBlockListing::Unknown(_) => {}
         }
     }
     Ok(WriteBlockListing::Known(all))

@@ -216,8 +216,16 @@ async fn ensure_control_row(
     );
     session.run(&create).await?;
     work.current.still_ours().await?;
+    // Jobs in other databases recognize the block by its tables, even if it has no triggers.
+    let (column, tables) = match host.selection {
+        Some(_) => (
+            ", table_list",
+            format!(", {}", text_literal(&work.table_list(None))),
+        ),
+        None => ("", String::new()),
+    };
     let row = format!(
-        "INSERT INTO {control} (job, closed, turn) VALUES ('{}', {closed}, {})",
+        "INSERT INTO {control} (job, closed, turn{column}) VALUES ('{}', {closed}, {}{tables})",
         work.job, work.turn
     );
     match session.run(&row).await {

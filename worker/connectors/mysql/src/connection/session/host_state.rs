@@ -8,6 +8,7 @@ use connector_base::{Probed, Result};
 use super::MysqlSession;
 use crate::connection::quote::quote_ident;
 use crate::connection::replica_status::is_replica;
+use common::base::limits;
 
 /// Name of the write block's control table, which has one row per job.
 pub const CONTROL_TABLE: &str = "sterna_gate";
@@ -57,7 +58,9 @@ pub async fn find_control_tables(session: &mut MysqlSession) -> Result<Vec<(Stri
     let sql = format!(
         "SELECT table_schema, table_comment FROM information_schema.tables WHERE table_name = '{CONTROL_TABLE}'"
     );
-    let rows = session.query_rows(&sql).await?;
+    let rows = session
+        .query_with_timeout(&sql, limits::CATALOG_DEADLINE_MS)
+        .await?;
     Ok(Vec::from_iter(rows.iter().map(|row| {
         (text_column(row, 0), text_column(row, 1) == SERVER_COMMENT)
     })))
