@@ -48,6 +48,13 @@ async fn databases_are_created_with_their_properties_and_roles() {
             .contains("ALTER SYSTEM SET max_replication_slots = 6"),
         "{live}"
     );
+    let grants = with_job_file(&dir, &job, &["check", "--grants"])
+        .run()
+        .await;
+    assert!(
+        grants.to_string().contains("the password of unused"),
+        "{grants}"
+    );
     for command in [&["check", "--data"][..], &["plan"]] {
         with_job_file(&dir, &job, command).run().await.expect_ok();
     }

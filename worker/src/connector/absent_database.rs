@@ -9,8 +9,10 @@ use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::TxnId;
 use common::protocol::server_capacity::ServerCapacity;
+use common::schema::access_control::AccessKind;
 use common::schema::{InspectedTable, SchemaObject, TableRef, TableSchema, WriteCounters};
 use common::spec::job::JobSpec;
+use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::api::extension_data::ExtensionData;
 use connector_base::api::row_evaluator::RowEvaluator;
 use connector_base::{
@@ -156,6 +158,18 @@ impl TargetConnector for AbsentDatabase {
 
     async fn fires_triggers(&self) -> Result<bool> {
         self.server.writable()?.fires_triggers().await
+    }
+
+    /// Rehearses only the accounts, which belong to the server.
+    async fn sync_access(&self, mut request: AccessRequest) -> Result<Vec<AccessGap>> {
+        request
+            .rules
+            .retain(|rule| rule.kind <= AccessKind::Membership);
+        if request.rules.is_empty() || !matches!(request.mode, AccessMode::Rehearse(_)) {
+            return Ok(Vec::new());
+        }
+        request.mode = AccessMode::Rehearse(Vec::new());
+        self.server.writable()?.sync_access(request).await
     }
 
     async fn define(&self, _: DdlRequest) -> Result<()> {

@@ -139,7 +139,12 @@ pub(super) async fn check(
         spec,
         plan: None,
     };
-    Some(migration.rehearse(true, Vec::new()).await)
+    let mut check = migration.rehearse(true, Vec::new()).await;
+    if check.code.is_none() && spec.target.is_assumed_empty() {
+        check.found =
+            "owners, privileges and settings are not tested until the database exists".to_owned();
+    }
+    Some(check)
 }
 
 fn describe(gaps: &[AccessGap]) -> String {
