@@ -24,7 +24,7 @@ pub fn render_members(members: &[JobStatus]) -> String {
             describe_state(member),
         ]
     });
-    let headers = ["MEMBER", "PHASE", "#ROWS", "#PARTITIONS", "#LAG", "STATE"];
+    let headers = ["MEMBER", "PHASE", "#COPIED", "#PARTITIONS", "#LAG", "STATE"];
     output::render_table(&headers, rows.collect())
 }
 

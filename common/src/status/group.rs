@@ -13,7 +13,7 @@ use super::{
 use crate::base::error_code::Failure;
 use crate::control::cluster_observations::ClusterView;
 use crate::plan::preflight_result::{Check, CheckOutcome};
-use crate::state::{Intent, Phase, State};
+use crate::state::{CutoverStep, Intent, Phase, State};
 
 /// The number of members that a message names.
 const NAMES_MAX: usize = 5;
@@ -236,11 +236,14 @@ fn merge_cutover(parts: &Parts<'_, CutoverStatus>) -> Option<CutoverStatus> {
     let primary = all().next()?;
     let slowest = all().min_by_key(|it| (it.step.is_over(), it.step))?;
     let finished = primary.took.iter().filter(|it| it.step < slowest.step);
+    // The names in a warning change until all members have reported, and clients would repeat it.
+    let mut checks = merge_checks(parts);
+    checks.retain(|it| slowest.step != CutoverStep::Checking || it.grade != CheckOutcome::Warning);
     Some(CutoverStatus {
         step: slowest.step,
         step_since_ms: slowest.step_since_ms,
         took: finished.copied().collect(),
-        checks: merge_checks(parts),
+        checks,
         estimated_stop_ms: max_if_known(all().map(|it| it.estimated_stop_ms)),
         stopped_ms: all().filter_map(|it| it.stopped_ms).max(),
         failure: first_failure(parts, |it| &it.failure),

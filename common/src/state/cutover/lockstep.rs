@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use super::attempt::SwitchProgress;
 use super::wrong_state;
-use crate::base::error_code::Failure;
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
 use crate::cutover::{HookKind, Side};
 use crate::protocol::task::TaskKind;
 use crate::spec::group::GroupMember;
-use crate::state::{Applied, CutoverStep, Job, Phase, Rejected, State};
+use crate::state::{Applied, CutoverStep, Intent, Job, Phase, Rejected, State};
 
 /// Failures to reopen one old database after which the clients of the others are resumed.
 const REOPEN_ATTEMPTS: u16 = 3;
@@ -90,6 +90,13 @@ impl State {
                 "job {} is cancelled, and a group switches only as a whole; submit the group again",
                 job.spec.name
             )));
+        }
+        if let Some(job) = jobs().find(|job| job.is_group_member() && job.intent == Intent::Pause) {
+            let failure =
+                Failure::new(Code::WrongState, format!("job {} is paused", job.spec.name));
+            return Err(Rejected::Refused(
+                failure.fix(format!("sterna resume -j {}", job.command_name())),
+            ));
         }
         if jobs().any(|job| job.spec.cutover.stop != self.jobs[&id].spec.cutover.stop) {
             return Err(wrong_state(
