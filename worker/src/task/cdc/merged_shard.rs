@@ -19,6 +19,8 @@ const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRIES_MAX: u32 = 6;
 /// How long each source transaction is committed separately after a repeated conflict.
 const UNBATCHED_PERIOD: Duration = Duration::from_secs(5);
+/// The SQL of a hash can be too long for a message.
+const SHOWN_SQL_BYTES_MAX: usize = 600;
 
 /// The condition that all rows of a source table must satisfy.
 pub struct MergedShard {
@@ -70,10 +72,12 @@ impl MergedShard {
     }
 
     fn failure(&self) -> Failure {
-        let what = format!(
-            "table {} has a row on the wrong shard: its rows there must satisfy {}",
-            self.table, self.text
-        );
+        let hint = if self.sql.len() <= SHOWN_SQL_BYTES_MAX {
+            format!("find it there with WHERE NOT {}", self.sql)
+        } else {
+            format!("its rows there must satisfy {}", self.text)
+        };
+        let what = format!("table {} has a row on the wrong shard: {hint}", self.table);
         let mut failure = Failure::new(Code::NotRepresentable, what)
             .fix("move the row to its shard, or delete it");
         failure.table = Some(self.table.clone());

@@ -113,7 +113,7 @@ pub(super) async fn compare_reference_tables(
     );
     let mut check = Check::warning("reference-copies", CheckScope::Target, Code::Differences, found)
         .means("a failback keeps only the first shard's rows, so it is rolled back if they still differ when writes stop")
-        .fix("-- give these tables the same rows on every shard");
+        .fix("make these tables equal; `sterna verify -t TABLE` with the URLs of the two shards lists the rows");
     if step.act == CutoverOperation::Settle {
         check.grade = CheckOutcome::Failed;
     }
