@@ -103,6 +103,9 @@ pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
         exit_code: worst.exit_code,
         ..primary.clone()
     };
+    status
+        .notes
+        .extend(describe_cancelled_member(name, members));
     for member in &members[1..] {
         status.partitions.total += member.partitions.total;
         status.partitions.in_flight += member.partitions.in_flight;
@@ -112,6 +115,16 @@ pub fn merge_statuses(name: &str, members: &[JobStatus]) -> JobStatus {
         status.tasks.done += member.tasks.done;
     }
     status
+}
+
+/// Explains how a group continues after only some of its members were cancelled.
+fn describe_cancelled_member(name: &str, members: &[JobStatus]) -> Option<String> {
+    let job = &members.iter().find(|it| it.phase == Phase::Cancelled)?.job;
+    let is_running = |it: &JobStatus| !it.phase.is_ended() && it.intent != Intent::Cancel;
+    members.iter().any(is_running).then(|| format!(
+            "job {job} is cancelled, but other members are running; repeat the clone or apply command \
+             to replace it, exclude its database to leave it behind, or run `sterna cancel -j {name}`"
+    ))
 }
 
 fn least_advanced(members: &[JobStatus]) -> &JobStatus {
