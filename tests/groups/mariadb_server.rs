@@ -148,7 +148,8 @@ async fn a_copy_keeps_objects_and_accounts_that_span_databases() {
         "CREATE USER reader IDENTIFIED BY 'secret', clerk",
         "GRANT SELECT, PROCESS ON *.* TO reader",
         "GRANT INSERT ON `app\\_%`.* TO clerk",
-        "GRANT UPDATE (parent) ON `app.eu`.items TO clerk",
+        "GRANT CREATE ON `future%`.* TO clerk",
+"GRANT UPDATE (parent) ON `app.eu`.items TO clerk",
     ]).await;
     target
         .process
@@ -178,7 +179,9 @@ async fn a_copy_keeps_objects_and_accounts_that_span_databases() {
     }
     assert_eq!(dump(&target).await, dump(&source).await);
     for sql in ["SHOW GRANTS FOR reader", "SHOW GRANTS FOR clerk"] {
-        assert_eq!(query(&target, sql).await, query(&source, sql).await);
+        let mut grants = [query(&target, sql).await, query(&source, sql).await];
+        grants.iter_mut().for_each(|lines| lines.sort());
+        assert_eq!(grants[0], grants[1]);
     }
     let excluded = "SELECT table_name FROM information_schema.tables WHERE table_name = 'secrets' OR table_schema = 'tmp_1'";
     assert_eq!(query(&target, excluded).await, [""; 0]);

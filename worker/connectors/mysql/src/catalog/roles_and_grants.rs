@@ -16,6 +16,7 @@ use super::inspection::current_database;
 use crate::connection::privileges::matches_like;
 use crate::connection::quote::{parse_quoted, quote_ident, text_literal};
 use crate::connection::server_variables::current_account;
+use crate::connection::session::database_selection::is_internal;
 use crate::connection::session::{MysqlHost, MysqlSession};
 use crate::error::NO_SUCH_TABLE;
 
@@ -122,7 +123,7 @@ pub async fn read_rules(
         .filter(|it| is_server && it.kind == AccessKind::Attribute);
     grantees.extend(holders.map(|it| it.account.clone()));
     // A failback leaves out the accounts of the target's unrelated databases.
-    if is_server && spec.is_some_and(|it| it.reverse.is_none()) {
+    if is_server && spec.is_none_or(|it| it.reverse.is_none()) {
         let ordinary = accounts
             .iter()
             .filter(|(name, it)| !it.is_admin && **name != own);
@@ -148,7 +149,9 @@ pub async fn read_rules(
     for name in &grantees {
         let lines: Vec<[String; 1]> = query(session, &format!("SHOW GRANTS FOR {name}")).await?;
         rules.extend(match is_server {
-            true => qualified_rules(name, &lines.concat(), &databases, &objects),
+            true => qualified_rules(name, &lines.concat(), &databases, &objects, |it| {
+                *name != own && would_select(it, host, spec)
+            }),
             false => privilege_rules(name, &lines.concat(), &databases[0], &objects),
         });
     }
@@ -229,12 +232,21 @@ fn global_rules(account: &str, lines: &[String]) -> Vec<AccessRule> {
     rules
 }
 
-/// Returns an account's privileges in the selected `databases`.
+/// Returns whether the job would select a database that is named like a grant's pattern.
+fn would_select(pattern: &str, host: &MysqlHost, spec: Option<&JobSpec>) -> bool {
+    let name = pattern.replace('\\', "");
+    host.selection.as_ref().is_some_and(|it| it.selects(&name))
+        && spec.is_none_or(|it| !it.excludes_database(&name))
+}
+
+/// Returns an account's privileges in the selected `databases`. Those on the system's databases and on
+/// future ones are included if `is_wanted` accepts the name, and are optional.
 fn qualified_rules(
     account: &str,
     lines: &[String],
     databases: &[String],
     objects: &BTreeMap<String, Option<String>>,
+    is_wanted: impl Fn(&str) -> bool,
 ) -> Vec<AccessRule> {
     let rule = |grant: ShownGrant<'_>| {
         let (privileges, object) = (
@@ -253,10 +265,11 @@ fn qualified_rules(
         }
         // A pattern needs no existing database, and revoking it would affect others.
         rule.database_wide = true;
-        let is_used = databases
+        rule.optional = !databases
             .iter()
             .any(|name| matches_like(&grant.database, name));
-        (grant.object == THIS_DATABASE && is_used).then_some(rule)
+        let is_grantable = grant.object == THIS_DATABASE || is_internal(&grant.database);
+        (is_grantable && (!rule.optional || is_wanted(&grant.database))).then_some(rule)
     };
     lines
         .iter()

@@ -87,7 +87,7 @@ async fn missing_privileges(
                 gaps.push(AccessGap {
                     what: format!("{}: {own} lacks {privilege}", rule.describe()),
                     fix,
-                    is_fatal: rule.kind != AccessKind::Attribute,
+                    is_fatal: !(rule.optional && host.selection.is_some()),
                 });
             }
         }

@@ -31,7 +31,7 @@ const SYSTEM_DATABASES: [&str; 8] = [
 ];
 
 /// Returns whether a database belongs to the server or to Sterna, or is merely a directory.
-fn is_internal(name: &str) -> bool {
+pub fn is_internal(name: &str) -> bool {
     let job = name
         .strip_prefix("sterna_")
         .and_then(|rest| rest.split('_').next());
