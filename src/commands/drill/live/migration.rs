@@ -39,6 +39,8 @@ const WRITE_STOP_MS_MAX: u64 = 600_000;
 const OUTAGE_WRITE_STOP_MS: u64 = 30_000;
 /// A switch that has lost the worker of a hook ends only after this time.
 const HOOK_TIMEOUT_MS: u64 = 10_000;
+/// Extends every deadline for each further database or shard.
+const TIME_PER_MEMBER: Duration = Duration::from_secs(20);
 
 pub struct Migration<'a> {
     scenario: &'a LiveScenario,
@@ -294,6 +296,9 @@ impl<'a> Migration<'a> {
             faults,
             write_downtime_ms: millis(downtime),
             reported_downtime_ms: self.attempt().and_then(|attempt| attempt.stopped_ms),
+            steps: self
+                .attempt()
+                .map_or_else(Vec::new, |attempt| attempt.took.clone()),
         };
         self.report.switches.push(switch);
         let downtime = format_duration(downtime);
@@ -525,7 +530,8 @@ impl<'a> Migration<'a> {
         if step != previous_step {
             self.step_since = Instant::now();
         }
-        if Instant::now() > deadline.max(self.step_since + SETTLE_DEADLINE) {
+        let allowance = TIME_PER_MEMBER * (self.databases.layout.members() as u32 - 1);
+        if Instant::now() > deadline.max(self.step_since + SETTLE_DEADLINE) + allowance {
             let running = step.filter(|step| !step.is_over());
             let during =
                 running.map_or_else(String::new, |it| format!(", while {}", it.activity()));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use common::base::error_code::Failure;
 use common::cutover::Side;
 use common::state::CutoverStep;
+use common::status::StepDuration;
 use serde::Serialize;
 
 use super::history::{Anomalies, History};
@@ -53,6 +54,7 @@ pub struct SwitchReport {
     pub write_downtime_ms: u64,
     /// The downtime in the job's status.
     pub reported_downtime_ms: Option<u64>,
+    pub steps: Vec<StepDuration>,
 }
 
 #[derive(Serialize)]
