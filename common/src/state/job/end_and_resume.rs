@@ -12,7 +12,7 @@ use crate::state::{Ending, EventKind, Intent, Job, PartitionStage, Phase, State}
 impl State {
     /// Stops a job with an error. If the job may have changed the target, a resolve task first ends
     /// its open transactions.
-    pub(crate) fn fail(&mut self, id: JobId, failure: Failure) {
+    pub(crate) fn fail(&mut self, id: JobId, mut failure: Failure) {
         if self.cutover_handles_failure(id, &failure)
             || self.resync_automatically(id, &failure)
             || self.adopt_added_tables(id, &failure)
@@ -21,6 +21,12 @@ impl State {
             return;
         }
         let job = self.existing_job(id);
+        if failure.code == Code::NoSuchDatabase
+            && job.is_group_member()
+            && job.spec.moves_database_of_server()
+        {
+            failure = failure.fix("restore the database, or omit it with --exclude-database");
+        }
         let failure = match job.plan {
             Some(_) => {
                 // Until the copy starts, there is nothing to resync.
