@@ -184,6 +184,11 @@ async fn misplaced_duplicate_and_exchanged_rows_are_not_lost() {
     second.exec(&["DELETE FROM orders WHERE id = 2"]).await;
     until_merged().await;
     until_failback_is_ready(&group).await;
+
+    let create = ["CREATE TABLE later AS SELECT 1 AS tenant"];
+    second.exec(&create).await;
+    assert_failback_refused(&group, "tables-left-behind").await;
+    all.whole.exec(&create).await;
     group.switch("reverse").await;
     assert!(all.is_merged_in(&all.whole).await);
     group.complete().await;
@@ -191,10 +196,14 @@ async fn misplaced_duplicate_and_exchanged_rows_are_not_lost() {
 
 async fn copy_then_merge(kind: Kind) {
     let all = Databases::create(kind).await;
-    with_job_file(&TestDir::new(), &all.split_job(), &["clone"])
-        .run()
-        .await
-        .expect_ok();
+    for args in [
+        &["clone"][..],
+        &["clone", "--target-mode", "truncate", "--yes"],
+    ] {
+        with_job_file(&TestDir::new(), &all.split_job(), args)
+            .ok()
+            .await;
+    }
     all.generate_keys().await;
 
     let merged = all.server.create("merged", &[]).await;

@@ -83,12 +83,15 @@ pub struct KeySeries {
 
 impl KeySeries {
     /// Returns the next value and the increment that confine a sequence to this series. `original` is the
-    /// size of its increment on the source. The series does not depend on `next`, so shards need not
-    /// start from the same value, and a repeated call changes nothing.
+    /// size of its increment on the source, or 0 if unknown. The series does not depend on `next`, so
+    /// shards need not start from the same value, and a repeated call changes nothing.
     pub fn interleave(self, next: i128, increment: i128, original: u64) -> (i128, i128) {
         let (shards, size) = (i128::from(self.shards), increment.abs().max(1));
-        let is_interleaved = size != i128::from(original) && size % shards == 0;
-        let step = if is_interleaved { size / shards } else { size };
+        let step = match original {
+            0 if size % shards == 0 => size / shards,
+            0 => size,
+            known => i128::from(known),
+        };
         let sign = if increment < 0 { -1 } else { 1 };
         let skipped = (i128::from(self.offset) - (sign * next).div_euclid(step)).rem_euclid(shards);
         (next + sign * skipped * step, sign * step * shards)

@@ -101,6 +101,17 @@ fn inexact_generated_notes(job: &Job) -> Vec<String> {
     notes
 }
 
+/// A shard's reverse replication may lack the reference tables, and then defers their cascading children.
+fn tables_deferred_by_shard(state: &State, job: &Job) -> Option<Vec<String>> {
+    let stream = state.job(job.stream.filter(|_| job.spec.fills_shard())?)?;
+    let (plan, tables) = (stream.plan.as_ref()?, stream.final_sync_tables());
+    Some(Vec::from_iter(
+        tables
+            .into_iter()
+            .map(|no| plan.table(no).target.full_name()),
+    ))
+}
+
 /// Returns the plan's notes, followed by the notes that arose while the job ran.
 pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     let planned = job.plan.as_ref().map(|plan| plan.notes.clone());
@@ -127,7 +138,8 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         )
     }));
     if let Some(plan) = job.plan.as_ref().filter(|_| !job.authority.is_source()) {
-        let names = plan.source_names(job.final_sync_tables());
+        let mut names = plan.source_names(job.final_sync_tables());
+        names.extend(tables_deferred_by_shard(state, job).unwrap_or_default());
         notes.extend(names.iter().map(|name| {
             format!("{name}: the source's copy may lack changes since the cutover; only a failback syncs it")
         }));

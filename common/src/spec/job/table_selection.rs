@@ -165,7 +165,7 @@ impl JobSpec {
 
     /// Returns whether an existing target object must be kept even if it differs. A restore of
     /// selected tables must not revert the types and routines that they share with newer tables,
-    /// and a database with other tenants has its own series of keys.
+    /// and a shard or a database with other tenants has its own series of keys.
     pub fn leaves_alone(&self, object: &SchemaObject) -> bool {
         const ROUTINES: [&str; 6] = [
             "function",
@@ -179,7 +179,9 @@ impl JobSpec {
             object.stage == ObjectStage::BeforeTables || ROUTINES.contains(&object.kind.as_str());
         let has_own_series = object.kind == "sequence"
             && self.has_filters()
-            && (self.shares_tables() || self.has_rows());
+            && (self.shares_tables()
+                || self.has_rows()
+                || (self.fills_shard() && !self.makes_tables()));
         // Unlike a server or a publication, these must match the recreated tables.
         let is_replaced = ["event trigger", "foreign table"].contains(&object.kind.as_str())
             && self.target_mode == TargetMode::Recreate

@@ -518,6 +518,11 @@ async fn check_unreplicated_tables(
     if new.is_empty() {
         return Vec::new();
     }
+    match Box::pin(shards::check_new_tables(ctx, step, &seen.tables, &new)).await {
+        Ok(None) => {}
+        Ok(Some(failed)) => return vec![failed],
+        Err(error) => return vec![check_not_run("tables-left-behind", old.work.end, error)],
+    }
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
     let found = format!("tables that are not replicated ({}): {shown}", new.len());
     let impact = format!(

@@ -155,7 +155,7 @@ pub async fn interleave(
     for sequence in list_sequences(&mut session, host, work).await? {
         let SequenceValue { table, name, .. } = to_counter_value(&sequence, 1);
         let original = increments.get(&(table, name)).copied();
-        let original = original.or(used.contains(&sequence.name).then_some(1));
+        let original = original.or(used.contains(&sequence.name).then_some(0));
         sequences.extend(original.map(|original| (sequence, original)));
     }
     for some in sequences.chunks(SEQUENCES_PER_QUERY) {
