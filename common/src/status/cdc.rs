@@ -353,6 +353,11 @@ fn new_table_note(job: &Job, table: &str) -> String {
         format!("{}, then run `{command}`", reload_advice(table, failure))
     } else if job.spec.drift == DriftMode::Apply {
         "the job will copy it automatically".to_owned()
+    } else if job.spec.is_sharded() {
+        format!(
+            "to copy it, make sure that `sharding` gives it a key or lists it in `reference`, \
+             and run `{command}` while CDC is running"
+        )
     } else {
         format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };

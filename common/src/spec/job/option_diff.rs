@@ -155,9 +155,18 @@ fn compare_fixed_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 
             "--publication",
             left.publication != right.publication,
         ),
-        ("table", "", left.rules != right.rules),
+        (
+            changed_rules_key(left, right),
+            "",
+            left.rules != right.rules,
+        ),
         ("reload", "", left.reload != right.reload),
     ]
+}
+
+fn changed_rules_key(left: &JobSpec, right: &JobSpec) -> &'static str {
+    let [old, new] = [left, right].map(|it| it.rules.first().filter(|rule| rule.is_shard_rule()));
+    if old == new { "table" } else { "sharding" }
 }
 
 fn compare_mutable_options(left: &JobSpec, right: &JobSpec) -> [OptionComparison; 21] {

@@ -285,7 +285,7 @@ impl Job {
                 grows && is_in_time && is_own && !self.is_cutting_over()
             }
             ("tables.include", _) => self.allows_new_includes(spec),
-            ("table", _)
+            ("sharding", _)
                 if self
                     .plan
                     .iter()
