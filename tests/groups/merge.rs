@@ -86,7 +86,9 @@ async fn conflicts_are_found_before_the_sources_are_copied() {
     let findings = report["data"].to_string();
     assert_ne!(report["exit_code"], 0, "{report:#}");
     assert!(
-        findings.contains("primary key (") && findings.contains("unique key code"),
+        findings.contains(" in us")
+            && findings.contains("primary key (")
+            && findings.contains("unique key code"),
         "{report:#}"
     );
     us.exec(&["DELETE FROM orders WHERE id = 10"]).await;

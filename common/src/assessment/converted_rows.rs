@@ -55,6 +55,11 @@ impl ConvertedRow {
             .filter_map(move |at| Some(&self.cells.iter().find(|it| it.0 == *at)?.1))
     }
 
+    /// Adds the name of a merge's source to the description of the row.
+    pub fn name_source(&mut self, name: &str) {
+        self.key = format!("{} in {name}", self.key);
+    }
+
     pub fn values<'a>(&'a self, positions: &'a [usize]) -> Vec<Option<&'a [u8]>> {
         self.select(positions)
             .map(|it| it.value.as_deref())

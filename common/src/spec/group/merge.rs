@@ -27,8 +27,6 @@ pub fn configure_member(spec: &mut JobSpec, member: &GroupMember) -> Result<(), 
     }
     spec.target_mode = TargetMode::Append;
     if !spec.is_sharded() {
-        // No source would own a row that the application adds on the target.
-        spec.cutover.reverse = false;
         let rule = TableRule {
             table: UNSHARDED_MERGE_RULE.to_owned(),
             filter: serde_json::to_string(member).ok(),

@@ -136,7 +136,11 @@ impl JobSpec {
         } else if self.shares_tables() && (recreates || reloads) {
             let applies_drift = remedies.iter().any(Remedy::applies_drift);
             remedies.retain(|remedy| !remedy.reloads_tables() && !remedy.applies_drift());
-            if applies_drift {
+            if self.is_merged() {
+                if let Some(first) = remedies.first_mut() {
+                    first.step = first.step.trim_start_matches("or ").to_owned();
+                }
+            } else if applies_drift {
                 let effect = "resumes the job unless a table would have to be reloaded";
                 remedies.insert(0, Remedy::apply_drift().effect(effect));
             }

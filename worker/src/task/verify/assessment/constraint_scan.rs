@@ -224,6 +224,19 @@ enum Rows<'a> {
 }
 
 impl Rows<'_> {
+    /// In a merge, tells from which source the rows come.
+    fn name_source(self, ctx: &TaskContext, mut rows: Vec<ConvertedRow>) -> Vec<ConvertedRow> {
+        let options = &ctx.job.extension.options;
+        if let (Rows::Copied(_, other), Some(group)) = (self, &options.group) {
+            let source = other.unwrap_or(&ctx.job.spec.source);
+            let mut sources = options.merged_sources.iter().zip(&group.members);
+            if let Some((_, name)) = sources.find(|(it, _)| it.url == source.url) {
+                rows.iter_mut().for_each(|row| row.name_source(name));
+            }
+        }
+        rows
+    }
+
     /// Splits a large table, so that no read holds its snapshot for long.
     async fn requests(self, ctx: &TaskContext) -> Result<Vec<ReadRequest>> {
         let whole = match self {
@@ -420,7 +433,7 @@ impl ConstraintScan<'_> {
         let mut scan = RangeScan::open(ctx, side, None, database.read(request)).await?;
         while let Some(batch) = scan.next_batch().await? {
             let converted = match &converter {
-                Some(converter) => converter.convert(&batch),
+                Some(converter) => rows.name_source(ctx, converter.convert(&batch)),
                 None => ConvertedRow::from_stored(&batch, &positions),
             };
             for probe in probes {
