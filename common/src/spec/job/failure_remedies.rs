@@ -134,16 +134,7 @@ impl JobSpec {
                 None => NEW_BACKUP.to_owned(),
             }
         } else if self.shares_tables() && (recreates || reloads) {
-            let applies_drift = remedies.iter().any(Remedy::applies_drift);
-            remedies.retain(|remedy| !remedy.reloads_tables() && !remedy.applies_drift());
-            if self.is_merged() {
-                if let Some(first) = remedies.first_mut() {
-                    first.step = first.step.trim_start_matches("or ").to_owned();
-                }
-            } else if applies_drift {
-                let effect = "resumes the job unless a table would have to be reloaded";
-                remedies.insert(0, Remedy::apply_drift().effect(effect));
-            }
+            self.remove_reloads(&mut remedies);
             if can_resync && failure.code == Code::SchemaDrift {
                 let alter =
                     Remedy::on_target("if a column was widened, widen it on the target too");
@@ -168,6 +159,20 @@ impl JobSpec {
         }
         failure.set_remedies(remedies, RunMode::Cluster);
         failure
+    }
+
+    /// An append reloads no table, and a merge applies no schema change either.
+    fn remove_reloads(&self, remedies: &mut Vec<Remedy>) {
+        let applies_drift = remedies.iter().any(Remedy::applies_drift);
+        remedies.retain(|remedy| !remedy.reloads_tables() && !remedy.applies_drift());
+        if self.is_merged() {
+            if let Some(first) = remedies.first_mut() {
+                first.step = first.step.trim_start_matches("or ").to_owned();
+            }
+        } else if applies_drift {
+            let effect = "resumes the job unless a table would have to be reloaded";
+            remedies.insert(0, Remedy::apply_drift().effect(effect));
+        }
     }
 
     /// Returns whether an assessment would list this problem together with all others.
