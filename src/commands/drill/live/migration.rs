@@ -35,7 +35,7 @@ use crate::output::{self, format_duration};
 
 /// The downtime limit. One switch must have time to recover from all its faults.
 const WRITE_STOP_MS_MAX: u64 = 600_000;
-/// The downtime limit that ends an attempt during an outage.
+/// The downtime limit that ends an attempt during an outage, for every ten members.
 const OUTAGE_WRITE_STOP_MS: u64 = 30_000;
 /// A switch that has lost the worker of a hook ends only after this time.
 const HOOK_TIMEOUT_MS: u64 = 10_000;
@@ -84,7 +84,9 @@ impl<'a> Migration<'a> {
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
         let options = &mut spec.cutover;
         options.max_write_stop_ms = match scenario.faults {
-            LiveFaults::Outage => OUTAGE_WRITE_STOP_MS,
+            LiveFaults::Outage => {
+                OUTAGE_WRITE_STOP_MS * (databases.layout.members() as u64).div_ceil(10)
+            }
             _ => WRITE_STOP_MS_MAX,
         };
         for hook in [&mut options.hold, &mut options.switch, &mut options.release] {
