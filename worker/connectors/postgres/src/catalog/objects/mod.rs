@@ -355,6 +355,18 @@ pub async fn add_role_notes(
     spec: &JobSpec,
     notes: &mut Notes,
 ) -> Result<()> {
+    if spec.moves_server() && spec.loads_live_database() {
+        let sql = "SELECT string_agg(s, ', ') FROM pg_database d, LATERAL (SELECT c || coalesce(' of role ' || \
+                   nullif(setrole, 0)::regrole, '') FROM pg_db_role_setting, unnest(setconfig) c WHERE \
+                   setdatabase IN (0, d.oid) AND c ~ '^default_transaction_read_only=' UNION ALL SELECT \
+                   'CONNECTION LIMIT 0' WHERE d.datconnlimit = 0) v(s) WHERE d.datname = current_database()";
+        if let Some(settings) = session.scalar(sql).await? {
+            notes.push(format!(
+                "not migrated: {settings}; such settings may serve to stop the source's clients, so \
+                 apply them on the target yourself"
+            ));
+        }
+    }
     if spec.grants {
         return Ok(());
     }
