@@ -75,10 +75,9 @@ impl<'a> Migration<'a> {
         };
         let hook_rule = format!("http {}\n", load.hook_url);
         let mut spec = databases.first.relayed_spec(&relays);
-        let name = if databases.layout == Layout::Job {
-            scenario.name
-        } else {
-            GROUP_NAME
+        let name = match databases.layout {
+            Layout::Job => scenario.name,
+            _ => GROUP_NAME,
         };
         name.clone_into(&mut spec.name);
         (spec.follow, spec.set_replica_identity) = (FollowMode::Live, true);
@@ -101,10 +100,8 @@ impl<'a> Migration<'a> {
             .first
             .for_workers(specs, &cluster.dir, hook_rule)?;
         cluster.start_coordinators().await?;
-        output::print_note(
-            log.quiet,
-            &format!("dashboard: {}", cluster.dashboard_url()),
-        );
+        let dashboard = format!("dashboard: {}", cluster.dashboard_url());
+        output::print_note(log.quiet, &dashboard);
         cluster.start_workers(&WORKERS, "").await?;
         if databases.layout == Layout::Job {
             cluster.client.submit(&jobs[0].0, &job.0).await?;
