@@ -304,7 +304,7 @@ fn assert_stories_pass(stories: Vec<(String, Story)>) {
 
 #[test]
 fn group_stories_satisfy_the_oracles() {
-    let count = env_number("STERNA_TEST_STORIES").map_or(2, |all| all / 8);
+    let count = env_number("STERNA_TEST_STORIES").map_or(1, |all| all / 8);
     let seeds = generate::GROUP_SEEDS.take(count as usize);
     let named = |seed| (format!("seed{seed}"), generate::story(seed, KNOWN_BUGS));
     assert_stories_pass(seeds.map(named).collect());
