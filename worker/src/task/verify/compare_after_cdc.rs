@@ -119,6 +119,7 @@ async fn first_pass(range: &RangeReader<'_>, no: TableNo, at: &StartPosition) ->
     FirstPass::run(range).await
 }
 
+/// Explaining a difference takes the change log, and therefore the plans of all tables.
 async fn compare(
     copied: &RangeReader<'_>,
     no: TableNo,
@@ -152,7 +153,6 @@ async fn compare(
         compared.written_since = true;
         return Ok(compared);
     }
-    // Explaining a difference takes the change log, and therefore the plans of all tables.
     let checkpoint = match has_log {
         true => read_checkpoint(ctx).await?,
         false => Checkpoint::default(),
