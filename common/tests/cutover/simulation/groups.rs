@@ -5,7 +5,7 @@ use common::base::error_code::Code;
 use common::base::id::{JobId, JobUid};
 use common::cutover::{CutoverOperation, Hook, HookKind, HookRun, Side, WriteBlockMethod};
 use common::protocol::task::TaskKind;
-use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap};
+use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap, ShardMethod};
 use common::spec::job::{Endpoint, JobSpec, JobSpecExtension};
 use common::state::{
     Applied, Command, CutoverStep, ExtendedCommand, Intent, Job, OperatorRequest, Phase, Rejected,
@@ -20,6 +20,13 @@ const LAST: JobId = JobId(3);
 
 fn server() -> GroupKind {
     GroupKind::Server(DatabaseSelection::default())
+}
+
+/// Returns a group that has the barriers of a split. Its databases are still modeled separately.
+fn split() -> GroupKind {
+    let mut map = ShardMap::default();
+    map.method = Some(ShardMethod::Modulo);
+    GroupKind::Split(map)
 }
 
 impl CutoverWorld {
@@ -196,10 +203,7 @@ fn members_switch_together_under_faults() {
         let (kind, stop) = match seed % 3 {
             0 => (server(), WriteBlockMethod::Triggers),
             1 => (server(), WriteBlockMethod::ReadOnly),
-            _ => (
-                GroupKind::Split(ShardMap::default()),
-                WriteBlockMethod::Triggers,
-            ),
+            _ => (split(), WriteBlockMethod::Triggers),
         };
         assert_eq!(
             CutoverWorld::with_group(seed, &kind, &stop).run(),
