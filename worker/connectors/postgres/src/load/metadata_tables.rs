@@ -18,6 +18,8 @@ pub const METADATA_SCHEMA: &str = "sterna";
 pub const FALLBACK_FENCE: &str = "sterna_fence";
 pub const FALLBACK_LEDGER: &str = "sterna_ledger";
 pub const FALLBACK_FOLLOW: &str = "sterna_follow";
+/// The errors for a schema, table or row type that is created concurrently, despite IF NOT EXISTS.
+const LOST_RACE: [&str; 4] = [UNIQUE_VIOLATION, "42P06", "42P07", "42710"];
 
 fn in_own_schema() -> MetadataTables {
     MetadataTables {
@@ -83,6 +85,23 @@ pub async fn ensure(
     host: &PgEndpoint,
     current: &LeaseCheck,
 ) -> Result<MetadataTables, PgError> {
+    // Each lost race means that another job has created the schema or one of the three tables.
+    let mut races_left = 4;
+    loop {
+        match find_or_create(session, host, current).await {
+            Err(failed) if races_left > 0 && LOST_RACE.contains(&failed.sqlstate.as_str()) => {
+                races_left -= 1;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn find_or_create(
+    session: &mut PgSession,
+    host: &PgEndpoint,
+    current: &LeaseCheck,
+) -> Result<MetadataTables, PgError> {
     session.metadata = None;
     if let Some(metadata) = find(session, host).await? {
         upgrade_tables(&metadata, session, host, current).await?;
@@ -94,16 +113,9 @@ pub async fn ensure(
         Ok(_) => create_tables(in_own_schema(), session, host, current).await,
         Err(failed) => Err(failed),
     };
-    let result = match dedicated {
+    match dedicated {
         Err(failed) if failed.error.failure.code == Code::Privileges => {
             create_tables(in_default_schema(&host.schema), session, host, current).await
-        }
-        result => result,
-    };
-    match result {
-        // Another job created the tables concurrently, which IF NOT EXISTS does not guard against.
-        Err(failed) if failed.sqlstate == UNIQUE_VIOLATION => {
-            find(session, host).await?.ok_or(failed)
         }
         result => result,
     }
