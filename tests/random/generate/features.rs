@@ -69,7 +69,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
 #[rustfmt::skip]
 pub const GROUP_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::Split, 40, "from-postgres|!serial-key to-postgres|!serial-key"),
-    (Setup::Merge, 30, "!split !serial-key !add-column !add-table !reload !resync"),
+    (Setup::Merge, 30, "follow !split !serial-key !add-column !add-table !reload !resync"),
     (Setup::WholeServer, 50, "!split !merge"),
     (Setup::OneDatabaseGroup, 100, "!split !merge !whole-server !adopt"),
     (Setup::ByHash, 30, "split|merge"),
