@@ -65,6 +65,12 @@ impl Server {
         self.database("").exec(&statements).await;
     }
 
+    /// Gives a PostgreSQL account the attribute that `--grants` needs.
+    pub async fn allow_role_creation(&self) {
+        let sql = format!("ALTER ROLE {ACCOUNT} CREATEROLE");
+        self.process.exec(&[&sql]).await;
+    }
+
     /// Returns the superuser's handle to a database, which need not exist.
     pub fn database(&self, name: &str) -> Database {
         Database {

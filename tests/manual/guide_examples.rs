@@ -8,6 +8,7 @@ use test_support::test_env::{Database, Kind, TestEnv};
 use test_support::wait::{secs, until};
 
 use super::page::ManualPage;
+use crate::groups::fixture::Server;
 
 const SHOP: [&str; 4] = [
     "CREATE TABLE customer (id int PRIMARY KEY, name varchar(40) NOT NULL)",
@@ -74,6 +75,27 @@ impl ExampleHosts {
         (self.sterna(&args), databases)
     }
 
+    /// Builds a command that moves a whole server. Other tests' databases must not move with it, so
+    /// this adds two private servers to `servers`.
+    async fn with_private_servers(
+        &self,
+        mut args: Vec<String>,
+        servers: &mut Vec<Server>,
+    ) -> (Sterna, Vec<Database>) {
+        let mut databases = Vec::new();
+        for arg in args.iter_mut().filter(|arg| arg.contains("@db")) {
+            let server = Server::start(Kind::Postgres, &[]).await;
+            if !arg.contains("@db2") {
+                server.create("shop", &SHOP).await;
+            }
+            server.allow_role_creation().await;
+            *arg = server.server_url().await;
+            databases.push(server.database("shop"));
+            servers.push(server);
+        }
+        (self.sterna(&args), databases)
+    }
+
     /// Runs the documented command that writes a job file, and returns the databases of the job.
     async fn write_job_file(&self) -> Vec<Database> {
         let mut checks = migration_commands("check").into_iter();
@@ -113,7 +135,12 @@ async fn documented_clone_commands_work() {
     for args in migration_commands("clone") {
         let has = |flag: &str| args.iter().any(|arg| arg == flag);
         let left_out: &[&str] = if has("-t") { &["customer"] } else { &[] };
-        let (command, mut databases) = hosts.with_test_databases(args.clone()).await;
+        let mut servers = Vec::new();
+        let (command, mut databases) = if has("--all-databases") {
+            hosts.with_private_servers(args.clone(), &mut servers).await
+        } else {
+            hosts.with_test_databases(args.clone()).await
+        };
         if has("-f") {
             databases = hosts.write_job_file().await;
         }
