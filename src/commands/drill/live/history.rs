@@ -49,6 +49,15 @@ pub struct Content {
     pub misplaced: Vec<i64>,
 }
 
+/// The rows with generated keys on one side of a group. Every transaction inserts one.
+#[derive(Default)]
+pub struct GeneratedRows {
+    /// The ids of the rows that are in the right database, in order.
+    pub ids: Vec<i64>,
+    /// The number of each row's sequence, and its key. All shards share one sequence.
+    pub keys: Vec<(i64, i64)>,
+}
+
 /// The ids of the transactions that were wrong on either side at any check.
 #[derive(Default)]
 pub struct Anomalies {
@@ -123,6 +132,19 @@ impl Content {
     }
 }
 
+impl GeneratedRows {
+    /// Returns whether each of these transactions has exactly one row, in the right database.
+    pub fn matches(&self, transactions: &[i64]) -> bool {
+        self.ids == transactions && self.keys.len() == transactions.len()
+    }
+
+    pub fn repeated_key(&self) -> Option<i64> {
+        let mut seen = BTreeSet::new();
+        let repeated = self.keys.iter().find(|key| !seen.insert(**key));
+        repeated.map(|(_, key)| *key)
+    }
+}
+
 impl Anomalies {
     /// Checks a side that must have every transaction that was acknowledged before `due`.
     pub fn check(&mut self, history: &History, content: &Content, due: Duration) {
@@ -179,6 +201,20 @@ mod tests {
         history.switches.push((at(20), Side::Source));
         assert_eq!(history.commits_on_inactive_side(), 0);
         assert_eq!(history.write_downtime(at(10), at(20)), at(5));
+    }
+
+    #[test]
+    fn generated_keys_collide_only_within_a_sequence() {
+        let mut rows = GeneratedRows {
+            ids: vec![1, 2],
+            keys: vec![(0, 5), (1, 5)],
+        };
+        assert_eq!((rows.matches(&[1, 2]), rows.repeated_key()), (true, None));
+        rows.keys.push((0, 5));
+        assert_eq!(
+            (rows.matches(&[1, 2]), rows.repeated_key()),
+            (false, Some(5))
+        );
     }
 
     #[test]

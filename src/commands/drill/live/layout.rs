@@ -85,6 +85,8 @@ impl LiveDatabases {
                 let mut map = ShardMap::default();
                 map.keys
                     .insert("drill_totals".to_owned(), "lane".to_owned());
+                map.keys
+                    .insert("drill_generated".to_owned(), "home".to_owned());
                 map.method = Some(ShardMethod::Modulo);
                 map.key = Some("id".to_owned());
                 map.shards = vec![ShardBounds::default(); count];

@@ -41,6 +41,8 @@ const OUTAGE_WRITE_STOP_MS: u64 = 30_000;
 const HOOK_TIMEOUT_MS: u64 = 10_000;
 /// Extends every deadline for each further database or shard.
 const TIME_PER_MEMBER: Duration = Duration::from_secs(20);
+/// Interval between progress messages while no switch enters another step.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 
 pub struct Migration<'a> {
     scenario: &'a LiveScenario,
@@ -50,6 +52,8 @@ pub struct Migration<'a> {
     status: JobStatus,
     /// When a switch last entered another step, which extends every deadline.
     step_since: Instant,
+    status_read_at: Instant,
+    progress_logged_at: Instant,
     anomalies: Anomalies,
     report: LiveReport,
     seed: u32,
@@ -100,8 +104,7 @@ impl<'a> Migration<'a> {
             .first
             .for_workers(specs, &cluster.dir, hook_rule)?;
         cluster.start_coordinators().await?;
-        let dashboard = format!("dashboard: {}", cluster.dashboard_url());
-        output::print_note(log.quiet, &dashboard);
+        print_addresses(cluster, name, log);
         cluster.start_workers(&WORKERS, "").await?;
         if databases.layout == Layout::Job {
             cluster.client.submit(&jobs[0].0, &job.0).await?;
@@ -120,6 +123,8 @@ impl<'a> Migration<'a> {
             load,
             status,
             step_since: Instant::now(),
+            status_read_at: Instant::now(),
+            progress_logged_at: Instant::now(),
             anomalies: Anomalies::default(),
             report: LiveReport::default(),
             seed,
@@ -484,8 +489,30 @@ impl<'a> Migration<'a> {
     async fn drain(&mut self) -> Result<()> {
         self.load.stop().await;
         let active = self.active_side();
-        for id in self.load.read(active).await?.latest {
+        let content = self.load.read(active).await?;
+        for id in content.latest {
             self.wait_for_arrival(id).await?;
+        }
+        if self.databases.layout != Layout::Job {
+            for side in [active, active.other()] {
+                self.check_generated_rows(side, &content.keyed).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_generated_rows(&mut self, side: Side, transactions: &[i64]) -> Result<()> {
+        let what = format!("each row of drill_generated to be in its database on the {side}");
+        let deadline = Instant::now() + SETTLE_DEADLINE;
+        let mut rows = self.load.read_generated(side).await?;
+        // The shard that a row has left may not have applied the last transaction yet.
+        while !rows.matches(transactions) {
+            self.poll(&what, deadline).await?;
+            rows = self.load.read_generated(side).await?;
+        }
+        if let Some(key) = rows.repeated_key() {
+            let problem = format!("two rows on the {side} have the generated key {key}");
+            self.report.problems.push(problem);
         }
         Ok(())
     }
@@ -501,9 +528,15 @@ impl<'a> Migration<'a> {
     async fn poll(&mut self, what: &str, deadline: Instant) -> Result<()> {
         sleep(POLL_INTERVAL).await;
         self.injector.thaw_workers().await;
+        // The cost of a status grows with the number of members.
+        let further_members = self.databases.layout.members() as u32 - 1;
+        if self.status_read_at.elapsed() < POLL_INTERVAL * further_members {
+            return Ok(());
+        }
         let previous_step = self.attempt().map(|attempt| attempt.step);
         let round = |status: &JobStatus| status.cutover.as_ref().map(|attempt| attempt.round);
         let answer = Box::pin(self.injector.cluster.client.job_status(&self.status.job)).await;
+        self.status_read_at = Instant::now();
         match answer {
             // A restarted coordinator may be behind.
             Ok(status) if round(&status) >= round(&self.status) => self.status = status,
@@ -529,14 +562,32 @@ impl<'a> Migration<'a> {
         if step != previous_step {
             self.step_since = Instant::now();
         }
-        let allowance = TIME_PER_MEMBER * (self.databases.layout.members() as u32 - 1);
+        let allowance = TIME_PER_MEMBER * further_members;
         if Instant::now() > deadline.max(self.step_since + SETTLE_DEADLINE) + allowance {
-            let running = step.filter(|step| !step.is_over());
-            let during =
-                running.map_or_else(String::new, |it| format!(", while {}", it.activity()));
-            return Err(timeout_failure(&format!("{what}{during}")));
+            return Err(timeout_failure(&self.describe_wait(what)));
+        }
+        if self.progress_logged_at.max(self.step_since).elapsed() >= PROGRESS_INTERVAL {
+            self.progress_logged_at = Instant::now();
+            self.log
+                .step(&format!("waiting for {}", self.describe_wait(what)));
         }
         Ok(())
+    }
+
+    /// Adds the running step to `what`, and the cause of a delay if the status has one.
+    fn describe_wait(&self, what: &str) -> String {
+        let running = self.attempt().filter(|it| !it.step.is_over());
+        let during =
+            running.map_or_else(String::new, |it| format!(", while {}", it.step.activity()));
+        let cause = running
+            .and_then(|it| it.tried_again.as_ref())
+            .map(|failure| &failure.what)
+            .or(self.status.waits_for.as_ref())
+            .or(self.status.limited_by.as_ref());
+        match cause {
+            Some(cause) => format!("{what}{during} ({cause})"),
+            None => format!("{what}{during}"),
+        }
     }
 
     fn attempt(&self) -> Option<&CutoverStatus> {
@@ -550,6 +601,20 @@ impl<'a> Migration<'a> {
     fn active_side(&self) -> Side {
         self.attempt()
             .map_or(Side::Source, |attempt| attempt.authority)
+    }
+}
+
+/// Prints where the running scenario can be observed.
+fn print_addresses(cluster: &LocalCluster, job: &str, log: StepLog) {
+    for line in [
+        format!("dashboard: {}", cluster.dashboard_url()),
+        format!(
+            "status:    sterna -C {} status -j {job}",
+            cluster.addresses()
+        ),
+        format!("logs:      {}", cluster.dir.display()),
+    ] {
+        output::print_note(log.quiet, &line);
     }
 }
 

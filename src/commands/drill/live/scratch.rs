@@ -11,7 +11,7 @@ use common::spec::job::Endpoint;
 use common::state::child_job_uid;
 use connector_base::shared::connection::pool;
 use connector_base::shared::connection::scratch_database::{
-    ScratchServer, scratch_job, scratch_name,
+    CLAIM_LENGTH, ScratchServer, scratch_job, scratch_name,
 };
 
 use super::SIDES;
@@ -183,9 +183,14 @@ async fn remove_jobs(servers: &Databases, side: Side, name: &str, attempt: u32) 
         let prepared = database.writable()?.prepared().await?;
         let mut present = server.jobs_with_metadata().await?;
         present.extend(prepared.iter().map(|txn| txn.job.clone()));
-        let mut members = group_jobs(&main, name);
-        members.retain(|job| present.contains(job));
-        for job in [main.clone()].into_iter().chain(reverse).chain(members) {
+        let mut jobs = group_jobs(&main, name);
+        jobs.retain(|job| present.contains(job));
+        // Only a group has databases with a number.
+        if name.len() == CLAIM_LENGTH {
+            jobs.push(main.clone());
+            jobs.extend(reverse);
+        }
+        for job in jobs {
             remove_job(&*database, &job, TaskNo(BEYOND_JOB + attempt), &prepared).await?;
         }
         Ok::<(), connector_base::Error>(())

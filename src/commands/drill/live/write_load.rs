@@ -1,6 +1,7 @@
 //! The application of a live drill. Routed writers follow the cutover hooks, like clients behind a
 //! proxy. One direct writer per side ignores them, so that only the write block stops it. In a
-//! group, every writer visits the databases or shards in turn.
+//! group, every writer visits the databases or shards in turn, and also inserts a row with a
+//! generated key, whose shard key (`home`) its next transaction changes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,8 +19,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::history::{Commit, Content, History, IDS_PER_WRITER, lane};
-use super::layout::LiveDatabases;
+use super::history::{Commit, Content, GeneratedRows, History, IDS_PER_WRITER, lane};
+use super::layout::{Layout, LiveDatabases};
 use crate::output::error::{Result, io_failure};
 
 /// The side of each direct writer, or `None` for a routed one.
@@ -48,8 +49,7 @@ pub struct WriteLoad {
 
 struct Shared {
     connectors: [Vec<Box<dyn Connector>>; 2],
-    /// The number of databases that move, or of shards.
-    members: i64,
+    layout: Layout,
     started: Instant,
     history: Mutex<History>,
     route: watch::Sender<Route>,
@@ -70,6 +70,8 @@ struct Route {
 struct Client {
     shared: Arc<Shared>,
     sessions: [BTreeMap<usize, Box<dyn ScratchSession>>; 2],
+    /// The id of the previous transaction.
+    previous_id: i64,
 }
 
 impl WriteLoad {
@@ -81,7 +83,7 @@ impl WriteLoad {
         });
         let shared = Arc::new(Shared {
             connectors: [sources?, targets?],
-            members: databases.layout.members(),
+            layout: databases.layout,
             started: Instant::now(),
             history: Mutex::default(),
             route: watch::Sender::new(Route::default()),
@@ -89,12 +91,21 @@ impl WriteLoad {
         });
         let mut reader = Client::new(&shared);
         reader.run(Side::Target, 0, "SELECT 1").await?;
+        let mut tables = Vec::from(TABLES.map(str::to_owned));
+        if databases.layout != Layout::Job {
+            let generated = shared.connect(Side::Source, 0).await?.generated_key_type();
+            // No constraint rejects a repeated `serial_no`, so a collision remains visible.
+            tables.push(format!(
+                "CREATE TABLE drill_generated (id BIGINT NOT NULL PRIMARY KEY, \
+                 serial_no {generated}, home BIGINT NOT NULL, UNIQUE (serial_no, home, id))"
+            ));
+        }
         for database in 0..databases.layout.databases(Side::Source) as i64 {
-            for sql in TABLES {
+            for sql in &tables {
                 reader.run(Side::Source, database, sql).await?;
             }
         }
-        for lane in 0..WRITERS.len() as i64 * shared.members {
+        for lane in 0..WRITERS.len() as i64 * shared.layout.members() {
             let sql = format!("INSERT INTO drill_totals VALUES ({lane}, 0)");
             reader.run(Side::Source, lane, &sql).await?;
         }
@@ -170,9 +181,41 @@ impl WriteLoad {
         }
         Ok(content)
     }
+
+    /// Reads the table that only a group has. No writer may be running.
+    pub async fn read_generated(&mut self, side: Side) -> Result<GeneratedRows> {
+        let count = self.shared.layout.databases(side) as i64;
+        let is_split = matches!(self.shared.layout, Layout::Split(_));
+        let mut rows = GeneratedRows::default();
+        for database in 0..count {
+            let placed =
+                format!("SELECT id FROM drill_generated WHERE home % {count} = {database}");
+            rows.ids
+                .extend(self.reader.run(side, database, &placed).await?);
+            let sql = "SELECT serial_no FROM drill_generated";
+            let keys = self.reader.run(side, database, sql).await?;
+            let sequence = if is_split { 0 } else { database };
+            rows.keys
+                .extend(keys.into_iter().map(|key| (sequence, key)));
+        }
+        rows.ids.sort_unstable();
+        Ok(rows)
+    }
 }
 
 impl Shared {
+    async fn connect(&self, side: Side, database: usize) -> Result<Box<dyn ScratchSession>> {
+        let opened = self.connectors[side as usize][database]
+            .scratch_session()
+            .await;
+        let mut session = opened.map_err(|error| error.failure)?;
+        if let (Layout::Split(shards), Side::Target) = (self.layout, side) {
+            let selected = session.select_shard(database, shards).await;
+            selected.map_err(|error| error.failure)?;
+        }
+        Ok(session)
+    }
+
     fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -191,7 +234,7 @@ async fn on_hook(State(shared): State<Arc<Shared>>, Json(call): Json<HookCall>) 
 
 async fn run_writer(shared: Arc<Shared>, number: i64, direct: Option<Side>) {
     let mut client = Client::new(&shared);
-    let members = shared.members;
+    let members = shared.layout.members();
     for counter in 1..IDS_PER_WRITER / members {
         // The two routed writers are half a round apart.
         let member = (counter / VISIT_TRANSACTIONS + number * members / 2) % members;
@@ -218,6 +261,7 @@ impl Client {
         Client {
             shared: Arc::clone(shared),
             sessions: Default::default(),
+            previous_id: 0,
         }
     }
 
@@ -233,8 +277,7 @@ impl Client {
                 if connectors.len() > SESSIONS_MAX {
                     sessions.clear();
                 }
-                let opened = connectors[database].scratch_session().await;
-                opened.map_err(|error| error.failure)?
+                self.shared.connect(side, database).await?
             }
         };
         let result = session.run_sql(sql).await;
@@ -246,18 +289,26 @@ impl Client {
 
     /// Runs one transaction and records its outcome. An id is never tried again.
     async fn write(&mut self, side: Side, id: i64, is_routed: bool) {
-        let members = self.shared.members;
+        let members = self.shared.layout.members();
         let (lane, member) = (lane(id, members), id % members);
         let first = id - id % IDS_PER_WRITER;
         let earlier = format!("id >= {first} AND id < {id} AND id % {members} = {member}");
-        for sql in [
+        let mut statements = vec![
             "BEGIN".to_owned(),
             format!("INSERT INTO drill_keyed VALUES ({id})"),
             format!("INSERT INTO drill_keyless (id) VALUES ({id})"),
             format!("UPDATE drill_totals SET total = total + 1 WHERE lane = {lane}"),
             format!("INSERT INTO drill_latest VALUES ({id})"),
             format!("DELETE FROM drill_latest WHERE {earlier}"),
-        ] {
+        ];
+        if self.shared.layout != Layout::Job {
+            let previous = std::mem::replace(&mut self.previous_id, id);
+            statements.extend([
+                format!("INSERT INTO drill_generated (id, home) VALUES ({id}, {id})"),
+                format!("UPDATE drill_generated SET home = {id} WHERE id = {previous}"),
+            ]);
+        }
+        for sql in statements {
             if let Err(failure) = self.run(side, id, &sql).await {
                 tracing::debug!(%failure, %side, id, "a transaction of the drill was rejected");
                 self.shared.history().rejected[side as usize] += 1;

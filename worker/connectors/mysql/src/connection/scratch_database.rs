@@ -88,4 +88,16 @@ impl ScratchSession for MysqlScratch {
     async fn run_sql(&mut self, sql: &str) -> Result<Vec<i64>> {
         parse_integers(&self.0.query_rows(sql).await?)
     }
+
+    fn generated_key_type(&self) -> &'static str {
+        "BIGINT NOT NULL AUTO_INCREMENT"
+    }
+
+    async fn select_shard(&mut self, index: usize, shards: usize) -> Result<()> {
+        let offset = index + 1;
+        let sql =
+            format!("SET auto_increment_increment = {shards}, auto_increment_offset = {offset}");
+        self.0.run(&sql).await?;
+        Ok(())
+    }
 }
