@@ -207,6 +207,7 @@ async fn start_with(
         saved_rows: SavedRowStore::default(),
         presence: SourcePresence::default(),
         snapshots: snapshot_registry::SnapshotRegistry::default(),
+        deferred_checkpoints: watch::Sender::new(Default::default()),
         retained_logs: runtime::retained_log_monitor::RetainedLogMonitor::default(),
         downtimes: Default::default(),
         lock_yields: runtime::lock_yields::LockYields::default(),

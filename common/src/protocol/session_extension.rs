@@ -4,7 +4,7 @@
 //! must differ from that message's. An older process ignores the keys and sends none, which yields
 //! the default. Every message carries the complete current state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,9 @@ pub struct DirectivesExtension {
     /// The endpoints whose servers several migrations use, by URL.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub shared_servers: BTreeMap<String, ServerSharing>,
+    /// The jobs in a cutover that does not wait for their checkpoints yet.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub deferred_checkpoints: BTreeSet<JobId>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub coordinators: Option<ClusterMembers>,
 }

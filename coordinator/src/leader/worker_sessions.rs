@@ -283,6 +283,7 @@ impl LeaderState {
         let mut extension = DirectivesExtension::default();
         extension.job_resources = placement::job_resources(state);
         extension.shared_servers = view.throttles.shared_servers(state);
+        extension.deferred_checkpoints = state.deferred_checkpoints();
         extension.coordinators = Some(coordinators.clone());
         let mut due = Vec::new();
         for (id, session) in &mut self.sessions {

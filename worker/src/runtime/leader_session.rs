@@ -263,6 +263,8 @@ impl LeaderSession {
         self.parts.runner.enforce_policy(&extension.job_resources);
         let logs = &self.parts.shared.retained_logs;
         logs.set_jobs(&extension.logs_to_measure, &self.parts.shared.secrets);
+        let deferred = &self.parts.shared.deferred_checkpoints;
+        deferred.send_replace(extension.deferred_checkpoints.clone());
         connection_limit::set_shared_servers(&extension.shared_servers);
         self.dialer.learn(extension.coordinators.as_ref());
     }

@@ -1,10 +1,11 @@
 //! The inputs, context and result of a work unit. Tasks access the worker only through these types.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass, Failure};
-use common::base::id::TableNo;
+use common::base::id::{JobId, TableNo};
 use common::cdc::Position;
 use common::plan::{LoadSummary, Plan, TablePlan};
 use common::protocol::lease::{Epoch, Lease, TxnId, WorkUnit};
@@ -47,6 +48,8 @@ pub struct WorkerServices {
     pub presence: SourcePresence,
     pub saved_rows: SavedRowStore,
     pub snapshots: SnapshotRegistry,
+    /// The jobs in a cutover that does not wait for their checkpoints yet.
+    pub(crate) deferred_checkpoints: watch::Sender<BTreeSet<JobId>>,
     pub(crate) retained_logs: RetainedLogMonitor,
     pub(crate) downtimes: DowntimeMeasurements,
     pub(crate) lock_yields: LockYields,

@@ -1,7 +1,7 @@
 //! Moves the members of a group through one cutover. Each member has its own attempt. One command
 //! starts, commits or rolls back all of them, and barriers order the steps in between.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::attempt::SwitchProgress;
 use super::wrong_state;
@@ -108,6 +108,17 @@ impl State {
         self.for_all_members(&members, |state, id| {
             state.start_attempt(id, round.unwrap_or(1), to, dry_run, switch.clone())
         })
+    }
+
+    /// Returns the streams of switching groups that need no checkpoint while they are idle. Members
+    /// share a change log, so each commit on the old side would otherwise cost one commit per member.
+    pub fn deferred_checkpoints(&self) -> BTreeSet<JobId> {
+        self.active_jobs()
+            .filter(|(_, job)| job.group().is_some_and(|it| it.members.len() > 1))
+            .filter_map(|(_, job)| job.cutover.as_deref())
+            .filter(|attempt| attempt.step < CutoverStep::Draining)
+            .map(|attempt| attempt.stream)
+            .collect()
     }
 
     /// Explains that there is no emergency failback, if a member of the job's group cannot enable writes

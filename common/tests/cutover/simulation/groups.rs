@@ -214,6 +214,21 @@ fn members_switch_together_under_faults() {
 }
 
 #[test]
+fn idle_checkpoints_are_deferred_until_the_members_drain() {
+    let mut world = CutoverWorld::with_server_group();
+    world.switch_group().expect("accepted");
+    world.until_all_at(CutoverStep::Arming);
+    let deferred = Vec::from_iter(world.model.state.deferred_checkpoints());
+    assert_eq!(deferred, world.members());
+    world.until_all(|job| {
+        job.cutover
+            .iter()
+            .any(|it| it.step >= CutoverStep::Draining)
+    });
+    assert!(world.model.state.deferred_checkpoints().is_empty());
+}
+
+#[test]
 fn one_lost_database_does_not_keep_the_clients_paused() {
     for (member, side) in [
         (JOB, Side::Target),

@@ -494,20 +494,25 @@ impl<'a> CdcTask<'a> {
         reading: &mut BackgroundReader,
     ) -> Result<StreamExit> {
         let mut flushed_at = Instant::now();
+        let mut is_deferred = self.is_checkpoint_deferred();
         loop {
             let GroupEnd {
                 idle,
                 beyond,
                 exit: pause,
-            } = self.buffer_group(buffer, reading).await?;
+            } = self.buffer_group(buffer, reading, is_deferred).await?;
             if matches!(pause, Some(StreamExit::Reopen)) {
                 return Ok(StreamExit::Reopen);
             }
             self.finish_commit(buffer, reading).await?;
             self.progress.record_read(buffer.pending().counts);
+            let was_deferred = std::mem::replace(&mut is_deferred, self.is_checkpoint_deferred());
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)
                 || (self.checkpoint_when_idle
-                    && (idle || flushed_at.elapsed() >= CUTOVER_CHECKPOINT_INTERVAL));
+                    && !is_deferred
+                    && (idle
+                        || was_deferred
+                        || flushed_at.elapsed() >= CUTOVER_CHECKPOINT_INTERVAL));
             let finished = beyond || self.is_done(buffer);
             let has_constraints =
                 self.strict() && buffer.covers_rereads() && !releasable_tables(buffer).is_empty();
@@ -542,15 +547,24 @@ impl<'a> CdcTask<'a> {
         }
     }
 
+    fn is_checkpoint_deferred(&self) -> bool {
+        let deferred = &self.ctx.shared.deferred_checkpoints;
+        self.checkpoint_when_idle && deferred.borrow().contains(&self.ctx.lease.job)
+    }
+
     /// Buffers events until a transaction ends and either no event is ready or the buffer is full.
-    /// The group is empty if a background commit ends before the first event arrives.
+    /// The group is empty if a background commit or the deferral of checkpoints ends before the
+    /// first event arrives.
     async fn buffer_group(
         &mut self,
         buffer: &mut ApplyBuffer<'_>,
         reading: &mut BackgroundReader,
+        is_deferred: bool,
     ) -> Result<GroupEnd> {
         let mut next = if buffer.is_committing() {
             next_event_during_commit(buffer, reading).await?
+        } else if is_deferred {
+            next_event_during_deferral(self.ctx, reading).await?
         } else {
             Some(self.ctx.meter.timed(WaitOn::Source, reading.next()).await?)
         };
@@ -716,4 +730,18 @@ async fn linger_for_event(
     let left = deadline?.checked_duration_since(Instant::now())?;
     let gap = Duration::from_millis(limits::FOLLOW_LINGER_MS);
     timeout(left.min(gap), reading.recv()).await.ok().flatten()
+}
+
+/// Returns the next event, or `None` as soon as the cutover needs the job's checkpoint.
+async fn next_event_during_deferral(
+    ctx: &TaskContext,
+    reading: &mut BackgroundReader,
+) -> Result<Option<ChangeEvent>> {
+    let (mut deferred, job) = (ctx.shared.deferred_checkpoints.subscribe(), ctx.lease.job);
+    let needed = async { drop(deferred.wait_for(|jobs| !jobs.contains(&job)).await) };
+    tokio::select! {
+        biased;
+        event = ctx.meter.timed(WaitOn::Source, reading.next()) => event.map(Some),
+        () = needed => Ok(None),
+    }
 }
