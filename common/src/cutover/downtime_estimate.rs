@@ -8,9 +8,12 @@ use std::collections::BTreeMap;
 use super::downtime_measurement::{DowntimeMeasurement, ResponseTimes};
 use super::schema_changes;
 use crate::base::id::{JobId, TableNo};
+use crate::base::limits::SWITCHING_MEMBERS_MIN;
 use crate::control::cluster_observations::ClusterView;
+use crate::engine::server_url::shares_host;
 use crate::plan::Plan;
 use crate::schema::ObjectStage;
+use crate::spec::group::GroupMember;
 use crate::state::{Job, State};
 use crate::status::cdc::follow_status;
 
@@ -127,14 +130,44 @@ fn first_response_times(view: &ClusterView, job: &Job) -> Option<DowntimeMeasure
 /// Estimates the write downtime of the job's next switch in milliseconds, without hooks and large
 /// objects. Returns `None` if the lag is unknown, or no worker reports a recent measurement.
 pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
-    let (stream, job) = state.stream_of(id)?;
-    let (options, plan) = (&state.job(id)?.spec.cutover, job.plan.as_deref()?);
-    let measured =
-        latest_measurement(view, job).or_else(|| first_response_times(view, state.job(id)?))?;
+    let ((stream, job), spec) = (state.stream_of(id)?, &state.job(id)?.spec);
     // The cutover waits until the lag is within its limit.
     let lag_ms = follow_status(stream, job, Some(view))?
         .lag_ms?
-        .min(options.max_lag_ms);
+        .min(spec.cutover.max_lag_ms);
+    let mut stop_ms = work_ms(state, view, id)?;
+    // A group reports its highest estimate, so only the primary needs to consider the others.
+    if state.job(id)?.group().is_some_and(GroupMember::is_primary) {
+        let (mut sources, mut targets) = (Vec::new(), Vec::new());
+        for member in state.members_with(id) {
+            let (spec, ms) = (&state.job(member)?.spec, work_ms(state, view, member)?);
+            sources.push((spec.source.url.as_str(), ms));
+            targets.push((spec.target.url.as_str(), ms));
+        }
+        stop_ms = stop_ms.max(busiest_server_ms(&sources).max(busiest_server_ms(&targets)));
+    }
+    Some(BASE_DOWNTIME_MS + lag_ms + stop_ms)
+}
+
+/// Returns the longest time that a server needs, given the URL and the work of each member. Its idle
+/// cores are unknown, so only the guaranteed number of members are assumed to work at once.
+fn busiest_server_ms(members: &[(&str, u64)]) -> u64 {
+    let mut servers: Vec<(&str, u64)> = Vec::new();
+    for &(url, ms) in members {
+        match servers.iter().position(|it| shares_host(it.0, url)) {
+            Some(at) => servers[at].1 += ms,
+            None => servers.push((url, ms)),
+        }
+    }
+    servers.iter().map(|it| it.1).max().unwrap_or(0) / SWITCHING_MEMBERS_MIN as u64
+}
+
+/// Returns the time for which the job's switch occupies its databases.
+fn work_ms(state: &State, view: &ClusterView, id: JobId) -> Option<u64> {
+    let (_, job) = state.stream_of(id)?;
+    let (options, plan) = (&state.job(id)?.spec.cutover, job.plan.as_deref()?);
+    let measured =
+        latest_measurement(view, job).or_else(|| first_response_times(view, state.job(id)?))?;
     let steps_ms = measured.old_side.duration_ms(OLD_SIDE_CALLS)
         + measured.new_side.duration_ms(NEW_SIDE_CALLS);
     let synced = job.final_sync_tables();
@@ -150,9 +183,7 @@ pub fn estimate_downtime_ms(state: &State, view: &ClusterView, id: JobId) -> Opt
     let events = schema_changes::writing_objects(plan).filter(|it| it.kind == "event");
     let handover_ms = 2 * measured.sequences_ms + events.count() as u64 * OBJECT_MS;
     Some(
-        BASE_DOWNTIME_MS
-            + lag_ms
-            + steps_ms
+        steps_ms
             + sync_ms
             + proving_ms.max(measured.mirroring_ms)
             + handover_ms
@@ -176,4 +207,20 @@ fn foreign_keys_ms(plan: &Plan) -> u64 {
         total_ms += members.map(|it| it.source.bytes_estimate).sum::<u64>() / VERIFIED_BYTES_PER_MS;
     }
     total_ms
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_members_on_the_same_server_take_turns() {
+        let members = [
+            ("postgres://u@one/a", 300),
+            ("postgres://u@two/a", 700),
+            ("postgres://u@one/b", 500),
+            ("postgres://u@one/c", 400),
+        ];
+        assert_eq!(busiest_server_ms(&members), 600);
+    }
 }
