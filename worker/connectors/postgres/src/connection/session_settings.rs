@@ -19,12 +19,12 @@ pub enum PgPurpose {
 
 /// Statement that restores the user's `search_path` if an index calls an SQL function. The
 /// planner parses that function's body even to read the table, and the body may use unqualified
-/// names. The statement is slow in a new session, so new driver sessions run it only if
+/// names. The statement takes milliseconds to plan, so driver sessions run it only if
 /// [`HAS_SQL_FUNCTIONS`] is true.
 pub const RESTORE_SEARCH_PATH: &str = "SELECT pg_catalog.set_config('search_path', 'pg_catalog, ' || reset_val, \
     false) FROM pg_catalog.pg_settings WHERE name = 'search_path' AND reset_val <> '' AND EXISTS \
-    (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid JOIN \
-    pg_catalog.pg_language l ON l.oid = p.prolang AND l.lanname = 'sql' JOIN pg_catalog.pg_index i \
+    (SELECT FROM pg_catalog.pg_depend d JOIN pg_catalog.pg_proc p ON p.oid = d.refobjid AND \
+    p.prolang = 14 JOIN pg_catalog.pg_index i \
     ON i.indexrelid = d.objid WHERE d.classid = 'pg_catalog.pg_class'::regclass AND d.refclassid = \
     'pg_catalog.pg_proc'::regclass AND p.oid >= 16384 AND p.proconfig IS NULL)";
 

@@ -93,9 +93,10 @@ impl PgSession {
             let what = format!("{}: a pooled session has an open transaction", self.name);
             return Err(PgError::unreachable(what));
         }
+        let is_path_restored = self.server.has_sql_functions;
         self.server = parse_server_info(&info);
         self.watch = SessionWatch::new(host, self.server.pid);
-        if purpose == PgPurpose::Read && !is_reused && self.server.has_sql_functions {
+        if purpose == PgPurpose::Read && !is_path_restored && self.server.has_sql_functions {
             self.run(RESTORE_SEARCH_PATH).await?;
         }
         if purpose == PgPurpose::Ddl {
@@ -128,9 +129,10 @@ impl PgSession {
             path = format!("{path} || {EXTENSION_SCHEMAS}");
         }
         if purpose != PgPurpose::Read {
-            statements.push(bypass_cutover_read_only());
+            // A session with a read-only default is never reused.
+            statements.extend((!is_reused).then(bypass_cutover_read_only));
             statements.push(format!("SELECT set_config('search_path', {path}, false)"));
-        } else if is_reused {
+        } else if self.server.has_sql_functions {
             statements.push(RESTORE_SEARCH_PATH.to_owned());
         }
         let has_event_triggers = if purpose == PgPurpose::Read {
