@@ -125,6 +125,8 @@ struct JobScheduler<'a> {
     running: u32,
     /// Whether one unit may run although no slot is free, in place of the job's stream.
     has_reserved_slot: bool,
+    /// The worker that is preferred for the first attempt of a write stop's task.
+    connected_worker: Option<WorkerId>,
     /// The queue position of the last task that was considered.
     last_task: Option<(u32, TaskNo)>,
     /// Set once all tasks were considered.
@@ -154,6 +156,7 @@ impl<'a> JobScheduler<'a> {
             writers: WriterPolicy::for_job(job),
             running: job.in_flight() + tasks.count() as u32,
             has_reserved_slot: urgency == Urgency::Cutover || has_reserved_slot(state, id, job),
+            connected_worker: state.connected_worker(id),
             last_task: None,
             partitions: None,
         }
@@ -231,13 +234,16 @@ impl<'a> JobScheduler<'a> {
         {
             return Some(worker);
         }
+        let connected = self.connected_worker.filter(|_| task.attempts == 0);
+        let connected = connected.and_then(|it| slots.find_free(id, |worker| worker == it));
         match (kind.first_member(), self.job.replay_worker) {
             _ if kind.is_endless() => slots.find_for_stream(id),
             _ if kind.reads_snapshot() => self.capacity.take_reader(id, slots, may_overcommit),
             // Writes are blocked, or the change log grows, while these tasks wait.
             (TaskKind::Cutover(_) | TaskKind::Drain(_) | TaskKind::RetainLog(_), _) => {
-                slots.find(id, true)
+                connected.or_else(|| slots.find(id, true))
             }
+            (TaskKind::Compare { still: true, .. }, _) if connected.is_some() => connected,
             (TaskKind::Compare { .. }, Some((holder, true))) => {
                 // Without work of this job to wait for, the holder may never have a free slot.
                 match slots.find_free(id, |worker| worker == holder) {

@@ -1,13 +1,24 @@
 //! Keeps the steps of a cutover on one worker. The worker that enables writes and calls the hooks
 //! after the commit point has then reached both databases and checked the hooks before it.
 
-use crate::base::id::{TaskNo, WorkerId};
+use crate::base::id::{JobId, TaskNo, WorkerId};
 use crate::cutover::CutoverOperation;
 use crate::protocol::task::TaskKind;
-use crate::state::{Job, Task};
+use crate::state::{CutoverStep, Job, State, Task};
 
 /// One in this many attempts of a step may run anywhere, because the worker itself may be at fault.
 const ATTEMPTS_PER_CYCLE: u16 = 3;
+
+impl State {
+    /// During a group's write stop, returns the worker that runs the steps of the member for which
+    /// job `id` works. Any other worker would first have to connect to that member's databases.
+    pub(crate) fn connected_worker(&self, id: JobId) -> Option<WorkerId> {
+        let member = self.job(self.cutover_owner(id)?)?;
+        let is_stopped = member.cutover_step().is_some_and(CutoverStep::stops_writes);
+        let worker = member.cutover_evidence.checked_worker;
+        worker.filter(|_| is_stopped && member.is_group_member())
+    }
+}
 
 impl Job {
     /// Returns the worker that should run the task if it is available, even without a free slot.

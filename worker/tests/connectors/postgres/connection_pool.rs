@@ -6,12 +6,13 @@ use common::protocol::lease::Epoch;
 use common::protocol::task::TaskKind;
 use common::spec::job::JobSpec;
 use connector_base::{
-    CdcSource, Connector, DdlRequest, LeaseCheck, ResolveRequest, TargetConnector,
+    CdcSource, Connector, DdlRequest, LeaseCheck, ResolveRequest, TargetConnector, WriteBlocker,
 };
 use connector_postgres::Postgres;
 use test_support::wait::{secs, until};
 
 use super::support::{database, endpoint, new_job_id, server};
+use crate::support::concurrent_writers::write_block_work;
 
 const STERNA_SESSIONS: &str =
     "FROM pg_stat_activity WHERE datname = current_database() AND application_name = 'sterna'";
@@ -45,8 +46,11 @@ async fn with_job_lock<T>(
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_reuse_sessions_and_replace_terminated_ones() {
     let source = database(server(), "shared");
+    let work = write_block_work(&new_job_id(), 1, &[]);
     for _ in 0..40 {
         source.mark().await.expect("asked");
+        source.fencing_token(&work).await.expect("read");
+        source.numbers(&work).await.expect("read");
     }
     let sessions = "SELECT sessions FROM pg_stat_database WHERE datname = current_database()";
     let sessions: u32 = server().sql("shared", sessions).parse().expect("a count");

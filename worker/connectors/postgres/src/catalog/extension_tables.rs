@@ -38,6 +38,12 @@ pub fn objects_query() -> String {
     )
 }
 
+/// Returns false if [`read`] would find nothing, at a fraction of its planning time.
+pub async fn may_exist(session: &mut PgSession) -> Result<bool> {
+    let sql = "SELECT 1::text FROM pg_catalog.pg_extension WHERE extconfig IS NOT NULL";
+    Ok(session.scalar(sql).await?.is_some())
+}
+
 /// Reads the tables, each after those that it references.
 pub async fn read(session: &mut PgSession) -> Result<Vec<ConfigTable>> {
     let sql = format!(

@@ -84,12 +84,22 @@ pub async fn set_full_identity(host: &PgEndpoint, tables: &[TableSchema]) -> Res
     Ok(())
 }
 
-async fn open_session(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<PgSession> {
-    let role = match work.end {
+fn endpoint_role(work: &WriteBlockRequest) -> Role {
+    match work.end {
         CheckScope::Target => Role::Target,
         CheckScope::Source | CheckScope::Both => Role::Source,
-    };
-    Ok(host.open_new(role, PgPurpose::Ddl).await?)
+    }
+}
+
+/// Opens a new session, which shows that the account can log in and that the address still leads to
+/// the job's server. A write stop does so once per side: to block writes, and to advance sequences.
+async fn open_session(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<PgSession> {
+    Ok(host.open_new(endpoint_role(work), PgPurpose::Ddl).await?)
+}
+
+/// Returns a session for the other operations of a write stop, which cost less than a new backend.
+async fn pooled_session(host: &PgEndpoint, work: &WriteBlockRequest) -> Result<PgSession> {
+    Ok(host.open(endpoint_role(work), PgPurpose::Ddl).await?)
 }
 
 /// Returns the unqualified name of the job's write block function.
@@ -597,7 +607,7 @@ impl WriteBlocker for Postgres {
     }
 
     async fn fencing_token(&self, work: &WriteBlockRequest) -> Result<Option<u64>> {
-        let mut session = open_session(&self.host, work).await?;
+        let mut session = pooled_session(&self.host, work).await?;
         Ok(read_token(&mut session, work)
             .await?
             .map(|(token, _)| token))
@@ -612,7 +622,7 @@ impl WriteBlocker for Postgres {
     }
 
     async fn columns(&self, work: &WriteBlockRequest) -> Result<Vec<(TableRef, String)>> {
-        let mut session = open_session(&self.host, work).await?;
+        let mut session = pooled_session(&self.host, work).await?;
         unreported_schema_changes::read_column_names(&mut session, &self.host).await
     }
 
@@ -621,7 +631,7 @@ impl WriteBlocker for Postgres {
     }
 
     async fn open(&self, work: &WriteBlockRequest) -> Result<()> {
-        let mut session = open_session(&self.host, work).await?;
+        let mut session = pooled_session(&self.host, work).await?;
         unblock_writes(&mut session, &self.host, work).await?;
         match schedulers::resume(&mut session).await {
             // Clients wait for this step. The cutover tries again, and reports a warning.

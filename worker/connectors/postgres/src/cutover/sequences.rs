@@ -66,7 +66,7 @@ pub async fn read_next_values(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<SequenceValue>> {
-    let mut session = super::open_session(host, work).await?;
+    let mut session = super::pooled_session(host, work).await?;
     let sequences = list_sequences(&mut session, host, work).await?;
     let mut numbers = Vec::with_capacity(sequences.len());
     for some in sequences.chunks(SEQUENCES_PER_QUERY) {
@@ -127,7 +127,7 @@ pub async fn read_increments(
     host: &PgEndpoint,
     work: &WriteBlockRequest,
 ) -> Result<Vec<SequenceValue>> {
-    let mut session = super::open_session(host, work).await?;
+    let mut session = super::pooled_session(host, work).await?;
     let sequences = list_sequences(&mut session, host, work).await?;
     Ok(Vec::from_iter(
         sequences
@@ -143,7 +143,7 @@ pub async fn interleave(
     series: KeySeries,
     increments: &[SequenceValue],
 ) -> Result<()> {
-    let mut session = super::open_session(host, work).await?;
+    let mut session = super::pooled_session(host, work).await?;
     let increments = BTreeMap::from_iter(
         increments
             .iter()

@@ -34,7 +34,7 @@ pub async fn find_unlisted_children(
         super::table_names_array(host, &work.tables),
         is_chunk("c.oid")
     );
-    let mut session = super::open_session(host, work).await?;
+    let mut session = super::pooled_session(host, work).await?;
     let rows: Vec<ChildRow> = query_as(&mut session, &sql).await?;
     let child = |row: ChildRow| ChildTable {
         table: TableRef {

@@ -20,6 +20,15 @@ pub(super) struct Reader {
 
 impl Reader {
     pub(super) async fn begin(host: &PgEndpoint, role: Role) -> Result<Reader> {
+        let mut session = host.open(role, PgPurpose::Read).await?;
+        if !extension_tables::may_exist(&mut session).await? {
+            return Ok(Reader {
+                session,
+                found: Vec::new(),
+                tables: Vec::new(),
+            });
+        }
+        drop(session);
         let mut session = host.open_new(role, PgPurpose::Read).await?;
         session.run("BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
         let found = extension_tables::read(&mut session).await?;
