@@ -12,13 +12,12 @@ use crate::spec::job::{Endpoint, JobSpec, JobSpecExtension, RewriteOverrides};
 /// Any command of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
-#[expect(clippy::large_enum_variant, reason = "the field types are public")]
 pub enum ExtendedCommand {
     Released(Box<Command>),
     SubmitJob {
         uid: JobUid,
         spec: Box<JobSpec>,
-        extension: JobSpecExtension,
+        extension: Box<JobSpecExtension>,
     },
     Resync {
         job: JobId,
@@ -57,7 +56,7 @@ impl State {
                 uid,
                 spec,
                 extension,
-            } => self.submit_single_job(uid, *spec, extension),
+            } => self.submit_single_job(uid, *spec, *extension),
             ExtendedCommand::SubmitGroup { members } => self.submit_group(members),
             ExtendedCommand::SetGroupIntent { name, intent } => {
                 self.set_group_intent(&name, intent)

@@ -179,7 +179,7 @@ impl AdminService {
             ExtendedCommand::SubmitJob {
                 uid,
                 spec,
-                extension,
+                extension: Box::new(extension),
             }
         };
         let applied = self.shared.propose(submit).await?;
