@@ -8,6 +8,7 @@ use crate::base::id::{JobId, JobUid};
 use crate::protocol::context_extension::JobContextExtension;
 use crate::protocol::table_sync::SyncRequest;
 use crate::spec::job::{Endpoint, JobSpec, JobSpecExtension, RewriteOverrides};
+use crate::throttle::ThrottleSettings;
 
 /// Any command of the replicated state.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -40,6 +41,21 @@ pub enum ExtendedCommand {
         name: String,
         intent: Intent,
     },
+    /// Give all unfinished members these settings. The first one must still have those of `before`.
+    SetGroupThrottle {
+        name: String,
+        throttle: Box<ThrottleSettings>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        before: Option<Box<ThrottleSettings>>,
+    },
+    ResyncGroup {
+        name: String,
+        overrides: RewriteOverrides,
+    },
+    ReloadGroup {
+        name: String,
+        tables: Vec<String>,
+    },
 }
 
 impl From<Command> for ExtendedCommand {
@@ -61,6 +77,13 @@ impl State {
             ExtendedCommand::SetGroupIntent { name, intent } => {
                 self.set_group_intent(&name, intent)
             }
+            ExtendedCommand::SetGroupThrottle {
+                name,
+                throttle,
+                before,
+            } => self.set_group_throttle(&name, &throttle, before.as_deref()),
+            ExtendedCommand::ResyncGroup { name, overrides } => self.resync_group(&name, overrides),
+            ExtendedCommand::ReloadGroup { name, tables } => self.reload_group(&name, &tables),
             ExtendedCommand::Resync { job, overrides } => self.request_resync_with(job, overrides),
             ExtendedCommand::SyncTables { job, request } => self.request_sync(job, request),
             ExtendedCommand::RevokeUser { name } => {

@@ -11,7 +11,8 @@ use super::{Applied, Ending, Intent, Job, Phase, Rejected, State, child_job_uid}
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::{JobId, JobUid};
 use crate::spec::group::{GroupKind, GroupMember};
-use crate::spec::job::{JobSpec, JobSpecExtension};
+use crate::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+use crate::throttle::ThrottleSettings;
 
 type SubmittedMember = (JobUid, JobSpec, JobSpecExtension);
 
@@ -46,6 +47,16 @@ impl Job {
 
     fn is_finishing(&self) -> bool {
         self.is_finished() || self.ending.is_some_and(|it| it != Ending::Failed)
+    }
+
+    /// Returns whether the pattern matches a table that the job has planned or has seen created.
+    fn knows_table(&self, pattern: &str) -> bool {
+        let spec = JobSpec {
+            include: vec![pattern.to_owned()],
+            ..self.spec.clone()
+        };
+        !self.planned_tables_matching(&spec.include).is_empty()
+            || self.apart.newcomers.iter().any(|it| spec.chooses(it))
     }
 
     fn set_group(&mut self, group: &GroupMember) {
@@ -142,18 +153,94 @@ impl State {
         }
     }
 
+    fn primary_of(&self, name: &str) -> Result<JobId, Rejected> {
+        let primary = self.group_members(name).first().map(|(id, _)| *id);
+        primary.ok_or_else(|| refused(Code::NoSuchJob, format!("no group named {name:?}")))
+    }
+
     pub(super) fn set_group_intent(
         &mut self,
         name: &str,
         intent: Intent,
     ) -> Result<Applied, Rejected> {
-        let Some(primary) = self.group_members(name).first().map(|(id, _)| *id) else {
-            return Err(refused(Code::NoSuchJob, format!("no group named {name:?}")));
-        };
-        let members = self.remaining_members(primary, |job| {
+        let members = self.remaining_members(self.primary_of(name)?, |job| {
             job.is_finishing() || (intent == Intent::Pause && job.phase == Phase::Failed)
         });
         self.for_all_members(&members, |state, id| state.request_intent(id, intent))
+    }
+
+    pub(super) fn set_group_throttle(
+        &mut self,
+        name: &str,
+        throttle: &ThrottleSettings,
+        before: Option<&ThrottleSettings>,
+    ) -> Result<Applied, Rejected> {
+        let primary = self.primary_of(name)?;
+        let shown = self.remaining_members(primary, Job::is_finished)[0];
+        if before.is_some_and(|it| *it != *self.jobs[&shown].spec.throttle) {
+            let what = "the group's options were changed concurrently; try again";
+            return Err(Rejected::WrongState(what.to_owned()));
+        }
+        let members = self.remaining_members(primary, Job::is_finishing);
+        self.for_all_members(&members, |state, id| {
+            let known = state.jobs[&id].spec.clone();
+            let amended = JobSpec {
+                throttle: Box::new(throttle.clone()),
+                ..known.clone()
+            };
+            state.amend(id, amended, before.and(Some(&known)))
+        })
+    }
+
+    /// Resyncs the members whose targets may have rows.
+    pub(super) fn resync_group(
+        &mut self,
+        name: &str,
+        overrides: RewriteOverrides,
+    ) -> Result<Applied, Rejected> {
+        let members = self.remaining_members(self.primary_of(name)?, |job| {
+            let is_failed_adoption =
+                job.phase == Phase::Failed && job.plan.is_some() && job.spec.has_rows();
+            job.is_finishing() || (job.effective_phase() < Phase::Copying && !is_failed_adoption)
+        });
+        self.for_all_members(&members, |state, id| {
+            state.request_resync_with(id, overrides)
+        })
+    }
+
+    /// Reloads each table in the members that have it. All members look for a table that none knows.
+    pub(super) fn reload_group(
+        &mut self,
+        name: &str,
+        patterns: &[String],
+    ) -> Result<Applied, Rejected> {
+        let members = self.remaining_members(self.primary_of(name)?, |job| {
+            job.is_finishing() || job.plan.is_none()
+        });
+        let mut tables = BTreeMap::<JobId, Vec<String>>::new();
+        for pattern in patterns {
+            let mut owners = members.clone();
+            owners.retain(|id| {
+                self.jobs[id].knows_table(pattern)
+                    || self
+                        .stream_of(*id)
+                        .is_some_and(|(_, it)| it.knows_table(pattern))
+            });
+            if owners.is_empty() {
+                owners.clone_from(&members);
+            }
+            // A member that is still copying cannot reload, and must not keep a failed one stopped.
+            if owners.iter().any(|id| self.jobs[id].phase == Phase::Failed) {
+                owners.retain(|id| self.jobs[id].phase >= Phase::Following);
+            }
+            for id in owners {
+                tables.entry(id).or_default().push(pattern.clone());
+            }
+        }
+        let owners = Vec::from_iter(tables.keys().copied());
+        self.for_all_members(&owners, |state, id| {
+            state.request_reload(id, tables[&id].clone())
+        })
     }
 
     /// Completes a job together with the other members of its group.

@@ -221,9 +221,12 @@ impl AdminService {
         };
         self.shared.confirm_leadership().await?;
         if self.is_group(&request.job) {
-            return self
-                .amend_group(&request.job, &spec, before.as_deref())
-                .await;
+            let command = ExtendedCommand::SetGroupThrottle {
+                name: request.job.clone(),
+                throttle: spec.throttle,
+                before: before.map(|it| it.throttle),
+            };
+            return self.propose_to_group(&request.job, command).await;
         }
         let job = self.find_job(&request.job)?;
         let amend = Command::AmendJob { job, spec, before };
@@ -359,14 +362,7 @@ impl AdminService {
     async fn resync(&self, request: v1::ResyncJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
         if self.is_group(&request.job) {
-            return self
-                .propose_to_members(&request.job, |job, member| {
-                    member
-                        .plan
-                        .is_some()
-                        .then(|| Command::Resync { job }.into())
-                })
-                .await;
+            return self.resync_group(&request.job, Default::default()).await;
         }
         let job = self.find_job(&request.job)?;
         self.shared.propose(Command::Resync { job }).await?;

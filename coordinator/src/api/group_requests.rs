@@ -1,15 +1,12 @@
-//! The admin requests that name a job group.
-//!
-//! Submission, intents and cutovers are one command for the whole group. The other requests become one
-//! command per member, and a member's refusal does not hold back the others.
+//! The admin requests that name a job group. Each becomes one command for the whole group.
 
 use std::collections::BTreeSet;
 
 use common::base::error_code::{Code, Failure};
 use common::base::id::{JobId, JobUid};
 use common::control::cluster_observations::ClusterView;
-use common::spec::job::{JobSpec, JobSpecExtension};
-use common::state::{Command, ExtendedCommand, Job, State};
+use common::spec::job::{JobSpec, JobSpecExtension, RewriteOverrides};
+use common::state::{ExtendedCommand, Job, State};
 use common::status;
 use proto::v1;
 use serde_json::{Value, json};
@@ -42,10 +39,8 @@ impl AdminService {
             }
             members.push((uid, *spec, extension));
         }
-        self.shared
-            .propose(ExtendedCommand::SubmitGroup { members })
-            .await?;
-        self.group_reply(&request.group)
+        self.propose_to_group(&request.group, ExtendedCommand::SubmitGroup { members })
+            .await
     }
 
     pub(super) fn is_group(&self, name: &str) -> bool {
@@ -90,99 +85,22 @@ impl AdminService {
         Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure))
     }
 
-    /// Proposes the `command` of each unfinished member, and reports the first refusal.
-    pub(super) async fn propose_to_members(
-        &self,
-        group: &str,
-        command: impl Fn(JobId, &Job) -> Option<ExtendedCommand>,
-    ) -> Reply {
-        let commands = self.shared.consensus.with_state(|state| {
-            // A client sees the first member's options, so they change last, and a retry reaches all.
-            let members = unfinished_members(state, group).into_iter().rev();
-            Vec::from_iter(
-                members.filter_map(|(id, job)| Some((job.spec.name.clone(), command(id, job)?))),
-            )
-        });
-        if commands.is_empty() {
-            let what =
-                format!("the request applies to no member of group {group} in its current phase");
-            return Err(invalid_request(Code::WrongState, what));
-        }
-        let (total, mut accepted, mut refusal) = (commands.len(), 0, None);
-        for (name, command) in commands {
-            match self.shared.propose(command).await {
-                Ok(_) => accepted += 1,
-                Err(status) => match proto::failure_from_status(&status) {
-                    Some(failure) if failure.code != Code::NoLeader => {
-                        refusal = Some((name, failure))
-                    }
-                    _ => return Err(status),
-                },
-            }
-        }
-        let Some((name, mut failure)) = refusal else {
-            return self.group_reply(group);
-        };
-        failure.what = format!(
-            "[{name}] {}\n{accepted} of {total} members accepted the request",
-            failure.what
-        );
-        Err(proto::failure_to_status(Grpc::FailedPrecondition, &failure))
+    pub(super) async fn propose_to_group(&self, group: &str, command: ExtendedCommand) -> Reply {
+        self.shared.propose(command).await?;
+        self.group_reply(group)
     }
 
-    /// Gives every member the throttling settings of `spec`.
-    pub(super) async fn amend_group(
-        &self,
-        group: &str,
-        spec: &JobSpec,
-        before: Option<&JobSpec>,
-    ) -> Reply {
-        let is_outdated = self.shared.consensus.with_state(|state| {
-            let shown = unfinished_members(state, group).into_iter().next();
-            before
-                .zip(shown)
-                .is_some_and(|(before, (_, job))| before.throttle != job.spec.throttle)
-        });
-        if is_outdated {
-            let what = format!("the settings of group {group} were changed meanwhile");
-            return Err(invalid_request(Code::WrongState, what));
-        }
-        self.propose_to_members(group, |id, job| {
-            let amended = JobSpec {
-                throttle: spec.throttle.clone(),
-                ..job.spec.clone()
-            };
-            let before = before.map(|_| Box::new(job.spec.clone()));
-            Some(
-                Command::AmendJob {
-                    job: id,
-                    spec: Box::new(amended),
-                    before,
-                }
-                .into(),
-            )
-        })
-        .await
+    pub(super) async fn resync_group(&self, group: &str, overrides: RewriteOverrides) -> Reply {
+        let name = group.to_owned();
+        self.propose_to_group(group, ExtendedCommand::ResyncGroup { name, overrides })
+            .await
     }
 
-    /// Reloads each table in the members that have it. All members look for an unknown table.
+    /// Requests a reload, and fails if no member's source has the tables.
     pub(super) async fn reload_group(&self, group: &str, patterns: &[String]) -> Reply {
-        let has = |job: &Job, pattern: &String| {
-            !job.planned_tables_matching(std::slice::from_ref(pattern))
-                .is_empty()
-        };
-        let mut unknown = patterns.to_vec();
-        self.shared.consensus.with_state(|state| {
-            let members = state.group_members(group);
-            unknown.retain(|pattern| !members.iter().any(|(_, job)| has(job, pattern)));
-        });
-        let reply = self
-            .propose_to_members(group, |id, job| {
-                let mut tables = patterns.to_vec();
-                tables.retain(|it| has(job, it) || unknown.contains(it));
-                (!tables.is_empty()).then(|| Command::Reload { job: id, tables }.into())
-            })
-            .await?;
+        let (name, tables) = (group.to_owned(), patterns.to_vec());
+        let command = ExtendedCommand::ReloadGroup { name, tables };
+        let reply = self.propose_to_group(group, command).await?;
         let reloads: Option<Vec<JobId>> = self.shared.consensus.with_state(|state| {
             let members = unfinished_members(state, group).into_iter();
             members

@@ -79,15 +79,7 @@ impl JobsService {
         let overrides = decode("options", &request.options)?;
         self.shared.confirm_leadership().await?;
         if self.admin.is_group(&request.job) {
-            return self
-                .admin
-                .propose_to_members(&request.job, |job, member| {
-                    member
-                        .plan
-                        .is_some()
-                        .then_some(ExtendedCommand::Resync { job, overrides })
-                })
-                .await;
+            return self.admin.resync_group(&request.job, overrides).await;
         }
         let job = self.admin.find_job(&request.job)?;
         self.shared

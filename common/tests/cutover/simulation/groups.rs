@@ -272,6 +272,26 @@ fn emergency_failback_needs_all_new_databases_to_be_blocked() {
 }
 
 #[test]
+fn one_refusal_leaves_all_members_unchanged() {
+    let mut world = CutoverWorld::with_server_group();
+    world
+        .submit_group(
+            &["a", "b", "c", "d"],
+            &server(),
+            &WriteBlockMethod::Triggers,
+        )
+        .expect("a new database");
+    world.until_all(|job| job.plan.is_some());
+    let reload = ExtendedCommand::ReloadGroup {
+        name: "shop".to_owned(),
+        tables: vec!["*".to_owned()],
+    };
+    assert!(world.apply_extended(reload.clone()).is_err());
+    world.until_all(|job| job.phase == Phase::Following);
+    assert_eq!(world.apply_extended(reload), Ok(Applied::Done));
+}
+
+#[test]
 fn members_change_only_before_the_cutover() {
     let mut world = CutoverWorld::with_server_group();
     let submit = |world: &mut CutoverWorld, names: &[&str]| {
