@@ -316,8 +316,8 @@ pub(super) async fn poll(
     // One-time copies of separate databases are useful even if another has failed.
     let is_independent = group.is_server() && template.follow != FollowMode::Live;
     if let Some(phase) = running.min()
-        && status.phase.is_ended()
-        && (is_independent || status.phase != Phase::Failed)
+        && status.phase == Phase::Failed
+        && is_independent
     {
         status.phase = phase;
     }

@@ -128,12 +128,9 @@ fn describe_cancelled_member(name: &str, members: &[JobStatus]) -> Option<String
 }
 
 fn least_advanced(members: &[JobStatus]) -> &JobStatus {
-    let is_cancelling = members
-        .iter()
-        .any(|it| it.intent == Intent::Cancel && !it.phase.is_ended());
+    let has_ended = members.iter().all(|it| it.phase.is_ended());
     let worst = members.iter().min_by_key(|it| {
-        let has_stopped =
-            it.phase == Phase::Failed || (it.phase == Phase::Cancelled && !is_cancelling);
+        let has_stopped = it.phase == Phase::Failed || (it.phase == Phase::Cancelled && has_ended);
         (!has_stopped, it.phase, it.exit_code == 0)
     });
     worst.unwrap_or(&members[0])

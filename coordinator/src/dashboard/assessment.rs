@@ -81,6 +81,7 @@ pub fn assess(job: &JobSummary, has_eta: bool, commands: Commands) -> Assessment
     ended(job, commands)
         .or_else(|| cutover.map(|cutover| switching(job, cutover, group)))
         .or_else(|| stopped(job, commands))
+        .or_else(|| cancelled_member(job))
         .or_else(|| delayed(job, has_eta))
         .or_else(|| unready_to_switch(job, group))
         .or_else(|| {
@@ -217,6 +218,17 @@ fn stopped(job: &JobSummary, commands: Commands) -> Option<Assessment> {
 
 fn warning(summary: impl Into<String>, next_step: impl Into<String>) -> Option<Assessment> {
     Some(Assessment::new(Health::Warning, summary, next_step))
+}
+
+fn cancelled_member(group: &JobSummary) -> Option<Assessment> {
+    let name = group
+        .cancelled_member
+        .as_ref()
+        .filter(|_| group.status.intent != Intent::Cancel)?;
+    warning(
+        format!("The member {name} is cancelled, so the group cannot be cut over."),
+        "Repeat the clone or apply command to replace the member, or cancel the group.",
+    )
 }
 
 fn delayed(job: &JobSummary, has_eta: bool) -> Option<Assessment> {

@@ -200,6 +200,8 @@ pub struct JobSummary {
     /// For a group, its members.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<JobSummary>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cancelled_member: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -314,6 +316,7 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
     JobSummary {
         omissions,
         members: Vec::new(),
+        cancelled_member: None,
         differences_found_by: known_differences(state, &status).map(|(job, _)| job),
         is_replicating: is_replicating(state, &status),
         completion_effect,
@@ -376,6 +379,10 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
         .max_by_key(|it| (it.has_differences, it.exit_code != Some(0), it.is_partial));
     group.sync = None;
     group.details.steps.clear();
+    let cancelled = members
+        .iter()
+        .find(|it| it.status.phase == Phase::Cancelled);
+    group.cancelled_member = cancelled.map(|it| it.status.job.clone());
     group.members = members;
     Some(group)
 }

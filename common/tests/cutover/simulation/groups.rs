@@ -11,6 +11,7 @@ use common::state::{
     Applied, Command, CutoverStep, ExtendedCommand, Intent, Job, OperatorRequest, Phase, Rejected,
     SwitchRequest,
 };
+use common::status::group_status;
 
 use super::{CutoverWorld, InjectedBug};
 use crate::support::cluster_model::JOB;
@@ -172,6 +173,10 @@ impl CutoverWorld {
         }
     }
 
+    fn group_phase(&self) -> Option<Phase> {
+        group_status(&self.model.state, "shop", &self.model.view).map(|(it, _)| it.phase)
+    }
+
     fn until_all(&mut self, test: impl Fn(&Job) -> bool) {
         self.run_until("progress", |world| world.all_members(&test));
         assert_eq!(self.violations.pop(), None);
@@ -315,6 +320,7 @@ fn members_change_only_before_the_cutover() {
         assert!(world.switch_group().is_err());
     }
     world.until_all(|job| job.ending.is_none());
+    assert_eq!(world.group_phase(), Some(Phase::Following));
     assert!(world.model.apply(delete("shop.d")).is_err() && world.switch_group().is_err());
     assert!(
         submit(&mut world, &["b"]).is_err(),
