@@ -105,7 +105,7 @@ pub fn unfinished_cutover(job: &Job, now: Millis) -> Option<Stall> {
                 "the {active} is the active side, but traffic was never switched to it; redirect \
                  the clients yourself, or fix the hook and run `sterna {} -j {}`",
                 active.other().switch_command(),
-                job.spec.name
+                job.command_name()
             );
             return Some(Stall { since_ms, reason });
         }

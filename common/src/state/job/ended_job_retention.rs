@@ -83,7 +83,7 @@ impl State {
                     Code::WrongState,
                     format!(
                         "job {own} is part of job {}; delete that job",
-                        parent.spec.name
+                        parent.command_name()
                     ),
                 );
             }
