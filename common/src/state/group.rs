@@ -392,11 +392,18 @@ impl State {
         force: bool,
     ) -> Result<Applied, Rejected> {
         let mut names = BTreeSet::new();
-        for job in self.jobs.values() {
-            let group = job.command_name();
+        let retired = self.retired_groups.keys().flat_map(|group| {
+            let members = self.member_summaries(group).into_iter();
+            members.map(move |job| (group.as_str(), &job.spec))
+        });
+        let retained = self
+            .jobs
+            .values()
+            .map(|job| (job.command_name(), &job.spec));
+        for (group, spec) in retained.chain(retired) {
             if group == name {
-                names.insert(job.spec.name.clone());
-            } else if job.spec.name == name {
+                names.insert(spec.name.clone());
+            } else if spec.name == name {
                 let what = format!("job {name} is a member of group {group}; delete the group");
                 return Err(refused(Code::WrongState, what));
             }
@@ -408,6 +415,7 @@ impl State {
             names
                 .iter()
                 .try_for_each(|name| state.delete_job(name, force))?;
+            state.retired_groups.remove(name);
             Ok(Applied::Done)
         })
     }

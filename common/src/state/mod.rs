@@ -64,6 +64,9 @@ pub struct State {
     /// Completed migrations that were evicted from `jobs`, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     retired: BTreeMap<String, RetiredJob>,
+    /// The members of each completed group that was evicted, the primary first.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    retired_groups: BTreeMap<String, Vec<JobId>>,
     /// The pages of large catalogs and plans, kept until planning ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     staged_catalogs: BTreeMap<JobId, StagedCatalog>,
@@ -222,6 +225,7 @@ impl State {
             jobs: self.jobs.clone(),
             // No command that a draft must predict depends on retired jobs.
             retired: BTreeMap::new(),
+            retired_groups: BTreeMap::new(),
             staged_catalogs: self.staged_catalogs.clone(),
             staged_plans: self.staged_plans.clone(),
             workers: self.workers.clone(),

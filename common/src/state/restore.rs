@@ -37,6 +37,7 @@ impl State {
         // the same snapshot is restored twice.
         self.next_job = saved.next_job.max(self.now.0 / 1_000);
         (self.jobs, self.retired) = (saved.jobs, saved.retired);
+        self.retired_groups = saved.retired_groups;
         (self.events, self.next_event) = (saved.events, saved.next_event);
         self.credentials
             .revoked_serials

@@ -9,6 +9,7 @@ use std::fmt::Debug;
 
 use super::{
     CutoverStatus, FollowStatus, JobStatus, JobStatusExtension, ReverseStatus, job_status,
+    retired_job_status,
 };
 use crate::base::error_code::Failure;
 use crate::control::cluster_observations::ClusterView;
@@ -27,11 +28,11 @@ pub fn group_status(
     name: &str,
     view: &ClusterView,
 ) -> Option<(JobStatus, JobStatusExtension)> {
-    let jobs = state.group_members(name).into_iter();
-    let mut members = Vec::from_iter(jobs.map(|(id, job)| job_status(state, id, job, Some(view))));
+    let mut members = member_statuses(state, name, view);
     let mut extension =
         JobStatusExtension::default().with_progress(state, members.first()?.id, view);
     (extension.steps, extension.retained_log_bytes) = (Vec::new(), None);
+    extension.group = Some(name.to_owned());
     let status = merge_statuses(name, &members);
     let inventory = |it: &JobStatus| {
         state
@@ -49,6 +50,15 @@ pub fn group_status(
     }
     extension.members = members;
     Some((status, extension))
+}
+
+/// Returns the status of each member, the primary first, also after the group was evicted.
+pub fn member_statuses(state: &State, name: &str, view: &ClusterView) -> Vec<JobStatus> {
+    let jobs = state.group_members(name).into_iter();
+    let retired = state.retired_members(name).into_iter();
+    jobs.map(|(id, job)| job_status(state, id, job, Some(view)))
+        .chain(retired.map(|job| retired_job_status(state, job)))
+        .collect()
 }
 
 /// Combines the statuses of a group's members, the primary first. Of their tables, the result has only

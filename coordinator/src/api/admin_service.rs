@@ -371,8 +371,8 @@ impl AdminService {
 
     pub(super) async fn show_job(&self, request: v1::GetJobRequest) -> Reply {
         self.shared.confirm_leadership().await?;
-        if self.is_group(&request.job) {
-            return self.group_reply(&request.job);
+        if let Ok(reply) = self.group_reply(&request.job) {
+            return Ok(reply);
         }
         let retired = |state: &State| {
             let job = state.retired_job(&request.job)?;
@@ -407,7 +407,9 @@ impl AdminService {
             let member = unfinished_members(state, &request.job)
                 .first()
                 .map(|(id, _)| *id);
-            if let Some(retired) = state.retired_job(&request.job).filter(|_| member.is_none()) {
+            let primary = state.retired_members(&request.job).first().copied();
+            let retired = primary.or(state.retired_job(&request.job));
+            if let Some(retired) = retired.filter(|_| member.is_none()) {
                 return Some(json_reply(&retired.spec.redacted()));
             }
             let job = state.job(member.or_else(|| find_job_id(state, &request.job))?)?;

@@ -144,7 +144,8 @@ pub(crate) fn jobs_named(state: &State, name: &str) -> Vec<JobId> {
     if jobs.is_empty() {
         jobs.extend(state.job_named(name));
     }
-    jobs.into_iter().map(|(id, _)| id).collect()
+    let retired = state.retired_members(name).into_iter().map(|job| job.id);
+    jobs.into_iter().map(|(id, _)| id).chain(retired).collect()
 }
 
 /// Returns the response of `sterna jobs`. Groups are listed in `groups`, and their jobs name them.

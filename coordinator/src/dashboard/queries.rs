@@ -53,7 +53,9 @@ pub fn answer(shared: &CoordinatorContext, query: &Query) -> Result<Vec<u8>, Sta
             let find = |name: &str| state.job_named(name).ok_or_else(|| no_such_job(name));
             let group = |name: &str| status::group_status(state, name, view).map(|(it, _)| it);
             let has_no_plan = |name: &str| {
-                state.retired_job(name).is_some() || !state.group_members(name).is_empty()
+                state.retired_job(name).is_some()
+                    || !state.group_members(name).is_empty()
+                    || !state.retired_members(name).is_empty()
             };
             let status = |name: &str| match state.retired_job(name) {
                 Some(retired) => Ok(status::retired_job_status(state, retired)),
@@ -339,10 +341,8 @@ fn summarize(state: &State, view: &ClusterView, mut status: JobStatus) -> JobSum
 
 fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobSummary> {
     let (merged, extension) = status::group_status(state, name, view)?;
-    let summarize_member = |(id, job): (JobId, &Job)| {
-        summarize(state, view, status::job_status(state, id, job, Some(view)))
-    };
-    let members = Vec::from_iter(state.group_members(name).into_iter().map(summarize_member));
+    let members = status::member_statuses(state, name, view).into_iter();
+    let members = Vec::from_iter(members.map(|it| summarize(state, view, it)));
     let progress = || members.iter().map(|it| it.progress);
     let mut group = summarize(state, view, merged);
     let total = &mut group.progress;

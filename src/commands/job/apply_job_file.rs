@@ -246,7 +246,7 @@ async fn apply_group(
             message = Some(updated.map_err(add_restart_remedies)?);
         } else if before.is_completed()
             && !again
-            && Box::pin(find_completed(client, &wanted?)).await?.is_some()
+            && Box::pin(is_already_copied(client, &wanted?)).await?
         {
             message = Some(COMPLETED_GROUP.to_owned());
         }
@@ -255,17 +255,6 @@ async fn apply_group(
         Some(message) => message,
         None => {
             let members = group.expand(template, &listed?)?;
-            // The cluster keeps only a summary of each member of a group that completed long ago.
-            if before.is_none()
-                && !again
-                && let Some(job) = Box::pin(find_completed(client, &members)).await?
-            {
-                return Ok(ApplyOutcome {
-                    response: json!(job),
-                    message: COMPLETED_GROUP.to_owned(),
-                    hint: "next: sterna jobs".to_owned(),
-                });
-            }
             client.submit_group(&members, &new_uid()).await?;
             format!(
                 "submitted with {}",
@@ -304,10 +293,10 @@ async fn list_databases(template: &JobSpec, group: &GroupSpec) -> Result<Vec<Str
     })
 }
 
-/// Returns a completed member, if the file still describes the copies that the known members have made.
+/// Returns whether the file still describes the copies that the known members have made.
 /// A database that was created since then does not make a scheduled `sterna apply` copy all again.
-async fn find_completed(client: &ClusterClient, wanted: &[MemberJob]) -> Result<Option<JobStatus>> {
-    let mut completed = None;
+async fn is_already_copied(client: &ClusterClient, wanted: &[MemberJob]) -> Result<bool> {
+    let mut completed = false;
     for (spec, _) in wanted {
         if client.find_job(&spec.name).await?.is_none() {
             continue;
@@ -317,9 +306,9 @@ async fn find_completed(client: &ClusterClient, wanted: &[MemberJob]) -> Result<
                 if job.phase == Phase::Completed
                     && file_changes(&known, spec).iter().all(|it| it.at_any_time) =>
             {
-                completed = Some(job)
+                completed = true
             }
-            _ => return Ok(None),
+            _ => return Ok(false),
         }
     }
     Ok(completed)

@@ -67,6 +67,36 @@ impl State {
             .filter(|_| self.job_named(name).is_none())
     }
 
+    /// The summaries of a group's members, the primary first, if its last run was evicted.
+    pub fn retired_members(&self, name: &str) -> Vec<&RetiredJob> {
+        if self.jobs.values().any(|job| job.command_name() == name) {
+            return Vec::new();
+        }
+        self.member_summaries(name)
+    }
+
+    pub(crate) fn member_summaries(&self, group: &str) -> Vec<&RetiredJob> {
+        let members = self.retired_groups.get(group).into_iter().flatten();
+        members
+            .filter_map(|id| self.retired.values().find(|job| job.id == *id))
+            .collect()
+    }
+
+    /// Gives the name of a group that is about to be evicted to its summary, if all members completed.
+    fn retire_group(&mut self, member: JobId) {
+        let name = self.jobs[&member].command_name().to_owned();
+        let members = self.members_with(member);
+        self.retired.remove(&name);
+        if members
+            .iter()
+            .all(|id| self.jobs[id].phase == Phase::Completed)
+        {
+            self.retired_groups.insert(name, members);
+        } else {
+            self.retired_groups.remove(&name);
+        }
+    }
+
     /// Forgets every run of a finished job, with its reload and reverse replication jobs.
     pub(crate) fn delete_job(&mut self, name: &str, force: bool) -> Result<(), Rejected> {
         let refuse = |code: Code, what: String| Err(Rejected::Refused(Failure::new(code, what)));
@@ -151,13 +181,21 @@ impl State {
             .collect();
         candidates.sort_unstable();
         let candidates = Vec::from_iter(candidates.into_iter().map(|(_, id)| id));
+        let mut group_runs = BTreeSet::new();
         for id in self.choose_evicted(&candidates, excess) {
+            if self.jobs[&id]
+                .group_run()
+                .is_some_and(|run| group_runs.insert(run))
+            {
+                self.retire_group(id);
+            }
             let job = self.jobs.remove(&id).expect("the job was just listed");
             let spec = &job.spec;
             if !spec.purpose.is_migration() || spec.reload.is_some() || spec.reverse.is_some() {
                 continue;
             }
             // Runs of one name are evicted in order, so the last run decides.
+            self.retired_groups.remove(&spec.name);
             if job.phase == Phase::Completed {
                 self.retired
                     .insert(spec.name.clone(), RetiredJob::from_job(id, job));

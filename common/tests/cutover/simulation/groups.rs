@@ -3,6 +3,7 @@
 
 use common::base::error_code::Code;
 use common::base::id::{JobId, JobUid};
+use common::base::limits::ENDED_JOBS_MAX;
 use common::cutover::{CutoverOperation, Hook, HookKind, HookRun, Side, WriteBlockMethod};
 use common::protocol::task::TaskKind;
 use common::spec::group::{DatabaseSelection, GroupKind, GroupMember, ShardMap, ShardMethod};
@@ -297,16 +298,45 @@ fn one_refusal_leaves_all_members_unchanged() {
 }
 
 #[test]
+fn an_evicted_group_keeps_its_name() {
+    let mut world = CutoverWorld::with_server_group();
+    let complete = Command::Complete {
+        job: JOB,
+        lift: false,
+    };
+    world.model.apply(complete).expect("all members replicate");
+    world.until_all(|job| job.phase == Phase::Completed);
+    for no in (LAST.0 + 1..).take(ENDED_JOBS_MAX) {
+        let (source, target) = (Endpoint::new("sqlite:x"), Endpoint::new("sqlite:y"));
+        let spec = Box::new(JobSpec::new(format!("other{no}").as_str(), source, target));
+        let (uid, job, intent) = (JobUid(format!("{no:032x}")), JobId(no), Intent::Cancel);
+        for command in [
+            Command::SubmitJob { uid, spec },
+            Command::SetIntent { job, intent },
+        ] {
+            world.model.apply(command).expect("another job");
+        }
+    }
+    assert!(world.model.state.job(JOB).is_none());
+    assert_eq!(world.group_phase(), Some(Phase::Completed));
+    assert!(world.model.apply(delete("shop.d")).is_err());
+    world.model.apply(delete("shop")).expect("a retired group");
+    assert_eq!(world.group_phase(), None);
+    assert!(world.model.state.retired_job("shop.d").is_none());
+}
+
+fn delete(name: &str) -> Command {
+    Command::Operator(OperatorRequest::DeleteJob {
+        name: name.to_owned(),
+        force: true,
+    })
+}
+
+#[test]
 fn members_change_only_before_the_cutover() {
     let mut world = CutoverWorld::with_server_group();
     let submit = |world: &mut CutoverWorld, names: &[&str]| {
         world.submit_group(names, &server(), &WriteBlockMethod::Triggers)
-    };
-    let delete = |name: &str| {
-        Command::Operator(OperatorRequest::DeleteJob {
-            name: name.to_owned(),
-            force: true,
-        })
     };
     assert!(matches!(
         world.model.submit("shop"),
