@@ -10,7 +10,7 @@ use common::spec::group::GroupKind;
 use common::spec::group::expansion::{GroupSpec, MemberJob};
 use common::spec::job::{JobSpec, diff_specs};
 use common::state::{Intent, Phase};
-use common::status::{JobStatus, JobStatusExtension};
+use common::status::{JobStatus, JobStatusExtension, StepProgress};
 use connector_base::shared::connection::secrets::Secrets;
 use worker::preflight;
 
@@ -306,7 +306,7 @@ pub(super) async fn poll(
     client: &ClusterClient,
     template: &JobSpec,
     group: &GroupRun,
-) -> Result<JobStatus> {
+) -> Result<(JobStatus, Vec<StepProgress>)> {
     let (mut status, summary) = client.extended_status(&template.name).await?;
     let running = summary
         .members
@@ -327,7 +327,7 @@ pub(super) async fn poll(
     if status.phase < Phase::Following {
         add_tables(client, &mut status, &summary).await?;
     }
-    Ok(status)
+    Ok((status, summary.steps))
 }
 
 /// Gives a group's status the tables of all members, each as `MEMBER/TABLE`.

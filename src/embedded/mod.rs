@@ -500,7 +500,7 @@ async fn poll(
     options: &RunOptions<'_>,
 ) -> Result<(JobStatus, Vec<StepProgress>)> {
     match options.group {
-        Some(group) => Ok((group::poll(client, options.spec, group).await?, Vec::new())),
+        Some(group) => group::poll(client, options.spec, group).await,
         None => client.status_and_steps(&options.spec.name).await,
     }
 }

@@ -101,6 +101,75 @@ pub fn step_progress(id: JobId, job: &Job, view: Option<&ClusterView>) -> Vec<St
     kinds.into_iter().map(describe).collect()
 }
 
+/// Returns the progress of each step of which a member of a group is running a task. Members count by
+/// their rows. There is no ETA while a member waits for the step.
+pub(crate) fn group_step_progress(
+    members: &[(JobId, &Job)],
+    view: &ClusterView,
+) -> Vec<StepProgress> {
+    let running = Vec::from_iter(
+        members
+            .iter()
+            .map(|(id, job)| step_progress(*id, job, Some(view))),
+    );
+    let combine = |kind: StepKind| {
+        let (mut group, mut done, mut total) = (finished_step(kind, 0), 0.0, 0.0);
+        for ((id, job), steps) in members.iter().zip(&running) {
+            let step = steps.iter().find(|step| step.kind == kind).cloned();
+            let step = step.unwrap_or_else(|| idle_step(*id, job, kind));
+            let rows = expected_rows(job).max(1) as f64;
+            total += rows;
+            done += rows * f64::from(step.permille.unwrap_or(0)) / 1_000.0;
+            group.tasks_done += step.tasks_done;
+            group.tasks_total += step.tasks_total;
+            group.eta_ms = group.eta_ms.zip(step.eta_ms).map(|(a, b)| a.max(b));
+            for mut task in step.running {
+                task.name = format!("[{}] {}", job.spec.name, task.name);
+                group.running.push(task);
+            }
+        }
+        group.permille = (done > 0.0).then(|| to_permille(done, total));
+        group
+    };
+    let kinds = BTreeSet::from_iter(running.iter().flatten().map(|step| step.kind));
+    kinds.into_iter().map(combine).collect()
+}
+
+/// Returns the progress of a step that the job has passed, or for which it waits.
+fn idle_step(id: JobId, job: &Job, kind: StepKind) -> StepProgress {
+    let is_past = match kind {
+        StepKind::Verification => job.is_finished(),
+        _ => job.effective_phase() > Phase::Indexing,
+    };
+    if !is_past {
+        return measure(id, job, None, kind).0;
+    }
+    let tasks = job.tasks().filter(|(_, task)| {
+        task.stage == TaskStage::Done && StepKind::from_task(task) == Some(kind)
+    });
+    finished_step(kind, tasks.count() as u32)
+}
+
+fn finished_step(kind: StepKind, tasks: u32) -> StepProgress {
+    StepProgress {
+        kind,
+        tasks_done: tasks,
+        tasks_total: tasks,
+        permille: Some(1_000),
+        eta_ms: Some(0),
+        running: Vec::new(),
+    }
+}
+
+/// Returns the rows that the job has copied or, until its copy ends, their estimate.
+fn expected_rows(job: &Job) -> u64 {
+    if job.effective_phase() > Phase::Copying {
+        return job.totals.iter().map(|totals| totals.digest.rows).sum();
+    }
+    let tables = job.plan.iter().flat_map(|plan| plan.tables.iter());
+    tables.map(|table| table.source.rows_estimate).sum()
+}
+
 /// Returns the first observation of each step that has been running without interruption.
 pub(super) fn observe_steps(
     id: JobId,

@@ -13,6 +13,7 @@ use super::{
 };
 use crate::base::error_code::Failure;
 use crate::control::cluster_observations::ClusterView;
+use crate::control::step_progress::group_step_progress;
 use crate::plan::preflight_result::{Check, CheckOutcome};
 use crate::state::{CutoverStep, Intent, Phase, State};
 
@@ -31,7 +32,8 @@ pub fn group_status(
     let mut members = member_statuses(state, name, view);
     let mut extension =
         JobStatusExtension::default().with_progress(state, members.first()?.id, view);
-    (extension.steps, extension.retained_log_bytes) = (Vec::new(), None);
+    extension.steps = group_step_progress(&state.group_members(name), view);
+    extension.retained_log_bytes = None;
     extension.group = Some(name.to_owned());
     let status = merge_statuses(name, &members);
     let inventory = |it: &JobStatus| {

@@ -378,7 +378,7 @@ fn summarize_group(state: &State, view: &ClusterView, name: &str) -> Option<JobS
         .flatten()
         .max_by_key(|it| (it.has_differences, it.exit_code != Some(0), it.is_partial));
     group.sync = None;
-    group.details.steps.clear();
+    group.details.steps = extension.steps;
     let cancelled = members
         .iter()
         .find(|it| it.status.phase == Phase::Cancelled);
