@@ -18,7 +18,7 @@ use crate::plan::preflight_result::{Check, CheckOutcome};
 use crate::state::{CutoverStep, Intent, Phase, State};
 
 /// The number of members that a message names.
-const NAMES_MAX: usize = 5;
+const NAMES_MAX: usize = 10;
 
 /// One part of each member's status, with the member's job name.
 type Parts<'a, T> = [(&'a str, &'a T)];
@@ -169,27 +169,38 @@ fn select<'a, T, U>(
         .collect()
 }
 
-/// Lists each distinct message once. Unless all members have it, its `text` names those that do.
 fn merge_messages<'a, T, M: Clone + Debug + 'a, I: IntoIterator<Item = &'a M>>(
     parts: &Parts<'a, T>,
     messages: impl Fn(&'a T) -> I,
     text: fn(&mut M) -> &mut String,
 ) -> Vec<M> {
+    let lists = parts
+        .iter()
+        .map(|&(name, part)| (name, Vec::from_iter(messages(part).into_iter().cloned())));
+    merge_member_lists(lists, |message| format!("{message:?}"), text)
+}
+
+/// Merges one list per member, in which messages with the same `key` are equal. Unless all members
+/// have a message, its `text` names those that do.
+pub fn merge_member_lists<'a, M>(
+    lists: impl ExactSizeIterator<Item = (&'a str, Vec<M>)>,
+    key: fn(&M) -> String,
+    text: fn(&mut M) -> &mut String,
+) -> Vec<M> {
+    let members = lists.len();
     let mut positions = BTreeMap::<String, usize>::new();
     let mut distinct = Vec::<(M, BTreeSet<&str>)>::new();
-    for &(name, part) in parts {
-        for message in messages(part) {
-            let at = *positions
-                .entry(format!("{message:?}"))
-                .or_insert(distinct.len());
+    for (name, list) in lists {
+        for message in list {
+            let at = *positions.entry(key(&message)).or_insert(distinct.len());
             if at == distinct.len() {
-                distinct.push((message.clone(), BTreeSet::new()));
+                distinct.push((message, BTreeSet::new()));
             }
             distinct[at].1.insert(name);
         }
     }
     let attributed = distinct.into_iter().map(|(mut message, names)| {
-        if names.len() < parts.len() {
+        if names.len() < members {
             let shown = Vec::from_iter(names.iter().copied().take(NAMES_MAX)).join(", ");
             let prefix = match names.len().saturating_sub(NAMES_MAX) {
                 0 => format!("[{shown}] "),

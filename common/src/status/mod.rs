@@ -37,7 +37,9 @@ pub use self::cutover::{
 };
 pub use self::event_json::{event_details, event_to_json, event_unit};
 pub use self::failure_json::failure_to_json;
-pub use self::group::{group_status, member_statuses, merge_replication, merge_statuses};
+pub use self::group::{
+    group_status, member_statuses, merge_member_lists, merge_replication, merge_statuses,
+};
 pub use self::resync::ResyncProgress;
 pub use self::retained_log::{logs_to_measure, retained_log_bytes};
 pub use self::stall::{Stall, stall, unfinished_cutover};

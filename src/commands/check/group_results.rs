@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use common::assessment::decision::Decision;
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::spec::group::{GroupKind, GroupMember};
-use connector_base::shared::preflight::check_result_builders::format_name_list;
+use common::status::merge_member_lists;
 
 use super::CheckResults;
 use super::assessment::Assessment;
@@ -18,7 +18,11 @@ pub fn combine(group: &GroupMember, results: Vec<CheckResults>) -> CheckResults 
     if matches!(group.kind, GroupKind::Server(_)) {
         summarize_passed(&mut checks);
     }
-    let checks = merge(group, checks, Check::eq, |check| &mut check.found);
+    let checks = merge_member_lists(
+        labels(group).zip(checks),
+        |it| format!("{it:?}"),
+        |it| &mut it.found,
+    );
     let assessments: Option<Vec<Assessment>> = assessments.into_iter().collect();
     (
         checks,
@@ -52,9 +56,15 @@ fn combine_assessments(group: &GroupMember, all: Vec<Assessment>) -> Assessment 
         .map(|it| (it.findings, it.decisions))
         .unzip();
     require_agreement(&mut decisions);
-    let mut findings = merge(group, findings, |a, b| a == b, |it| &mut it.description);
+    let mut findings = merge_member_lists(
+        labels(group).zip(findings),
+        |it| format!("{it:?}"),
+        |it| &mut it.description,
+    );
     findings.sort_by_key(|finding| finding.severity);
-    let decisions = merge(group, decisions, is_same_decision, |it| &mut it.description);
+    let decisions = merge_member_lists(labels(group).zip(decisions), decision_key, |it| {
+        &mut it.description
+    });
     Assessment {
         tables,
         rows,
@@ -76,36 +86,17 @@ fn require_agreement(by_member: &mut [Vec<Decision>]) {
 }
 
 /// Ignores the descriptions, whose row counts differ among shards.
-fn is_same_decision(a: &Decision, b: &Decision) -> bool {
-    (a.code, a.severity, a.is_active) == (b.code, b.severity, b.is_active)
-        && a.subjects == b.subjects
-        && a.settings == b.settings
+fn decision_key(it: &Decision) -> String {
+    let key = (
+        it.code,
+        it.severity,
+        it.is_active,
+        &it.subjects,
+        &it.settings,
+    );
+    format!("{key:?}")
 }
 
-/// Merges one list per member, and prefixes the `text` of each item that some members lack.
-fn merge<T>(
-    group: &GroupMember,
-    lists: Vec<Vec<T>>,
-    is_same: fn(&T, &T) -> bool,
-    text: fn(&mut T) -> &mut String,
-) -> Vec<T> {
-    let mut merged: Vec<(T, Vec<String>)> = Vec::new();
-    for (member, list) in group.members.iter().zip(lists) {
-        for item in list {
-            match merged
-                .iter_mut()
-                .find(|(known, members)| is_same(known, &item) && !members.contains(member))
-            {
-                Some((_, members)) => members.push(member.clone()),
-                None => merged.push((item, vec![member.clone()])),
-            }
-        }
-    }
-    let labelled = merged.into_iter().map(|(mut item, members)| {
-        if members.len() < group.members.len() {
-            text(&mut item).insert_str(0, &format!("[{}] ", format_name_list(&members)));
-        }
-        item
-    });
-    labelled.collect()
+fn labels(group: &GroupMember) -> impl ExactSizeIterator<Item = &str> {
+    group.members.iter().map(String::as_str)
 }
