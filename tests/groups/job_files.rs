@@ -113,6 +113,27 @@ async fn resumed_group_adds_databases_and_loses_no_member() {
     );
 }
 
+#[tokio::test]
+async fn clone_reloads_and_resyncs_a_resumed_group() {
+    let server = Server::start(Kind::Postgres, &[]).await;
+    let job = super::commands::split(&server).await + LIVE;
+    let mut group = RunningGroup::start(TestDir::new(), &job).await;
+    for command in [&["clone", "--reload", "orders"][..], &["clone", "--resync"]] {
+        let dir = interrupt(group).await;
+        let shards = ["s0", "s1"].map(|name| server.database(name));
+        for shard in &shards {
+            shard.exec(&["DELETE FROM orders WHERE id < 3"]).await;
+        }
+        let process = with_job_file(&dir, &job, command).spawn();
+        group = RunningGroup::attach(dir, process).await;
+        for shard in &shards {
+            let count = query_strings(shard, "SELECT count(*)::text FROM orders").await;
+            assert_eq!(count, ["5"], "{command:?}");
+        }
+    }
+    group.complete().await;
+}
+
 async fn interrupt(group: RunningGroup) -> TestDir {
     group.process.signal("INT");
     assert_eq!(group.process.finish(short_wait()).await.code, 130);

@@ -298,6 +298,25 @@ fn one_refusal_leaves_all_members_unchanged() {
 }
 
 #[test]
+fn verification_progress_covers_all_members() {
+    let mut world = CutoverWorld::with_server_group();
+    let complete = Command::Complete {
+        job: JOB,
+        lift: false,
+    };
+    world.model.apply(complete).expect("all members replicate");
+    world.run_until("verification percentage", |world| {
+        let (_, group) =
+            group_status(&world.model.state, "shop", &world.model.view).expect("a group");
+        group
+            .steps
+            .iter()
+            .any(|it| it.permille.is_some() && it.tasks_total >= 3)
+    });
+    assert_eq!(world.violations.pop(), None);
+}
+
+#[test]
 fn an_evicted_group_keeps_its_name() {
     let mut world = CutoverWorld::with_server_group();
     let complete = Command::Complete {
