@@ -1,7 +1,9 @@
 //! Several databases merge into one.
 
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::fault_hold::FaultHold;
+use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
+use test_support::wait::until;
 
 use super::fixture::{LIVE, RunningGroup, Server, query_strings, with_job_file};
 
@@ -34,14 +36,20 @@ async fn prepare(server: &Server, sharding: &str) -> ([Database; 3], String) {
         .await;
     us.exec(&["INSERT INTO orders (id, code) VALUES (21, 'b')"])
         .await;
-    let job = format!(
+    (
+        [eu, us, server.create("merged", &[]).await],
+        job_file(server, sharding),
+    )
+}
+
+fn job_file(server: &Server, sharding: &str) -> String {
+    format!(
         "sources = [{{ name = 'eu', url = '{}' }}, {{ name = 'us', url = '{}' }}]\n\
          target = {{ url = '{}' }}\nsharding = {{ {sharding} reference = ['countries'] }}\n",
         server.url("eu"),
         server.url("us"),
         server.url("merged")
-    );
-    ([eu, us, server.create("merged", &[]).await], job)
+    )
 }
 
 async fn failed_checks(dir: &TestDir, job: &str) -> Vec<String> {
@@ -167,4 +175,93 @@ async fn postgres_shards_merge_and_fail_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mariadb_shards_merge_and_fail_back() {
     Box::pin(merge_and_fail_back(Kind::Mariadb)).await;
+}
+
+/// Creates three tables that cascade in a chain. Each has the `ids` of a MariaDB sequence table.
+async fn create_chain(server: &Server, name: &str, ids: &str) -> Database {
+    let database = server
+        .create(name, &["CREATE TABLE a (id int PRIMARY KEY)"])
+        .await;
+    let actions = "ON DELETE CASCADE ON UPDATE CASCADE";
+    let columns = "id int PRIMARY KEY, up int, FOREIGN KEY (up) REFERENCES";
+    database
+        .exec(&[
+            format!("CREATE TABLE b ({columns} a (id) {actions})"),
+            format!("CREATE TABLE c ({columns} b (id) {actions})"),
+            format!("INSERT INTO a SELECT seq FROM {ids}"),
+            format!("INSERT INTO b SELECT seq, seq FROM {ids}"),
+            format!("INSERT INTO c SELECT seq, seq FROM {ids}"),
+        ])
+        .await;
+    database
+}
+
+/// Deletes, reuses and updates one parent key each, starting at `id`.
+async fn cascade(source: &Database, id: usize) {
+    source
+        .exec(&[
+            format!("DELETE FROM a WHERE id IN ({id}, {id} + 1)"),
+            format!("INSERT INTO a VALUES ({id})"),
+            format!("INSERT INTO b VALUES ({id}, {id})"),
+            format!("INSERT INTO c VALUES (-{id}, {id})"),
+            format!("UPDATE a SET id = -id WHERE id = {id} + 2"),
+        ])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unlogged_cascades_reach_exactly_the_rows_of_their_source() {
+    let (server, dir) = (Server::start(Kind::Mariadb, &[]).await, TestDir::new());
+    let eu = create_chain(&server, "eu", "seq_1_to_20").await;
+    let us = create_chain(&server, "us", "seq_101_to_120").await;
+    let (merged, job) = (
+        server.create("merged", &[]).await,
+        job_file(&server, "") + LIVE,
+    );
+    let cycle =
+        "ALTER TABLE a ADD CONSTRAINT back FOREIGN KEY (id) REFERENCES c (id) ON DELETE CASCADE";
+    eu.exec(&[cycle]).await;
+    assert!(
+        failed_checks(&dir, &job)
+            .await
+            .contains(&"log-tables".to_owned())
+    );
+    eu.exec(&["ALTER TABLE a DROP FOREIGN KEY back"]).await;
+
+    // Both members wait after each of the three tables.
+    let holds = [FaultHold::new(), FaultHold::new(), FaultHold::new()];
+    let fault = |hit: usize| format!("{}@{}", holds[hit / 2].at("worker-after-commit"), hit + 1);
+    let process = with_job_file(&dir, &job, &["clone"])
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &Vec::from_iter((0..6).map(fault)).join(","))
+        .spawn();
+    for (level, hold) in (1_usize..).zip(holds) {
+        until("both copies of a table", short_wait(), || async {
+            (process.err().matches("fault point stalls").count() >= 2 * level).then_some(())
+        })
+        .await;
+        cascade(&eu, 3 * level).await;
+        hold.release();
+    }
+    let group = RunningGroup::attach(dir, process).await;
+    cascade(&us, 101).await;
+    group.run(&["verify"]).await.expect_ok();
+    // This parent never reaches the target, so its key causes no conflict.
+    eu.exec(&[
+        "BEGIN",
+        "INSERT INTO a VALUES (110)",
+        "DELETE FROM a WHERE id = 110",
+        "COMMIT",
+    ])
+    .await;
+    until("the member to stop", short_wait(), || async {
+        group.process.err().contains("(up) = (110)").then_some(())
+    })
+    .await;
+    for table in ["b", "c"] {
+        let rows = |name: &str| format!("SELECT concat(id, ':', up) FROM {name}.{table}");
+        let both = format!("{} UNION ALL {} ORDER BY 1", rows("eu"), rows("us"));
+        let found = query_strings(&merged, &(rows("merged") + " ORDER BY 1")).await;
+        assert_eq!(found, query_strings(&merged, &both).await, "{table}");
+    }
 }

@@ -154,6 +154,7 @@ pub fn unsupported_cascade_reason(
         spec.follow != FollowMode::Auto && identifying_filter(spec, table).is_some()
     };
     let is_filtered = |table: &TableSchema| spec.expected_filter(table).is_some();
+    let is_merged = spec.is_merged_without_shards() && spec.may_defer_tables();
     if spec.target.is_archive() {
         // Parent rows are deleted routinely, so such a backup reads a snapshot and starts no chain. Keys are rarely
         // updated: with ON UPDATE alone the binlog stays usable, and with it incremental backups.
@@ -161,7 +162,12 @@ pub fn unsupported_cascade_reason(
         let deletes = must_not_fail && parse_action(&key.on_delete).is_some();
         (deletes || spec.allow_changing_source)
             .then_some("cascades cannot be applied to an archive")
-    } else if spec.shares_tables() && !sides.iter().all(|(table, _)| is_identified(table)) {
+    } else if is_merged && let Some(reason) = merge_obstacle(spec, tables, child, key) {
+        Some(reason)
+    } else if spec.shares_tables()
+        && !is_merged
+        && !sides.iter().all(|(table, _)| is_identified(table))
+    {
         Some("the target table may also contain rows from other sources")
     } else if sides.iter().any(|(table, _)| is_filtered(table)) && !is_identified(child) {
         Some(
@@ -181,6 +187,66 @@ pub fn unsupported_cascade_reason(
     } else {
         None
     }
+}
+
+/// Returns why a merge without shards, which cannot sync a table, cannot reproduce every action of
+/// `key` on exactly the rows of one source.
+fn merge_obstacle(
+    spec: &JobSpec,
+    tables: &[TableSchema],
+    child: &TableSchema,
+    key: &ForeignKey,
+) -> Option<&'static str> {
+    let Some(at) = find_table_index(tables.iter(), key).filter(|_| spec.reload.is_none()) else {
+        return Some("a merge must copy both tables from its start");
+    };
+    let (parent, member) = (&tables[at], spec.merge_member());
+    let map = member.as_ref().and_then(|it| it.shard_map());
+    let Some(map) = map.filter(|it| !it.keeps_target_rows) else {
+        return Some("the target table may contain rows of none of the merged sources");
+    };
+    let is_partial =
+        |it: &TableSchema| map.is_reference(&it.full_name()) || spec.expected_filter(it).is_some();
+    let is_text = |it: &Column| {
+        contains_column(&it.name, &key.columns)
+            && matches!(it.canonical, CanonicalType::Text { .. })
+    };
+    if is_partial(parent) || is_partial(child) {
+        Some(
+            "a merge without `sharding.method` cannot reproduce them for reference or filtered tables",
+        )
+    } else if !includes_unique_key(parent, &key.references_columns) {
+        Some("the referenced columns are not unique, so other sources may have the same values")
+    } else if spec.source.engine() != spec.target.engine() && child.columns.iter().any(is_text) {
+        Some("the target of the merge may compare the text of the key differently")
+    } else if parent.full_name() != child.full_name() && is_reached_from(tables, at, child) {
+        Some("a merge without `sharding.method` cannot reproduce a cycle of cascades among tables")
+    } else {
+        None
+    }
+}
+
+fn includes_unique_key(table: &TableSchema, names: &[String]) -> bool {
+    let unique = table.indexes.iter().filter(|index| index.unique);
+    unique
+        .map(|index| Vec::from_iter(index.columns.iter().map(|it| &it.name)))
+        .chain([Vec::from_iter(&table.primary_key)])
+        .any(|key| !key.is_empty() && key.iter().all(|it| contains_column(it, names)))
+}
+
+/// Returns whether a change of `origin` can cascade to the table at index `start`.
+fn is_reached_from(tables: &[TableSchema], start: usize, origin: &TableSchema) -> bool {
+    let (mut ancestors, mut next) = (BTreeSet::new(), vec![start]);
+    while let Some(at) = next.pop() {
+        if ancestors.insert(at) {
+            let keys = tables[at].foreign_keys.iter();
+            let keys = keys.filter(|key| cascading_clause(key).is_some());
+            next.extend(keys.filter_map(|key| find_table_index(tables.iter(), key)));
+        }
+    }
+    ancestors
+        .iter()
+        .any(|at| tables[*at].full_name() == origin.full_name())
 }
 
 /// Returns whether the job can sync `child` when writes stop, instead of emulating its cascades.

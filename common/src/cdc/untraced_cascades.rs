@@ -60,6 +60,27 @@ impl Plan {
         }
     }
 
+    /// Has a merge without shards copy parents before their children. A child's copy then lacks a
+    /// cascade only if the copies of all its ancestors do, so the replay leaves no orphans.
+    pub(crate) fn order_cascading_copies(&mut self, spec: &JobSpec) {
+        let replays = self.strategy.untraced_children.is_some() && self.follow != FollowMode::Off;
+        if !replays || !spec.is_merged_without_shards() {
+            return;
+        }
+        let cascades = Cascades::of(&self.tables);
+        for key in cascades.keys().iter().filter(|it| it.parent != it.child) {
+            let parents = self.strategy.copied_after.entry(key.child).or_default();
+            parents.insert(key.parent);
+        }
+    }
+
+    /// Returns whether `spec` excludes such a parent but not its child, which the merge cannot sync.
+    pub(crate) fn loses_merged_cascades(&self, spec: &JobSpec) -> bool {
+        let is_excluded = |no: &TableNo| spec.excludes(&self.table(*no).source.full_name());
+        let mut children = self.strategy.copied_after.iter();
+        children.any(|(child, parents)| !is_excluded(child) && parents.iter().any(is_excluded))
+    }
+
     /// Returns the tables that a cascade can reach along a path that the job cannot follow.
     pub fn untraced_tables(&self) -> BTreeSet<TableNo> {
         let mut reached = BTreeSet::new();

@@ -460,13 +460,24 @@ impl<'a> PartitionQueue<'a> {
         let unvisited = self.unvisited.by_ref();
         let mut due = unvisited.take_while(|(not_before, _, _)| *not_before <= now);
         let unlocked = due.find(|(_, _, no)| {
-            single_writer_table(job, *no).is_none_or(|table| self.locked.insert(table))
+            !awaits_other_table(job, *no)
+                && single_writer_table(job, *no).is_none_or(|table| self.locked.insert(table))
         });
         match unlocked {
             Some((_, _, no)) => Some((*no, job.splittable_extent(*no))),
             None => self.cut_off.pop_front(),
         }
     }
+}
+
+/// Returns whether a table that must be copied before the partition's table is incomplete.
+fn awaits_other_table(job: &Job, partition: PartitionNo) -> bool {
+    let table = job.plan.as_ref().zip(job.table_of(partition));
+    let earlier = table.and_then(|(plan, no)| plan.strategy.copied_after.get(&no));
+    earlier.into_iter().flatten().any(|no| {
+        let totals = job.totals.get(no.0 as usize);
+        totals.is_some_and(|it| it.committed < it.partitions)
+    })
 }
 
 /// Returns the partition's table if only one transaction at a time can load it. A transaction that

@@ -485,6 +485,7 @@ fn finish_partitioning(
     plan.defer_cascades(spec, &BTreeSet::new());
     plan.restrict_deferred_splits();
     if spec.copies() {
+        plan.order_cascading_copies(spec);
         plan.strategy.table_groups =
             table_groups::group_small_tables(&plan, spec.partition_bytes, writers);
     }

@@ -38,6 +38,9 @@ pub struct PlanStrategy {
     /// Small tables that are copied together, one transaction per group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_groups: Vec<Vec<TableNo>>,
+    /// For each listed table, the tables whose copies must be committed before its own starts.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub copied_after: BTreeMap<TableNo, BTreeSet<TableNo>>,
     /// The number of source connections that the holders of a snapshot may keep open.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub snapshot_sessions_max: Option<u32>,
@@ -114,6 +117,7 @@ impl PlanStrategy {
             scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
+            copied_after: BTreeMap::new(),
             unrelated_databases: Vec::new(),
             assigned_log_gaps: BTreeMap::new(),
             cutover_keys: None,

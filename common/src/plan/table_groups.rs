@@ -25,7 +25,9 @@ pub(super) fn group_small_tables(
 ) -> Vec<Vec<TableNo>> {
     let is_server = plan.target.archive.is_none() && !plan.target.engine.facts().is_file;
     let tables = (0u32..).map(TableNo).zip(&plan.tables);
-    let small: Vec<_> = tables.filter(|(_, table)| is_small(table)).collect();
+    let small: Vec<_> = tables
+        .filter(|(no, table)| is_small(table) && !plan.strategy.copied_after.contains_key(no))
+        .collect();
     if !is_server || small.len() < SMALL_TABLES_MIN {
         return Vec::new();
     }

@@ -45,10 +45,20 @@ impl JobSpec {
             .is_some_and(|rule| [MERGE_RULE, UNSHARDED_MERGE_RULE].contains(&rule.table.as_str()))
     }
 
+    /// Returns whether the job is merged, and no shard key tells its rows from those of other sources.
+    pub fn is_merged_without_shards(&self) -> bool {
+        self.is_merged() && !self.is_sharded()
+    }
+
+    /// Returns the job's place in its merge.
+    pub(crate) fn merge_member(&self) -> Option<GroupMember> {
+        let rule = self.rules.first().filter(|_| self.is_merged())?;
+        serde_json::from_str(rule.filter.as_deref()?).ok()
+    }
+
     /// Returns the patterns of the tables whose rows another member of the merge provides.
     pub(crate) fn foreign_reference_tables(&self) -> Vec<String> {
-        let rule = self.rules.first().filter(|_| self.is_merged());
-        match rule.and_then(|rule| serde_json::from_str(rule.filter.as_deref()?).ok()) {
+        match self.merge_member() {
             Some(GroupMember {
                 index: 1..,
                 kind: GroupKind::Merge(map),

@@ -282,7 +282,8 @@ impl Job {
                         && can_translate_schema(spec, plan)
                         && names.all(is_unchanged))
                     || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
-                grows && is_in_time && is_own && !self.is_cutting_over()
+                let is_allowed = is_own && !plan.loses_merged_cascades(spec);
+                grows && is_in_time && is_allowed && !self.is_cutting_over()
             }
             ("tables.include", _) => self.allows_new_includes(spec),
             ("sharding", _)

@@ -10,6 +10,9 @@
 //! a child deleted before it was copied does not lead to its own children. Orphan cleanup handles these
 //! rows later. If a new parent reuses the values, the old children would not be orphans by then, so
 //! the action runs at that point.
+//!
+//! A merge without shards cannot tell its orphans from the rows of other sources. It copies each table
+//! at a known position, parents first, and runs exactly the actions that a table's copy lacks.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::hash::BuildHasher;
@@ -75,6 +78,10 @@ pub struct CascadeTracker {
     /// The log position of the current source transaction.
     pub order: LogOrder,
     pub history: VacatedKeys,
+    /// Whether the job is the member of a merge without shards.
+    pub is_merged: bool,
+    /// In such a merge, the tables whose copies already have the effects of the pending actions.
+    pub copied_ahead: BTreeSet<TableNo>,
     /// The foreign key numbers and values that `text_keys` checks after the pending actions.
     pub written_text: Vec<(usize, OwnedRow)>,
 }
@@ -96,6 +103,7 @@ impl CascadeTracker {
         Self {
             text_keys: text_keys::watched(plan, spec, &foreign_keys),
             foreign_keys,
+            is_merged: spec.is_merged_without_shards(),
             ..Self::default()
         }
     }

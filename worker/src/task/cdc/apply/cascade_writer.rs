@@ -14,6 +14,7 @@ use connector_base::api::foreign_key_row_search::{RowSearch, SearchCondition};
 use connector_base::{Error, Result};
 
 use super::cascade_tracker::{CascadeTracker, has_text_column};
+use super::other_sources::ChildSearch;
 use super::target_session::ApplySession;
 use crate::runtime::progress_meter::WaitOn;
 use crate::task::cdc::row_transform::ReplicatedTable;
@@ -56,6 +57,11 @@ impl CascadeWriter<'_, '_> {
         Ok(())
     }
 
+    /// Returns whether the rows that an action reaches are those of the current log position.
+    pub fn is_exact(&self) -> bool {
+        self.strict || self.tracker.is_merged
+    }
+
     /// Returns whether CDC applies the changes of both of the key's tables.
     pub fn is_replicated(&self, key: &Cascade) -> bool {
         let suspended = &self.checkpoint.apart.aside;
@@ -71,10 +77,11 @@ impl CascadeWriter<'_, '_> {
             let key = &self.tracker.foreign_keys.keys()[number];
             let mut keys = vec![key.clone()];
             // A child copied with the new values does not lead to descendants with the old values.
-            if !self.strict && action.is_moved() {
+            if !self.is_exact() && action.is_moved() {
                 keys.extend(self.tracker.foreign_keys.below(key));
             }
             keys.retain(|key| !self.checkpoint.apart.aside.contains_key(&key.child));
+            keys.retain(|key| !self.tracker.copied_ahead.contains(&key.child));
             keys.retain(|key| {
                 !is_change_skipped(&self.checkpoint.since, key.child, self.tracker.order)
             });
@@ -157,6 +164,11 @@ impl CascadeWriter<'_, '_> {
         if old.is_empty() {
             return Ok(triggered);
         }
+        if self.tracker.is_merged {
+            let search = ChildSearch::new(&self.session.tables[&key.child], key, &old)?;
+            let checking = Box::pin(self.session.other_sources.require_no_children(key, search));
+            self.session.meter.timed(WaitOn::Source, checking).await?;
+        }
         let mut new = Vec::new();
         for old in &old {
             if let CascadeEffect::Set(cells) = action {
@@ -174,7 +186,10 @@ impl CascadeWriter<'_, '_> {
         let changes = if new.is_empty() {
             delete_rows(table, &old)
         } else {
-            update_rows(table, old.into_iter().zip(new).collect(), self.strict)?
+            let mut updates =
+                update_rows(table, old.into_iter().zip(new).collect(), self.is_exact())?;
+            updates.lacks_indexes = !self.strict;
+            updates
         };
         self.session.apply(changes).await?;
         self.checkpoint.touched.insert(key.child);

@@ -14,6 +14,7 @@ mod foreign_rows;
 mod keyless_snapshot_filter;
 pub(super) mod missed_cascades;
 mod orphan_row_cleanup;
+mod other_sources;
 mod reused_keys;
 mod source_clock;
 mod table_counter;

@@ -18,6 +18,7 @@ use connector_base::api::change_stream_and_applier::{
 use connector_base::{ApplierRequest, Error, Result, TargetApplier, WriteBaselineRequest};
 use tokio::sync::Mutex;
 
+use super::other_sources::OtherSources;
 use super::table_errors::with_table_context;
 use crate::runtime::progress_meter::{ProgressMeter, WaitOn};
 use crate::runtime::work_unit_context::TaskContext;
@@ -38,6 +39,7 @@ pub struct ApplySession<'a> {
     /// The job's plan with the table definitions at the checkpoint.
     pub(super) plan: Arc<Plan>,
     pub tables: ReplicatedTables,
+    pub(super) other_sources: OtherSources<'a>,
     /// Whether the target transaction contains uncommitted changes.
     pub in_transaction: bool,
     /// Bytes flushed to the target since the last commit.
@@ -60,6 +62,7 @@ impl<'a> ApplySession<'a> {
             applier: Arc::new(Mutex::new(applier)),
             tables: tables.collect::<Result<_>>()?,
             plan,
+            other_sources: OtherSources::new(ctx),
             in_transaction: false,
             uncommitted_bytes: 0,
         })

@@ -1,5 +1,7 @@
 //! Orders a buffered change and the unlogged foreign key actions that it triggers.
 
+use std::collections::BTreeSet;
+
 use common::base::id::TableNo;
 use common::cdc::ChangeOp;
 use common::cdc::foreign_key_cascade::PendingCascades;
@@ -36,6 +38,9 @@ impl ApplyBuffer<'_> {
             self.flush().await?;
         }
         let mut actions = self.cascades.triggered_by(no, cause, checked);
+        if self.cascades.is_merged && !self.strict && !actions.is_empty() {
+            Box::pin(self.update_copied_ahead(source)).await?;
+        }
         let resumed = self.cascades.take_deferred(no, cause.new.as_ref());
         let (op, text) = (cause.op, self.cascades.text_values(no, image.as_ref()));
         self.track_change(no, image.as_ref().unwrap_or(cause), &mut actions);
@@ -64,17 +69,33 @@ impl ApplyBuffer<'_> {
         }
         if self.strict {
             self.cascades.written_text.extend(text);
-        } else {
+        } else if !self.cascades.is_merged {
             self.cascades
                 .record_vacated(&actions, &mut self.checkpoints.pending);
         }
         if op == ChangeOp::Delete {
-            if !self.strict {
+            if !self.strict && !self.cascades.is_merged {
                 self.cascades.defer(&mut actions, &self.keyless);
             }
             self.bytes += self.cascades.schedule(actions);
         } else if !actions.is_empty() {
             Box::pin(self.run_update_actions(source, actions)).await?;
+        }
+        Ok(())
+    }
+
+    /// Records the child tables whose copies contain the current transaction. If they have changed,
+    /// the actions of earlier transactions run first.
+    async fn update_copied_ahead(&mut self, source: &dyn Connector) -> Result<()> {
+        let mut ahead = BTreeSet::new();
+        for key in self.cascades.foreign_keys.keys() {
+            if self.keyless.skips(source, key.child)? {
+                ahead.insert(key.child);
+            }
+        }
+        if ahead != self.cascades.copied_ahead {
+            self.flush().await?;
+            self.cascades.copied_ahead = ahead;
         }
         Ok(())
     }
@@ -89,7 +110,7 @@ impl ApplyBuffer<'_> {
         self.flush().await?;
         let mut writer = self.cascade_writer();
         writer.run(actions.clone()).await?;
-        if writer.strict {
+        if writer.is_exact() {
             return text_keys::check(&mut writer, written).await;
         }
         let copying = cascade_recopy::recopy_children(&mut writer, source.followable()?, &actions);
