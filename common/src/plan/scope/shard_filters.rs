@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::predicate::{ValueKind, cel_column};
+use super::translation::extends_condition;
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet};
 use crate::base::id::TableNo;
@@ -168,12 +169,16 @@ impl ShardMap {
 }
 
 /// Combines a table's `own` filter, which may be an earlier result, with that of its shard.
-fn combine(own: Option<&str>, shard: Option<String>) -> Result<Option<String>, String> {
+fn combine(
+    table: &TableSchema,
+    own: Option<&str>,
+    shard: Option<String>,
+) -> Result<Option<String>, String> {
     match (own, shard.map(|filter| filter + MARKER)) {
-        (Some(own), Some(shard)) if own.ends_with(&shard) => Ok(Some(own.to_owned())),
-        (Some(own), _) if own.ends_with(MARKER) => {
-            Err("was copied with another shard key or key type".to_owned())
-        }
+        (Some(own), shard) if own.ends_with(MARKER) => shard
+            .and_then(|shard| extends_condition(own, &shard, table))
+            .map(|_| Some(own.to_owned()))
+            .ok_or_else(|| "was copied with another shard key or key type".to_owned()),
         (Some(own), Some(shard)) if own.contains("//") => Ok(Some(format!("({own}\n) && {shard}"))),
         (Some(own), Some(shard)) => Ok(Some(format!("({own}) && {shard}"))),
         (own, shard) => Ok(shard.or(own.map(str::to_owned))),
@@ -202,7 +207,11 @@ pub(in crate::plan) fn add_shard_filters(
     for (table, root) in sources.iter().zip(root_names(engine, &tables)) {
         let filter = patterns.key(table, &root).and_then(|key| {
             let own = spec.rule_of(table).and_then(|rule| rule.filter.as_deref());
-            combine(own, key.map(|key| map.row_filter(shard, key)).transpose()?)
+            combine(
+                table,
+                own,
+                key.map(|key| map.row_filter(shard, key)).transpose()?,
+            )
         });
         match filter {
             Ok(None) => {}
@@ -255,7 +264,7 @@ impl JobSpec {
             map.row_filter(member.index, key).ok()
         });
         let own = self.rule_of(table).and_then(|rule| rule.filter.as_deref());
-        combine(own, shard).unwrap_or_else(|_| own.map(str::to_owned))
+        combine(table, own, shard).unwrap_or_else(|_| own.map(str::to_owned))
     }
 }
 
@@ -269,7 +278,7 @@ impl TablePlan {
             let condition = map
                 .row_filter(member.index, self.source.column(key)?)
                 .ok()?;
-            let has_own = !filter.strip_suffix(condition.as_str())?.is_empty();
+            let has_own = extends_condition(filter, &condition, &self.source)?;
             Some((condition, has_own))
         });
         // The whole filter is at least as strict.

@@ -20,6 +20,24 @@ pub(super) fn translate_filter(filter: &str, table: &TableSchema) -> Option<Node
     translate(&syntax_tree(filter)?, table, false)
 }
 
+/// Returns whether `filter` has conditions besides `condition`, or `None` unless that is the whole
+/// filter or its last conjunct. Column tests are compared, so their spelling is irrelevant.
+pub(super) fn extends_condition(
+    filter: &str,
+    condition: &str,
+    table: &TableSchema,
+) -> Option<bool> {
+    let (tree, wanted) = (syntax_tree(filter)?, translate_filter(condition, table)?);
+    let is_wanted = |node: &IdedExpr| translate(node, table, false).as_ref() == Some(&wanted);
+    match &tree.expr {
+        _ if is_wanted(&tree) => Some(false),
+        Expr::Call(call) if call.func_name == operators::LOGICAL_AND => {
+            is_wanted(call.args.last()?).then_some(true)
+        }
+        _ => None,
+    }
+}
+
 fn translate(node: &IdedExpr, table: &TableSchema, is_negated: bool) -> Option<Node> {
     if let Some(column) = referenced_column(node, table) {
         let is_boolean = ValueKind::from_column(column) == Some(ValueKind::Boolean);
@@ -192,5 +210,32 @@ impl<'a> Operand<'a> {
             is_negated,
             on_null: on_null.map(|result| result != is_negated),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schema::CanonicalType;
+
+    #[test]
+    fn a_condition_is_found_by_its_structure() {
+        let integer = CanonicalType::Int {
+            bits: 32,
+            unsigned: false,
+        };
+        let table = TableSchema {
+            columns: vec![Column::new("k", "int", integer)],
+            ..TableSchema::default()
+        };
+        for (filter, expected) in [
+            ("k!=null && 5>k // comment", Some(false)),
+            ("(k * k > 1 && k > 0) && (k != null && k < 5)", Some(true)),
+            ("k == 9 || (k != null && k < 5)", None),
+            ("(k != null && k < 6)", None),
+        ] {
+            let found = extends_condition(filter, "(k != null && k < 5)", &table);
+            assert_eq!(found, expected, "{filter}");
+        }
     }
 }
