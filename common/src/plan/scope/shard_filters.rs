@@ -326,9 +326,12 @@ impl Plan {
 
     /// Returns the tables that every member of a split or merge holds in full.
     pub fn reference_tables(&self) -> BTreeSet<TableNo> {
-        let Some(map) = self.shard_map() else {
-            return BTreeSet::new();
-        };
+        self.shard_map()
+            .map(|map| self.reference_tables_in(map))
+            .unwrap_or_default()
+    }
+
+    fn reference_tables_in(&self, map: &ShardMap) -> BTreeSet<TableNo> {
         let patterns = PatternSet::stored(&map.reference);
         let roots = (0u32..).map(TableNo).zip(self.source_roots());
         roots
@@ -350,7 +353,7 @@ impl Plan {
     /// the planned tables as before.
     pub(crate) fn keeps_shards(&self, old: &JobSpec, new: &JobSpec) -> bool {
         let placement = |spec: &JobSpec| {
-            let member = spec.shard_member().ok()??;
+            let member = spec.shard_member().ok()?.or_else(|| spec.merge_member())?;
             let map = member.shard_map()?;
             Some((
                 spec.fills_shard(),
@@ -358,6 +361,8 @@ impl Plan {
                 map.method,
                 map.shards.clone(),
                 self.shard_keys(map),
+                self.reference_tables_in(map),
+                map.method.is_none() && map.keeps_target_rows,
             ))
         };
         placement(old).is_some_and(|before| Some(before) == placement(new))

@@ -307,7 +307,8 @@ impl Job {
         spec.source_failovers = self.spec.source_failovers;
         self.adapt_to_new_hosts(&spec);
         if spec.rules != self.spec.rules
-            && let (Ok(Some(member)), Some(plan)) = (spec.shard_member(), &mut self.plan)
+            && let (Ok(member), Some(plan)) = (spec.shard_member(), &mut self.plan)
+            && let Some(member) = member.or_else(|| spec.merge_member())
         {
             std::sync::Arc::make_mut(plan).strategy.group = Some(member);
         }
