@@ -8,7 +8,7 @@ use super::fixture::{ACCOUNT, LIVE, RunningGroup, Server, query_strings, with_jo
 use crate::faults::fixture::server_control::HeldSession;
 
 /// Tables, views and sequences share their names across databases.
-const SCHEMA: [&str; 19] = [
+const SCHEMA: [&str; 20] = [
     "CREATE DATABASE app CHARACTER SET utf8mb4 COLLATE utf8mb4_bin COMMENT 'it''s */ ours'",
     "CREATE DATABASE `app.eu` CHARACTER SET latin1",
     "CREATE DATABASE app_empty COLLATE utf8mb4_czech_ci",
@@ -27,6 +27,8 @@ const SCHEMA: [&str; 19] = [
     "INSERT INTO app.items VALUES (1), (2), (3)",
     "INSERT INTO `app.eu`.items (parent) VALUES (1), (2), (3)",
     "INSERT INTO `app.eu`.audit VALUES (1), (1)",
+    "CREATE TABLE app.tags (id INT AUTO_INCREMENT PRIMARY KEY, item INT, \
+     FOREIGN KEY (item) REFERENCES app.items (id) ON DELETE CASCADE)",
     "CREATE TABLE app.secrets (id INT PRIMARY KEY)",
     "CREATE TABLE `app.eu`.secrets (id INT PRIMARY KEY)",
 ];
@@ -85,6 +87,10 @@ async fn dump(server: &Server) -> Vec<String> {
 }
 
 async fn change_server(server: &Server, verb: &str) {
+    let (from, to) = match verb {
+        "cutover" => ("app", "`app.eu`"),
+        _ => ("`app.eu`", "app"),
+    };
     server
         .process
         .exec(&[
@@ -96,6 +102,9 @@ async fn change_server(server: &Server, verb: &str) {
             &format!("CREATE DATABASE app_{verb} CHARACTER SET ascii"),
             &format!("CREATE TABLE app_{verb}.items (id INT PRIMARY KEY) SELECT 1 AS id"),
             &format!("CREATE VIEW app_{verb}.report AS SELECT id FROM app.items"),
+            &format!("INSERT INTO {from}.tags VALUES (NULL, 3)"),
+            &format!("RENAME TABLE {from}.tags TO {to}.tags"),
+            &format!("INSERT INTO {to}.tags VALUES (NULL, 3)"),
         ])
         .await;
 }
@@ -220,6 +229,14 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
             query(new, &added).await.pop()
         })
         .await;
+        if verb == "reverse" {
+            let triggers = "SELECT trigger_name FROM information_schema.triggers \
+                WHERE event_object_schema = 'app' AND event_object_table = 'tags'";
+            until("the moved table's write block", short_wait(), || async {
+                (query(new, triggers).await.len() == 3).then_some(())
+            })
+            .await;
+        }
         // A switch is refused until the new table has joined the job.
         let switched = until("the reload to end", short_wait(), || async {
             let output = group.run(&[verb, "--yes", "--wait"]).await;

@@ -20,6 +20,7 @@ use super::new_cascades::{create_indexes, is_fully_linked, keys_of};
 use super::reconcile::Progress;
 use super::state::{Adoption, Ahead, set_constraints};
 use crate::task::cdc::{ApplyBuffer, CdcTask, unlogged_cascades};
+use crate::task::cutover::endpoint::block_reloaded_tables;
 use crate::task::schema::{mirror_objects, port_objects};
 
 type Intent = BTreeMap<TableNo, Adoption>;
@@ -75,6 +76,7 @@ impl CdcTask<'_> {
         });
         let failures = Box::pin(self.alter_tables(buffer, &mut intent, is_repeated)).await?;
         fault_injection::point(Fault::FollowAfterApply).await?;
+        Box::pin(self.block_moved_tables(&intent, &failures)).await?;
         for (no, error) in &failures {
             // A reload would lose what only the target has, as the refused statement would.
             if !intent[no].may_rebuild || error.failure.code == Code::TargetDiffers {
@@ -119,6 +121,31 @@ impl CdcTask<'_> {
         self.stop = self.stop.take().filter(|_| self.stop_exactly);
         self.record_schema_progress(buffer);
         Ok(Progress::Changed)
+    }
+
+    /// Restores the write block of tables that were renamed into another database without their triggers.
+    async fn block_moved_tables(
+        &mut self,
+        intent: &Intent,
+        failures: &BTreeMap<TableNo, Error>,
+    ) -> Result<()> {
+        let ctx = self.ctx;
+        for (no, adoption) in intent {
+            let Some(change) = &adoption.alteration else {
+                continue;
+            };
+            let (before, after) = (&change.before.target, &change.after.target);
+            if before.schema == after.schema || ctx.job.spec.target.databases().is_none() {
+                continue;
+            }
+            if !failures.contains_key(no) {
+                block_reloaded_tables(ctx, vec![after.clone()]).await?;
+            } else if let Err(error) = block_reloaded_tables(ctx, vec![before.clone()]).await {
+                // The rename may have failed because the table is missing.
+                tracing::warn!(lease = %ctx.lease, %error, "cannot restore a table's write block");
+            }
+        }
+        Ok(())
     }
 
     /// Runs the intent's DDL, and returns the error for each table that the target cannot alter.

@@ -30,6 +30,7 @@ use crate::catalog::{columns, create_table_parser, inspection};
 use crate::connection::quote::{database_of, quote_ident, quote_string, table_name};
 use crate::connection::session::database_selection::DATABASE_DENIED;
 use crate::connection::session::{MysqlHost, MysqlSession, SQL_MODE, SQL_MODE_LAX};
+use crate::cutover::drop_trigger_statements;
 use crate::ddl::leased_session::{MysqlDdlSession, with_table_context};
 use crate::ddl::table_lookup::{RELATION_KIND, look_up};
 use crate::ddl::{indexes_and_keys, schema_tasks, sql_builder};
@@ -183,22 +184,29 @@ async fn build_script<'a>(
             .keys
             .add_table(database, table, &altered, &job_tables);
     }
-    let mut moves = Vec::new();
-    for (from, to) in &names.renames {
-        let other = to.schema.as_deref().filter(|_| from.schema != to.schema);
-        script
-            .renames
-            .extend(other.map(sql_builder::create_database_sql));
-        moves.push(
-            [from, to]
-                .map(|name| table_name(database, &named_table(name)))
-                .join(" TO "),
-        );
-    }
-    script
-        .renames
-        .extend((!moves.is_empty()).then(|| format!("RENAME TABLE {}", moves.join(", "))));
+    script.renames = rename_statements(session, database, &names.renames).await?;
     Ok(script)
+}
+
+/// A table that moves between the job's databases loses its write block, which the caller restores.
+async fn rename_statements(
+    session: &mut MysqlSession,
+    database: &str,
+    renames: &[(TableRef, TableRef)],
+) -> Result<Vec<String>> {
+    let (mut statements, mut moves) = (Vec::new(), Vec::new());
+    for (from, to) in renames {
+        let other = to.schema.as_deref().filter(|_| from.schema != to.schema);
+        statements.extend(other.map(sql_builder::create_database_sql));
+        if other.is_some() && session.host().selection.is_some() {
+            let schema = from.schema.as_deref().unwrap_or(database);
+            statements.extend(drop_trigger_statements(session, schema, &from.name).await?);
+        }
+        let names = [from, to].map(|name| table_name(database, &named_table(name)));
+        moves.push(names.join(" TO "));
+    }
+    statements.extend((!moves.is_empty()).then(|| format!("RENAME TABLE {}", moves.join(", "))));
+    Ok(statements)
 }
 
 /// Returns the statements that create the MariaDB sequences that new defaults use.

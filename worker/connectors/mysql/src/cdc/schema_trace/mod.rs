@@ -33,7 +33,6 @@ use super::ddl_parser::TableOperation;
 use super::statement_classifier::TableResolver;
 use super::{confirm_table_dropped, find_position};
 use crate::catalog::inspection::inspect;
-use crate::connection::quote::database_of;
 use crate::connection::session::{MysqlHost, SessionUse};
 
 /// The amount of binlog after which a scan ends if nothing suggests a schema change.
@@ -179,10 +178,12 @@ impl TraceRequest<'_> {
         scan: &'a DdlScan,
         catalog: &'a [TableSchema],
     ) -> Vec<ChangedTable<'a>> {
-        let key = |name: &str| self.names.normalize_case(name);
+        let key = |schema: Option<&String>, name: &str| {
+            [schema.map_or("", String::as_str), name].map(|it| self.names.normalize_case(it))
+        };
         let by_name: HashMap<_, _> = catalog
             .iter()
-            .map(|it| ((&it.schema, key(&it.name)), it))
+            .map(|it| (key(it.schema.as_ref(), &it.name), it))
             .collect();
         let (no_history, mut changed) = (TableHistory::default(), Vec::new());
         for (no, plan) in (0..).map(TableNo).zip(&self.request.tables) {
@@ -192,7 +193,8 @@ impl TraceRequest<'_> {
             {
                 continue;
             }
-            let listed = |name: &str| by_name.get(&(&plan.source.schema, key(name))).copied();
+            let listed =
+                |schema: Option<&String>, name: &str| by_name.get(&key(schema, name)).copied();
             let history = self.history.get(&no).unwrap_or(&no_history);
             let after = since.max(self.request.after.order);
             let mut replay = TableReplay::new(&scan.source, self.spec, plan, history, after);
@@ -203,14 +205,11 @@ impl TraceRequest<'_> {
                     replay.apply(statement);
                 }
             }
-            let new_name = replay.name.filter(|name| {
-                self.names
-                    .is_new(database_of(&self.host.database, &plan.source), name)
-            });
-            let current = listed(&plan.source.name).or_else(|| listed(new_name?));
-            let expected = new_name.or(replay
-                .name
-                .filter(|name| key(name) == key(&plan.source.name)));
+            let database = replay.schema.unwrap_or(&self.host.database);
+            let new_name = replay.name.filter(|name| self.names.is_new(database, name));
+            let current = listed(plan.source.schema.as_ref(), &plan.source.name)
+                .or_else(|| listed(replay.schema, new_name?));
+            let expected = new_name.or(replay.name.filter(|_| replay.is_followed(&plan.source)));
             if current.is_some_and(|it| self.may_cascade_early(scan, &replay, it, catalog)) {
                 replay.unlogged_rows = Some(REASON_CASCADES);
             }
@@ -290,18 +289,14 @@ impl TraceRequest<'_> {
         let mut trace = SchemaTrace::default();
         for table in tables {
             if table.current.is_none() {
-                let name = table
-                    .unlisted_name
-                    .unwrap_or(&table.replay.planned.name)
-                    .to_owned();
-                Box::pin(confirm_table_dropped(
-                    self.host,
-                    &TableRef {
-                        schema: table.replay.planned.schema.clone(),
-                        name,
+                let name = match table.unlisted_name {
+                    Some(name) => TableRef {
+                        schema: table.replay.schema.cloned(),
+                        name: name.to_owned(),
                     },
-                ))
-                .await?;
+                    None => table.replay.planned.place(),
+                };
+                Box::pin(confirm_table_dropped(self.host, &name)).await?;
             }
             if let Some(mut traced) = table.replay.finish(table.current, end) {
                 traced

@@ -40,11 +40,15 @@ struct NativeHistory {
 }
 
 pub struct TableReplay<'a> {
+    server: &'a SourceSettings,
+    /// The settings within `schema`.
     source: SourceSettings,
     spec: &'a JobSpec,
     pub planned: &'a TableSchema,
-    /// The table's name, or `None` once it has been dropped or moved to another database.
+    /// The table's name, or `None` once it has been dropped or moved out of the job's databases.
     pub name: Option<&'a str>,
+    /// The table's database, if databases are the job's schemas.
+    pub schema: Option<&'a String>,
     /// The statements on the table, and on other tables that took its planned name.
     pub statements: Vec<&'a LoggedDdl>,
     /// The position up to which the reader has passed or skips the table's changes.
@@ -62,7 +66,7 @@ pub struct TableReplay<'a> {
 
 impl<'a> TableReplay<'a> {
     pub fn new(
-        source: &SourceSettings,
+        source: &'a SourceSettings,
         spec: &'a JobSpec,
         plan: &'a TablePlan,
         history: &TableHistory,
@@ -71,6 +75,8 @@ impl<'a> TableReplay<'a> {
         let native: NativeHistory = serde_json::from_str(&history.native).unwrap_or_default();
         let is_lost = is_lost_by_failover(history, after, source.generation);
         TableReplay {
+            server: source,
+            schema: plan.source.schema.as_ref(),
             source: source.within(plan.source.schema.as_ref()),
             spec,
             planned: &plan.source,
@@ -88,13 +94,15 @@ impl<'a> TableReplay<'a> {
     }
 
     pub fn apply(&mut self, statement: &'a LoggedDdl) {
-        let affects = |name: &str| {
-            statement
-                .operations
-                .iter()
-                .any(|it| self.source.affects(it, Some(name)))
+        let affects = |source: &SourceSettings, name: &str| {
+            let mut operations = statement.operations.iter();
+            operations.any(|it| source.affects(it, Some(name)))
         };
-        if !self.name.is_some_and(affects) && !affects(&self.planned.name) {
+        let schema = self.planned.schema.as_ref();
+        let former = (self.schema != schema).then(|| self.server.within(schema));
+        if !self.name.is_some_and(|name| affects(&self.source, name))
+            && !affects(former.as_ref().unwrap_or(&self.source), &self.planned.name)
+        {
             return;
         }
         self.statements.push(statement);
@@ -110,9 +118,13 @@ impl<'a> TableReplay<'a> {
                 TableOperation::Alter(_, clauses) => self.alter(statement, clauses),
                 TableOperation::Rename(from, to)
                     if self.source.is_table(from, name)
-                        && self.source.is_database(&to.database) =>
+                        && self.server.is_database(&to.database) =>
                 {
                     self.name = Some(&to.name);
+                    if !self.source.is_database(&to.database) {
+                        self.schema = Some(&to.database);
+                        self.source = self.server.within(self.schema);
+                    }
                 }
                 _ => self.name = None,
             }
@@ -122,7 +134,7 @@ impl<'a> TableReplay<'a> {
     /// Even a statement on an index ends a layout, because MariaDB logs hidden columns for some.
     fn end_layout(&mut self, until: LogOrder) {
         let name = TableRef {
-            schema: self.planned.schema.clone(),
+            schema: self.schema.cloned(),
             name: self.name.unwrap_or(&self.planned.name).to_owned(),
         };
         let columns = self.columns.layout();
@@ -160,9 +172,11 @@ impl<'a> TableReplay<'a> {
     }
 
     /// Returns whether `table` is the followed table rather than a replacement.
-    fn is_followed(&self, table: &TableSchema) -> bool {
-        self.name
-            .is_some_and(|name| self.source.is_same_name(name, &table.name))
+    pub fn is_followed(&self, table: &TableSchema) -> bool {
+        table.schema.iter().all(|it| self.source.is_database(it))
+            && self
+                .name
+                .is_some_and(|name| self.source.is_same_name(name, &table.name))
     }
 
     /// Returns whether the replay has determined other columns than the catalog shows.
