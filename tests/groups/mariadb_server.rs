@@ -260,3 +260,51 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
     group.complete().await;
     assert_eq!(query(&source, "SHOW DATABASES LIKE 'other'").await, [""; 0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn postgres_loses_keys_between_databases_only_with_acceptance() {
+    let source = Server::start(Kind::Mariadb, &["log_bin_trust_function_creators=1"]).await;
+    let (target, dir) = (Server::start(Kind::Postgres, &[]).await, TestDir::new());
+    let parents = source
+        .create(
+            "app",
+            &[
+                "CREATE TABLE items (id INT PRIMARY KEY)",
+                "INSERT INTO items VALUES (1), (2)",
+            ],
+        )
+        .await;
+    let children = [
+        "CREATE TABLE tags (id INT PRIMARY KEY, FOREIGN KEY (id) REFERENCES app.items (id) ON DELETE CASCADE)",
+        "INSERT INTO tags VALUES (1), (2)",
+    ];
+    source.create("app_eu", &children).await;
+    let job = format!(
+        "source = {{ url = '{}' }}\ntarget = {{ url = '{}' }}\ndatabases = {{ include = ['app*'] }}{LIVE}",
+        source.server_url().await,
+        target.server_url().await
+    );
+    let refused = with_job_file(&dir, &job, &["check"])
+        .run()
+        .await
+        .to_string();
+    assert!(
+        refused.contains("omitted-protection:") && !refused.contains("not copied"),
+        "{refused}"
+    );
+
+    let clone = with_job_file(
+        &dir,
+        &job,
+        &["clone", "--accept", "omitted-protection:tags"],
+    )
+    .spawn();
+    let group = RunningGroup::attach(dir, clone).await;
+    parents.exec(&["DELETE FROM items WHERE id = 1"]).await;
+    group.switch("cutover").await;
+    assert_eq!(
+        query_strings(&target.database("app_eu"), "SELECT id::text FROM tags").await,
+        ["2"]
+    );
+    group.complete().await;
+}

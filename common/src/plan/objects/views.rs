@@ -272,7 +272,11 @@ pub(super) fn translate_views<'a>(
         }
     }
     for (object, missing) in waiting.into_values().flatten() {
-        let reason = format!("it reads {missing}, which is not migrated");
+        let reason = if spec.separates_from(&missing) {
+            format!("it reads {missing}, and the target has no views between databases")
+        } else {
+            format!("it reads {missing}, which is not migrated")
+        };
         porting
             .omitted
             .push(ObjectStatus::omitted(&object.source, &reason));

@@ -9,6 +9,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{self, PatternSet};
 use crate::engine::server_url::{ABSENT_OPTION, MAINTENANCE_OPTION, ServerUrl};
 use crate::engine::url_encoding::encode_component;
+use crate::schema::TableRef;
 use crate::spec::job::{Endpoint, JobSpec};
 
 impl DatabaseSelection {
@@ -60,6 +61,16 @@ impl JobSpec {
         self.moves_database_of_server()
             && self.reload.is_none()
             && self.source.engine() == self.target.engine()
+    }
+
+    /// Returns whether `table`, which a key or view of this job references, is in another of the
+    /// server's databases, which the target's engine cannot reference.
+    pub fn separates_from(&self, table: &TableRef) -> bool {
+        let engine = self.source.engine();
+        self.moves_database_of_server()
+            && engine.is_some_and(|it| it.dialect().logs_whole_server())
+            && table.schema.is_some()
+            && table.schema != ServerUrl::parse(&self.source.url).map(|url| url.database())
     }
 
     fn reads_databases_as_schemas(&self) -> bool {

@@ -75,7 +75,7 @@ pub async fn resolve_keys(
         let obstacle = obstacles.get(&key.parent());
         found
             .omitted
-            .extend(obstacle.map(|it| omission(table, key, it)));
+            .extend(obstacle.map(|it| omission(spec, table, key, it)));
     }
     let keeps_external = found.omitted.len() < external.len();
     for table in tables.iter_mut() {
@@ -205,29 +205,44 @@ pub fn omitted_keys(plan: &Plan, spec: &JobSpec, tables: &[TableSchema]) -> Vec<
             .foreign_keys
             .iter()
             .filter(|key| !parents.has_parent_of(key));
-        items.extend(
-            keys.map(|key| omission(table, key, &(Reason::MissingDependency, String::new()))),
-        );
+        items.extend(keys.map(|key| {
+            omission(
+                spec,
+                table,
+                key,
+                &(Reason::MissingDependency, String::new()),
+            )
+        }));
     }
     items
 }
 
-fn omission(table: &TableSchema, key: &ForeignKey, (reason, why): &Obstacle) -> Item {
+fn omission(
+    spec: &JobSpec,
+    table: &TableSchema,
+    key: &ForeignKey,
+    (reason, why): &Obstacle,
+) -> Item {
     let (name, table) = (&key.name, table.full_name());
-    let note = format!(
-        "foreign key {name} of {table} references {}, which is not copied{why}: the foreign key \
-         is not created",
-        key.parent()
-    );
+    let parent = key.parent();
+    // Unlike the selection of some tables, the move of a server does not ask for this loss.
+    let (reason, consequence, why) = if spec.separates_from(&parent) {
+        let why = "and the target has no foreign keys between databases: it will accept rows \
+             without a parent, and cascade no changes";
+        (
+            Reason::NoEquivalent,
+            Consequence::Protection,
+            why.to_owned(),
+        )
+    } else {
+        let why = format!("which is not copied{why}: the foreign key is not created");
+        (*reason, Consequence::Integrity, why)
+    };
+    let note = format!("foreign key {name} of {table} references {parent}, {why}");
     let name = format!("{name} on {table}");
-    Item::omitted(
-        "foreign key",
-        name.trim_start(),
-        *reason,
-        Consequence::Integrity,
-    )
-    .with_parent(table)
-    .with_note(note)
+    Item::omitted("foreign key", name.trim_start(), reason, consequence)
+        .with_parent(table)
+        .with_note(note)
 }
 
 /// Returns the parents of those of the `external` keys that the target does not get.
