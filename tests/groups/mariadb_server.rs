@@ -1,11 +1,14 @@
 //! One job moves the databases of a MariaDB server, with everything that connects them.
 
+use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
+use test_support::servers::mysql9::Mysql9;
 use test_support::test_env::Kind;
 use test_support::wait::until;
 
 use super::fixture::{ACCOUNT, LIVE, RunningGroup, Server, query_strings, with_job_file};
 use crate::faults::fixture::server_control::HeldSession;
+use crate::faults::fixture::server_pool::TestServer;
 
 /// Tables, views and sequences share their names across databases.
 const SCHEMA: [&str; 20] = [
@@ -133,6 +136,30 @@ async fn assert_retired(old: &Server, new: &Server, dir: &TestDir, verb: &str) {
     }
 }
 
+/// Switches once the new table of `database` has reached `new`, and returns the output.
+async fn switch_with_table(
+    group: &RunningGroup,
+    verb: &str,
+    new: &Server,
+    database: &str,
+) -> String {
+    let added = format!(
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = '{database}'"
+    );
+    until("the new table", short_wait(), || async {
+        query(new, &added).await.pop()
+    })
+    .await;
+    // A switch is refused until the new table has joined the job.
+    let switched = until("the reload to end", short_wait(), || async {
+        let output = group.run(&[verb, "--yes", "--wait"]).await;
+        (!output.to_string().contains("ST1007")).then_some(output)
+    })
+    .await;
+    switched.expect_ok();
+    switched.to_string()
+}
+
 async fn servers() -> (Server, Server, String) {
     let settings = ["log_bin_trust_function_creators=1"];
     let (source, target) = (
@@ -222,13 +249,6 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
             )])
             .await;
         change_server(old, verb).await;
-        let added = format!(
-            "SELECT table_name FROM information_schema.tables WHERE table_schema = 'app_{verb}'"
-        );
-        until("the new table", short_wait(), || async {
-            query(new, &added).await.pop()
-        })
-        .await;
         if verb == "reverse" {
             let triggers = "SELECT trigger_name FROM information_schema.triggers \
                 WHERE event_object_schema = 'app' AND event_object_table = 'tags'";
@@ -237,13 +257,7 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
             })
             .await;
         }
-        // A switch is refused until the new table has joined the job.
-        let switched = until("the reload to end", short_wait(), || async {
-            let output = group.run(&[verb, "--yes", "--wait"]).await;
-            (!output.to_string().contains("ST1007")).then_some(output)
-        })
-        .await;
-        switched.expect_ok();
+        switch_with_table(&group, verb, new, &format!("app_{verb}")).await;
         assert_eq!(dump(new).await, dump(old).await, "{verb}");
 
         assert_retired(old, new, &group.dir, verb).await;
@@ -306,5 +320,75 @@ async fn postgres_loses_keys_between_databases_only_with_acceptance() {
         query_strings(&target.database("app_eu"), "SELECT id::text FROM tags").await,
         ["2"]
     );
+    group.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failback_from_mysql_creates_databases_and_names_their_objects() {
+    let Some(mysql) = Mysql9::start() else { return };
+    let target = Server {
+        kind: Kind::Mariadb,
+        process: TestServer::Mysql9(mysql),
+    };
+    let account = [
+        format!("CREATE USER {ACCOUNT}"),
+        format!("GRANT ALL ON *.* TO {ACCOUNT}"),
+    ];
+    target.database("").exec(&account).await;
+    let source = Server::start(Kind::Mariadb, &["log_bin_trust_function_creators=1"]).await;
+    source
+        .create("app", &["CREATE TABLE items (id INT PRIMARY KEY)"])
+        .await;
+    let job = format!(
+        "source = {{ url = '{}' }}\ntarget = {{ url = '{}' }}\ndatabases = {{ include = ['app*'] }}{}",
+        source.server_url().await,
+        target.url("").trim_end_matches('/'),
+        LIVE.replace("[follow]", "[follow]\ndrift = 'apply'")
+    );
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    group.switch("cutover").await;
+    let changes = [
+        "CREATE DATABASE app_empty CHARACTER SET latin2",
+        "CREATE DATABASE app_new CHARACTER SET ascii",
+        "CREATE VIEW app_new.report AS SELECT id FROM app.items",
+        "CREATE TABLE app_new.items (id INT PRIMARY KEY)",
+    ];
+    target.database("").exec(&changes).await;
+    let switched = switch_with_table(&group, "reverse", &source, "app_new").await;
+    assert!(switched.contains("view app_new.report"), "{switched}");
+    let charsets = "SELECT default_character_set_name FROM information_schema.schemata \
+        WHERE schema_name LIKE 'app_%' ORDER BY schema_name";
+    assert_eq!(query(&source, charsets).await, ["latin2", "ascii"]);
+    group.complete().await;
+}
+
+/// Starts a group, and runs `sql` on the source while its first cutover blocks writes.
+async fn interrupt_cutover(source: &Server, job: &str, sql: &[&str]) -> RunningGroup {
+    let (dir, hold) = (TestDir::new(), FaultHold::new());
+    let clone = with_job_file(&dir, &format!("{job}{LIVE}"), &["clone"]);
+    let clone = clone
+        .env("STERNA_FAULT", &hold.at("cutover-closed"))
+        .spawn();
+    let mut group = RunningGroup::attach(dir, clone).await;
+    group.run(&["cutover", "--yes"]).await.expect_ok();
+    group
+        .process
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    source.process.exec(sql).await;
+    hold.release();
+    group
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_database_created_during_the_cutover_rolls_it_back() {
+    let (source, target, job) = servers().await;
+    let group = interrupt_cutover(&source, &job, &["CREATE DATABASE app_late"]).await;
+    group
+        .until("the rollback", |it| it["cutover"]["step"] == "undone")
+        .await;
+    group.until_in_sync().await;
+    group.switch("cutover").await;
+    assert_eq!(dump(&target).await, dump(&source).await);
     group.complete().await;
 }

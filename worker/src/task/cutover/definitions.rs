@@ -15,7 +15,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{Result, Role};
 
 use super::endpoint::CutoverEndpoint;
-use super::measure_downtime;
+use super::{measure_downtime, new_databases};
 use crate::preflight::{self, access_control::AccessMigration, target_exposure};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::find_new_tables;
@@ -28,6 +28,7 @@ pub async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> 
     let mut checks = Box::pin(check_new_side(ctx, step)).await?;
     checks.extend(Box::pin(missing_parents::check(ctx, step.to.end())).await?);
     checks.extend(check_created_tables(ctx, step)?);
+    checks.extend(Box::pin(new_databases::check_objects(ctx)).await);
     let mut omitted = Vec::new();
     let listed = if ctx.job.spec.reverse.is_some() {
         Box::pin(inventory::check_active_side(ctx))
@@ -220,10 +221,11 @@ async fn find_unplanned_tables(ctx: &TaskContext) -> Result<Option<Failure>> {
     }))
 }
 
-/// Fails if a table or column was added on the old side after the pre-cutover checks, because its
+/// Fails if a database, table or column was added on the old side after the checks, because its
 /// data would be lost. Reads the full catalog, which can take seconds, only if an unknown name
 /// appears.
 pub async fn reject_late_ddl(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+    Box::pin(new_databases::settle(ctx)).await?;
     if !ctx.plan()?.surveyed {
         return Ok(());
     }

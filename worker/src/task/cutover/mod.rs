@@ -10,6 +10,7 @@ pub(crate) mod hook_checks;
 pub mod hooks;
 mod late_writes;
 mod measure_downtime;
+mod new_databases;
 mod prechecks;
 mod probe;
 pub mod recovery;

@@ -60,12 +60,14 @@ impl DatabaseServer for MysqlHost {
     async fn create_database(&self, name: &str, locale: Option<&DatabaseLocale>) -> Result<()> {
         let mut session = self.open(Role::Target, SessionUse::Ddl).await?;
         let options = supported_options(&mut session, locale).await?;
+        let definition = format!("{} {options}", quote_ident(name));
         session
-            .run(&format!(
-                "CREATE DATABASE IF NOT EXISTS {} {options}",
-                quote_ident(name)
-            ))
+            .run(&format!("CREATE DATABASE IF NOT EXISTS {definition}"))
             .await?;
+        // A selected database gets the source's defaults even if it exists.
+        if self.selection.is_some() {
+            session.run(&format!("ALTER DATABASE {definition}")).await?;
+        }
         Ok(())
     }
 }
