@@ -392,3 +392,15 @@ async fn a_database_created_during_the_cutover_rolls_it_back() {
     assert_eq!(dump(&target).await, dump(&source).await);
     group.complete().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_reopens_the_others_after_the_first_database_is_dropped() {
+    let (source, _target, job) = servers().await;
+    source.process.exec(&["CREATE DATABASE a"]).await;
+    let _group = interrupt_cutover(&source, &job, &["DROP DATABASE a"]).await;
+    until("writes on the source", short_wait(), || async {
+        let mut session = HeldSession::connect(&source.database("app")).await;
+        session.run("INSERT INTO items VALUES ()").await.ok()
+    })
+    .await;
+}

@@ -76,7 +76,7 @@ impl BlockedTables {
         self.own.contains_key(&self.key(table))
     }
 
-    fn is_whole(&self, table: &BlockedTableName) -> bool {
+    pub(super) fn is_whole(&self, table: &BlockedTableName) -> bool {
         matches!(self.own.get(&self.key(table)), Some(None))
     }
 

@@ -47,6 +47,7 @@ use self::blocked_tables::{BlockedTables, tables_to_block};
 use self::trigger_ddl::{TriggerStatement, run_with_lock_retries};
 use crate::MysqlConnector;
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
+use crate::connection::session::database_selection::UNKNOWN_DATABASE;
 use crate::connection::session::host_state::{CONTROL_TABLE, SERVER_COMMENT};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 use crate::error::{DUPLICATE_KEY, LOCK_WAIT_TIMEOUT, MysqlError, NO_SUCH_TABLE};
@@ -77,7 +78,17 @@ async fn open_session(host: &MysqlHost, work: &WriteBlockRequest) -> Result<Mysq
         CheckScope::Target => Role::Target,
         CheckScope::Source | CheckScope::Both => Role::Source,
     };
-    let mut session = host.open_new(role, SessionUse::Ddl).await?;
+    let mut session = match host.open_new(role, SessionUse::Ddl).await {
+        // The other databases must be unblocked even if the first one was dropped.
+        Err(failed)
+            if host.selection.is_some() && failed.error.failure.code == Code::NoSuchDatabase =>
+        {
+            let mut server = Box::new(host.clone());
+            "information_schema".clone_into(&mut server.database);
+            server.open_new(role, SessionUse::Ddl).await?
+        }
+        opened => opened?,
+    };
     // One second is the shortest timeout available.
     session
         .run("SET SESSION lock_wait_timeout = 1, innodb_lock_wait_timeout = 1")
@@ -92,6 +103,10 @@ fn control_table(host: &MysqlHost) -> String {
         quote_ident(&host.database),
         quote_ident(CONTROL_TABLE)
     )
+}
+
+fn is_missing(failed: &MysqlError) -> bool {
+    [NO_SUCH_TABLE, UNKNOWN_DATABASE].contains(&failed.number)
 }
 
 fn is_lock_conflict(failed: &MysqlError) -> bool {
@@ -173,6 +188,8 @@ fn missing_trigger_sql(
         let is_final = |own: &TableSchema| own.non_transactional && own.name == table.1;
         let is_after = conditions.needs_stored_row && !work.tables.iter().any(is_final);
         let timing = if is_after { "AFTER" } else { "BEFORE" };
+        // If its database is dropped and created again, the control table lacks the job's row.
+        let default = u8::from(host.selection.is_some() && tables.is_whole(table));
         let tests = conditions.any_of.iter().map(|condition| {
             format!(
                 "IF {condition} THEN SELECT closed INTO shut FROM {control} WHERE job = '{job}' LOCK IN \
@@ -181,7 +198,7 @@ fn missing_trigger_sql(
         });
         let sql = format!(
             "CREATE TRIGGER {database}.{trigger} {timing} {event} ON {database}.{name} FOR EACH ROW BEGIN \
-             DECLARE shut INT DEFAULT 0; {}IF @sterna_pass IS NULL THEN {} IF shut = 1 THEN SIGNAL \
+             DECLARE shut INT DEFAULT {default}; {}IF @sterna_pass IS NULL THEN {} IF shut = 1 THEN SIGNAL \
              SQLSTATE 'HY000' SET MYSQL_ERRNO = 1290, MESSAGE_TEXT = {refusal}; END IF; END IF; END",
             if tables.is_own(table) {
                 ""
@@ -292,7 +309,7 @@ async fn read_token(
         work.job
     );
     match session.query_value(&sql).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(None),
+        Err(failed) if is_missing(&failed) => Ok(None),
         token => Ok(token?.and_then(|token| token.parse().ok())),
     }
 }
@@ -476,9 +493,14 @@ async fn unblock_writes(
     host: &MysqlHost,
     work: &WriteBlockRequest,
 ) -> Result<()> {
-    if !has_control_row(session, host, work).await?
-        || read_only_mode::disable_read_only(session, host, work).await?
-    {
+    if !has_control_row(session, host, work).await? {
+        // Triggers that have outlived the control table's database reject every write.
+        if host.selection.is_some() {
+            Box::pin(drop_block_triggers(session, host, work)).await?;
+        }
+        return Ok(());
+    }
+    if read_only_mode::disable_read_only(session, host, work).await? {
         return Ok(());
     }
     set_block_state(session, host, work, OPEN).await
@@ -515,7 +537,7 @@ async fn control_row_matches(
     let (control, job) = (control_table(host), &work.job);
     let sql = format!("SELECT 1 FROM {control} WHERE job = '{job}' AND {condition}");
     match session.query_row(&sql).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => Ok(false),
+        Err(failed) if is_missing(&failed) => Ok(false),
         row => Ok(row?.is_some()),
     }
 }
@@ -562,7 +584,7 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
     // crashed.
     let left = format!("SELECT COUNT(*) FROM {control}");
     let left = match session.query_value(&left).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => None,
+        Err(failed) if is_missing(&failed) => None,
         left => left?,
     };
     if left.as_deref() != Some("0") {
@@ -570,7 +592,7 @@ async fn remove_write_block(host: &MysqlHost, work: &WriteBlockRequest) -> Resul
     }
     // Lock the table, because another job may be installing its write block.
     match session.run(&format!("LOCK TABLES {control} WRITE")).await {
-        Err(failed) if failed.number == NO_SUCH_TABLE => return Ok(()),
+        Err(failed) if is_missing(&failed) => return Ok(()),
         locked => locked?,
     };
     let dropped = metadata_tables::drop_if_empty(&mut session, &[&control]).await;

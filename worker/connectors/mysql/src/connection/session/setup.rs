@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::base::limits;
 use connector_base::shared::connection::own_statement_counts;
@@ -164,6 +165,17 @@ impl MysqlHost {
         chosen.map_err(|error| MysqlError { number: 0, error })
     }
 
+    fn with_creation_remedy(&self, mut error: Error, role: Role) -> Error {
+        let name = quote_ident(&self.database);
+        if self.selection.is_none() || error.failure.code != Code::NoSuchDatabase {
+            return error.or_make(role, &name);
+        }
+        error.failure.what += "; the job needs this database to move and block the others";
+        let fix = format!("CREATE DATABASE {name}; -- it may stay empty; then resume the job");
+        error.failure.fixes.push(fix);
+        error
+    }
+
     /// Opens a session that has no settings yet.
     async fn connect_host(
         &self,
@@ -172,6 +184,8 @@ impl MysqlHost {
     ) -> Result<MysqlSession, MysqlError> {
         let deadline = Duration::from_millis(limits::CONNECT_DEADLINE_MS);
         let (name, started) = (host.name(), Instant::now());
+        let mut host = host.clone();
+        host.database.clone_from(&self.database);
         let conn = loop {
             let failed = match timeout(deadline, host.connect_driver()).await {
                 Err(_) => return Err(MysqlError::timed_out(&name, "connecting")),
@@ -180,7 +194,7 @@ impl MysqlHost {
             };
             let is_full = TOO_MANY_CONNECTIONS.contains(&failed.number);
             if !(is_full && self.pool.wait_for_free_slot(&failed.error, started).await) {
-                let error = failed.error.or_make(role, &quote_ident(&self.database));
+                let error = self.with_creation_remedy(failed.error, role);
                 return Err(MysqlError { error, ..failed });
             }
         };
