@@ -3,7 +3,7 @@
 use test_support::processes::sterna_command::TestDir;
 use test_support::test_env::Kind;
 
-use super::fixture::{ACCOUNT, LIVE, RunningGroup, Server, query_strings, with_job_file};
+use super::fixture::{LIVE, RunningGroup, Server, query_strings, with_job_file};
 
 const ITEMS: &str = "CREATE TABLE items (id serial PRIMARY KEY); INSERT INTO items DEFAULT VALUES";
 const PROPERTIES: &str = "SELECT concat_ws('|', datname, encoding, datcollate, to_jsonb(d) ->> 'datlocprovider', \
@@ -34,10 +34,7 @@ async fn databases_are_created_with_their_properties_and_roles() {
         "CREATE ROLE unused LOGIN",
         "ALTER ROLE unused IN DATABASE app SET work_mem = '9MB'",
     ]).await;
-    target
-        .process
-        .exec(&[&format!("ALTER ROLE {ACCOUNT} CREATEROLE")])
-        .await;
+    target.allow_role_creation().await;
     let job = job_file(&source, &target).await;
 
     let live = with_job_file(&dir, &format!("{job}{LIVE}"), &["check"])
@@ -112,5 +109,72 @@ async fn a_new_database_refuses_the_switch_in_both_directions() {
     )
     .await;
     assert_eq!(ids, ["1", "2", "3"]);
+    group.complete().await;
+}
+
+/// Starts a live group of two databases. The primary's database uses none of the added roles.
+async fn start_with_roles() -> (Server, Server, String, RunningGroup) {
+    let source = Server::start(Kind::Postgres, &[]).await;
+    let target = Server::start(Kind::Postgres, &[]).await;
+    source.create("app", &[ITEMS]).await;
+    source
+        .create(
+            "app2",
+            &[
+                ITEMS,
+                "CREATE ROLE clerk; CREATE ROLE tuned; CREATE ROLE unused LOGIN",
+                "GRANT SELECT ON items TO clerk",
+                "ALTER ROLE clerk SET work_mem = '5MB'",
+                "ALTER ROLE unused SET work_mem = '6MB'",
+                "ALTER ROLE tuned IN DATABASE app2 SET work_mem = '7MB'",
+                "ALTER DATABASE app2 SET work_mem = '8MB'",
+            ],
+        )
+        .await;
+    source.allow_role_creation().await;
+    target.allow_role_creation().await;
+    let job = format!("grants = true\n{}{LIVE}", job_file(&source, &target).await);
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    (source, target, job, group)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_primary_migrates_all_roles() {
+    let (source, target, _, group) = start_with_roles().await;
+    let verified = group.run(&["verify"]).await;
+    verified.expect_ok();
+    assert!(!verified.to_string().contains("work_mem"), "{verified}");
+
+    group.switch("cutover").await;
+    for (member, has_all_roles) in [("shop.app", true), ("shop.app2", false)] {
+        let status = group
+            .sterna(&["status", "-j", member, "-o", "json"])
+            .ok()
+            .await;
+        let checks = status.json()["cutover"].to_string();
+        assert_eq!(
+            checks.contains("password of unused"),
+            has_all_roles,
+            "{checks}"
+        );
+    }
+    target
+        .database("app2")
+        .exec(&[
+            "CREATE ROLE late; CREATE ROLE stranger",
+            "GRANT SELECT ON items TO late",
+            "ALTER ROLE late SET work_mem = '9MB'",
+        ])
+        .await;
+    group.switch("reverse").await;
+    target.process.exec(&["DROP ROLE stranger"]).await;
+    let roles = "SELECT concat_ws('|', rolname, rolconfig, has_table_privilege(oid, 'items', 'SELECT')) \
+                 FROM pg_roles WHERE rolname ~ '^(clerk|tuned|unused|late|stranger)$' ORDER BY 1";
+    for sql in [roles, PROPERTIES] {
+        assert_eq!(
+            query_strings(&target.database("app2"), sql).await,
+            query_strings(&source.database("app2"), sql).await
+        );
+    }
     group.complete().await;
 }

@@ -93,6 +93,12 @@ impl AccessRule {
         self.kind == AccessKind::Privilege && privileges.is_some_and(|list| list.contains('('))
     }
 
+    /// Returns whether a rule of a server's move concerns an account rather than a database.
+    pub fn is_server_wide(&self) -> bool {
+        self.kind <= AccessKind::Membership
+            || (self.kind == AccessKind::Setting && self.object.is_empty())
+    }
+
     /// Returns the rule as an object that a DDL task can create.
     pub fn to_object(&self) -> SchemaObject {
         let statement = |sql: &String| Vec::from_iter((!sql.is_empty()).then(|| sql.clone()));

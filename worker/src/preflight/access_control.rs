@@ -6,12 +6,14 @@ use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::access_control::{AccessKind, AccessRule, PUBLIC, rules_for_job};
 use common::schema::{Engine, SchemaObject};
-use common::spec::job::JobSpec;
+use common::spec::group::GroupMember;
+use common::spec::job::{FollowMode, JobSpec};
 use connector_base::api::access_control::{AccessGap, AccessMode, AccessRequest};
 use connector_base::shared::preflight::check_result_builders::{check_not_run, with_fixes};
 use connector_base::{Connector, LeaseCheck, Result};
 
 const CHECK_NAME: &str = "grants";
+const ROLES_CHECK: &str = "server-roles";
 /// Maximum number of gaps that a check names.
 const GAPS_SHOWN_MAX: usize = 20;
 
@@ -45,6 +47,18 @@ impl AccessMigration<'_> {
         rules.retain(|rule| {
             self.spec.grants || (rule.kind == AccessKind::Setting && rule.account == PUBLIC)
         });
+        let member = self.plan.and_then(|plan| plan.strategy.group.as_ref());
+        if !self.spec.migrates_server_roles() {
+            return Ok(rules);
+        }
+        if member.is_some_and(GroupMember::is_primary) {
+            rules.retain(|rule| !rule.is_server_wide());
+            rules.extend(self.source.database_server()?.roles().await?);
+        } else if self.spec.follow == FollowMode::Live {
+            // The primary may come later, so a member keeps the roles that its objects need. A one-time
+            // copy also keeps their settings, because it must be usable even if the primary fails.
+            rules.retain(|rule| rule.kind != AccessKind::Setting || !rule.is_server_wide());
+        }
         Ok(rules)
     }
 
@@ -121,9 +135,10 @@ pub(super) async fn check(
     (engine, to): (Engine, Engine),
     spec: &JobSpec,
 ) -> Option<Check> {
-    let creates =
-        spec.purpose.is_migration() && spec.reload.is_none() && (spec.adopt || !spec.has_rows());
-    if !(spec.grants || spec.migrates_database_settings()) || !creates || spec.target.is_archive() {
+    if !(spec.grants || spec.migrates_database_settings())
+        || !creates_accounts(spec)
+        || spec.target.is_archive()
+    {
         return None;
     }
     if engine != to {
@@ -145,6 +160,44 @@ pub(super) async fn check(
             "owners, privileges and settings are not tested until the database exists".to_owned();
     }
     Some(check)
+}
+
+/// Rehearses all roles of a server, if `member` is the one that migrates them.
+pub(super) async fn check_server_roles(
+    source: &dyn Connector,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    member: Option<&GroupMember>,
+) -> Option<Check> {
+    if !member?.is_primary() || !spec.migrates_server_roles() || !creates_accounts(spec) {
+        return None;
+    }
+    let rehearsal = async {
+        let rules = source.database_server()?.roles().await?;
+        let request = AccessRequest {
+            rules,
+            mode: AccessMode::Rehearse(Vec::new()),
+            current: LeaseCheck::always(),
+        };
+        target.writable()?.sync_access(request).await
+    };
+    Some(match rehearsal.await {
+        Ok(gaps) if gaps.is_empty() => Check::passed(
+            ROLES_CHECK,
+            CheckScope::Both,
+            "the target accepts all roles",
+        ),
+        Ok(gaps) => {
+            let mut check = to_check(gaps);
+            ROLES_CHECK.clone_into(&mut check.name);
+            check
+        }
+        Err(error) => check_not_run(ROLES_CHECK, CheckScope::Both, error),
+    })
+}
+
+fn creates_accounts(spec: &JobSpec) -> bool {
+    spec.purpose.is_migration() && spec.reload.is_none() && (spec.adopt || !spec.has_rows())
 }
 
 fn describe(gaps: &[AccessGap]) -> String {

@@ -214,6 +214,11 @@ pub(crate) async fn check_catalog(
     let catalog = planned.catalog();
     // The dry run has its own plan, in which all losses are accepted.
     let definitions = ddl_dry_run::check(target, spec, catalog).await;
+    let member = planned.group.as_ref();
+    let roles = Box::pin(access_control::check_server_roles(
+        source, target, spec, member,
+    ))
+    .await;
     let oids = Box::pin(large_objects::check(source, target, spec, &catalog.objects)).await;
     let scope = row_ownership::check(target, spec, planned).await;
     let old_rows = change_ownership::check(source, spec, planned).await;
@@ -244,6 +249,7 @@ pub(crate) async fn check_catalog(
         .chain(old_rows)
         .chain(hazards)
         .chain(shards)
+        .chain(roles)
         .chain(check_outside_cascades(spec, catalog))
         .chain(check_outside_parents(spec, catalog))
         .chain(assessment_input::check_behavior(spec, planned))

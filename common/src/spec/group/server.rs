@@ -73,6 +73,12 @@ impl JobSpec {
             && table.schema != ServerUrl::parse(&self.source.url).map(|url| url.database())
     }
 
+    /// Returns whether the primary of the job's group migrates all roles of the server. A failback
+    /// does not, because the new server may have unrelated roles.
+    pub fn migrates_server_roles(&self) -> bool {
+        self.grants && self.migrates_database_settings() && self.reverse.is_none()
+    }
+
     fn reads_databases_as_schemas(&self) -> bool {
         let engine = self.source.engine();
         engine == self.target.engine() && engine.is_some_and(|it| it.dialect().logs_whole_server())

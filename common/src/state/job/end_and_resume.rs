@@ -5,7 +5,7 @@ use crate::base::id::{JobId, Millis};
 use crate::base::remedy::{Action, Remedy, RunMode};
 use crate::protocol::lease::Epoch;
 use crate::protocol::task::{ResolveUnit, TaskKind};
-use crate::spec::job::BackupChainRole;
+use crate::spec::job::{BackupChainRole, FollowMode};
 use crate::state::table::transition::ReloadEvent;
 use crate::state::{Ending, EventKind, Intent, Job, PartitionStage, Phase, State};
 
@@ -26,6 +26,17 @@ impl State {
             && job.spec.moves_database_of_server()
         {
             failure = failure.fix("restore the database, or omit it with --exclude-database");
+        }
+        let is_final = job.spec.follow != FollowMode::Live || job.should_finish();
+        if is_final
+            && job.is_group_member()
+            && job.leads_cutover()
+            && job.spec.migrates_server_roles()
+        {
+            failure = failure.fix(
+                "this job also migrates the server's roles: if you exclude its database after another \
+                 member has completed, copy the remaining roles and role settings yourself",
+            );
         }
         let failure = match job.plan {
             Some(_) => {

@@ -357,8 +357,6 @@ fn classify_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, 
         "XX000" if message.contains("cache lookup failed") || message.contains("with OID") => {
             (Transient, generic_code(role))
         }
-        // Jobs in two databases have altered one role at the same time.
-        "XX000" if message.contains("tuple concurrently") => (Transient, generic_code(role)),
         _ if sqlstate.starts_with("08") => (Transient, Code::Unreachable),
         _ if sqlstate.starts_with("28") => (Permanent, Code::AccessDenied),
         // Data exception: the column's type cannot represent the value.

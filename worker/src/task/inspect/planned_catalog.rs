@@ -11,7 +11,7 @@ use common::spec::job::JobSpec;
 pub struct PlannedCatalog<'a> {
     spec: &'a JobSpec,
     catalog: &'a mut Catalog,
-    group: Option<GroupMember>,
+    pub(crate) group: Option<GroupMember>,
     plan: OnceLock<Option<Arc<Plan>>>,
 }
 

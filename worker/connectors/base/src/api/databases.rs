@@ -1,6 +1,7 @@
 //! The catalog of one database, and the list and creation of the databases on its server.
 
 use async_trait::async_trait;
+use common::schema::access_control::AccessRule;
 use common::schema::locale::DatabaseLocale;
 use common::schema::{EndpointFacts, SchemaObject, TableSchema, WriteCounters};
 use common::spec::job::JobSpec;
@@ -36,6 +37,11 @@ pub trait DatabaseServer: Send + Sync {
     /// Returns whether the connected database holds any object of a user.
     async fn is_in_use(&self) -> Result<bool> {
         Ok(true)
+    }
+
+    /// Returns the server-wide rules of all roles, if the server moves with one job for each database.
+    async fn roles(&self) -> Result<Vec<AccessRule>> {
+        Ok(Vec::new())
     }
 
     /// Returns what inspection would find in a new target database.

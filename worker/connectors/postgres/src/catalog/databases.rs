@@ -4,6 +4,7 @@ use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::limits::TRANSFER_DEADLINE_MS;
 use common::engine::url_encoding::decode_component;
+use common::schema::access_control::AccessRule;
 use common::schema::locale::DatabaseLocale;
 use common::spec::job::JobSpec;
 use connector_base::api::databases::DatabaseServer;
@@ -11,6 +12,7 @@ use connector_base::shared::connection::server_instance_pin::{number_column, tex
 use connector_base::{Error, Inspection, Result, Role};
 
 use super::inspection;
+use super::roles_and_grants::read_server_roles;
 use super::table_queries::USER_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose};
@@ -52,6 +54,11 @@ impl DatabaseServer for PgEndpoint {
         );
         let mut session = self.open(Role::Source, PgPurpose::Read).await?;
         Ok(session.scalar(&sql).await?.as_deref() != Some("false"))
+    }
+
+    async fn roles(&self) -> Result<Vec<AccessRule>> {
+        let mut session = self.open_new(Role::Source, PgPurpose::Read).await?;
+        read_server_roles(&mut session).await
     }
 
     async fn inspect_new_database(&self, spec: &JobSpec) -> Result<Inspection> {

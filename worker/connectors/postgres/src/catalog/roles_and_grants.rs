@@ -79,6 +79,8 @@ const LARGE_OBJECT_OWNERS: &str = "SELECT 'LARGE OBJECTS OF ' || lomowner::regro
 pub enum RoleScope {
     /// The roles of this database, with password hashes if they are readable.
     Source,
+    /// Like `Source`, with the roles that have only settings in this database.
+    Member,
     /// Like `Source`, with the roles that have no privilege in this database.
     Server,
     /// The roles of this database, without password hashes.
@@ -96,7 +98,7 @@ pub async fn read_rules(
 ) -> Result<Vec<AccessRule>> {
     session.set_search_path(&["pg_catalog"]).await?;
     let readable = "SELECT has_table_privilege('pg_catalog.pg_authid', 'SELECT')::text";
-    let sees_hashes = matches!(scope, RoleScope::Source | RoleScope::Server)
+    let sees_hashes = !matches!(scope, RoleScope::Backup | RoleScope::Target)
         && session.scalar(readable).await?.as_deref() == Some("true");
     let parts = [
         accounts_query(sees_hashes),
@@ -132,7 +134,7 @@ pub async fn read_database_properties(session: &mut PgSession) -> Result<Vec<Acc
     query_as(session, &sql).await
 }
 
-/// Reads the rules of a job's database. A server's move includes all roles and database settings.
+/// Reads the rules of a job's database. A server's move includes the database's properties.
 pub async fn read_job_rules(
     session: &mut PgSession,
     default_schema: &str,
@@ -141,17 +143,27 @@ pub async fn read_job_rules(
     let scope = if spec.target.is_archive() {
         RoleScope::Backup
     } else if spec.moves_server() && spec.grants && spec.reverse.is_none() {
-        RoleScope::Server
+        RoleScope::Member
     } else {
         RoleScope::Source
     };
     let mut rules = read_rules(session, default_schema, scope).await?;
     if spec.moves_server() {
         rules.extend(read_database_properties(session).await?);
-        for rule in &mut rules {
-            rule.database_wide &= rule.kind != AccessKind::Setting;
+        for rule in rules.iter_mut().filter(|it| it.kind == AccessKind::Setting) {
+            rule.database_wide = false;
+            if rule.grant.contains(THIS_DATABASE) {
+                THIS_DATABASE.clone_into(&mut rule.object);
+            }
         }
     }
+    Ok(rules)
+}
+
+/// Reads all roles, with their attributes, memberships and server-wide settings.
+pub async fn read_server_roles(session: &mut PgSession) -> Result<Vec<AccessRule>> {
+    let mut rules = read_rules(session, "", RoleScope::Server).await?;
+    rules.retain(|rule| rule.is_server_wide() && !rule.grant.contains(THIS_DATABASE));
     Ok(rules)
 }
 
@@ -240,8 +252,16 @@ fn objects_cte(default_schema: &str) -> String {
 fn roles_cte(scope: RoleScope) -> String {
     let listed = match scope {
         RoleScope::Target => "true",
+        RoleScope::Member => {
+            "NOT g.built_in AND (g.oid IN (TABLE above) OR (g.role <> quote_ident(current_user) AND g.oid IN \
+             (SELECT setrole FROM pg_db_role_setting JOIN pg_database d ON d.oid = setdatabase WHERE \
+             d.datname = current_database())))"
+        }
+        // Sterna's own role is listed only if this database uses it, or if it owns data in another.
         RoleScope::Server => {
-            "NOT g.built_in AND (g.oid IN (TABLE above) OR g.role <> quote_ident(current_user))"
+            "NOT g.built_in AND (g.oid IN (TABLE above) OR g.role <> quote_ident(current_user) OR g.oid IN \
+             (SELECT refobjid FROM pg_shdepend WHERE classid IN ('pg_database'::regclass, 'pg_class'::regclass) \
+             AND deptype = 'o'))"
         }
         RoleScope::Source | RoleScope::Backup => "NOT g.built_in AND g.oid IN (TABLE above)",
     };

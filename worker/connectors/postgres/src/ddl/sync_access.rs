@@ -28,6 +28,9 @@ use crate::error::UNIQUE_VIOLATION;
 
 /// SQLSTATE of a role that a concurrent job or an interrupted batch has created.
 const DUPLICATE_OBJECT: &str = "42710";
+/// SQLSTATEs of an `ALTER ROLE` that another session has overtaken. The statement does not lock the role,
+/// and advisory locks do not span databases.
+const ROLE_CONFLICTS: [&str; 2] = ["XX000", UNIQUE_VIOLATION];
 /// Maximum number of objects tried in a rehearsal. Each holds locks until the rollback.
 const REHEARSED_OBJECTS_MAX: usize = 1_000;
 
@@ -283,9 +286,14 @@ impl AccessSync {
         } else {
             self.ddl.execute_each(statements).await
         };
-        let Err(failed) = outcome else {
+        let Err(mut failed) = outcome else {
             return Ok(None);
         };
+        if matches!(statements, [only] if only.starts_with("ALTER ROLE "))
+            && ROLE_CONFLICTS.contains(&failed.sqlstate.as_str())
+        {
+            failed.error.class = ErrorClass::Transient;
+        }
         if failed.error.class != ErrorClass::Permanent {
             return Err(failed.into());
         }
