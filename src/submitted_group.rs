@@ -147,7 +147,8 @@ impl SubmittedGroup {
             .unfinished()
             .filter(|job| is_cancelled(job) || !is_wanted(job, wanted))
         {
-            Box::pin(resume::cancel(client, &job.job)).await?;
+            let report = |text: &str| crate::output::print_note(false, text);
+            Box::pin(resume::cancel(client, &job.job, report)).await?;
         }
         Box::pin(client.submit_group(wanted, &new_uid())).await?;
         Ok(true)

@@ -160,7 +160,7 @@ impl GroupStart<'_> {
         if let Some(name) = replaced {
             self.progress
                 .print_message("cancelling the previous run's group and starting a new one");
-            resume::cancel(self.client, name).await?;
+            resume::cancel(self.client, name, |text| self.progress.print_message(text)).await?;
         }
         if members.len() > 1 {
             self.progress.print_message(&format!(

@@ -443,7 +443,8 @@ pub async fn cancel_job(
             return Ok(false);
         }
         output::print_note(global.quiet, "cancelling the job …");
-        resume::cancel(&client, name).await.map(|()| true)
+        let report = |text: &str| output::print_note(global.quiet, text);
+        resume::cancel(&client, name, report).await.map(|()| true)
     };
     let ended = tokio::select! {
         ended = Box::pin(ending) => ended,

@@ -25,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// Maximum wait for cancelling the previous job, which includes resolving its transactions on the
 /// target.
 const CANCEL_DEADLINE: Duration = Duration::from_secs(120);
+const CANCEL_REPORT_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) const START_OVER: &str =
     "to start over, add --target-mode recreate, which drops the job's tables on the target";
 
@@ -309,7 +310,7 @@ async fn submit(
 ) -> Result<()> {
     if let Some(job) = replaced {
         progress.print_message("cancelling the previous run's job and starting a new one");
-        cancel(client, &job.job).await?;
+        cancel(client, &job.job, |text| progress.print_message(text)).await?;
     }
     let uid = new_uid();
     dir.save(Some(SubmittedJob::new(&uid, spec)))?;
@@ -372,19 +373,39 @@ pub(super) async fn retry_while_stopping<T>(request: impl AsyncFn() -> Result<T>
     }
 }
 
-pub async fn cancel(client: &ClusterClient, name: &str) -> Result<()> {
+/// Cancels a job or group and waits for its cleanup. `report` prints what delays the cleanup.
+pub async fn cancel(client: &ClusterClient, name: &str, report: impl Fn(&str)) -> Result<()> {
     client.set_intent(name, "cancel").await?;
     let deadline = Instant::now() + CANCEL_DEADLINE;
+    let mut report_at = Instant::now();
+    let mut reason = "its cleanup on the source and target has not finished".to_owned();
     while Instant::now() < deadline {
         let status = client.job_status(name).await?;
         if matches!(status.phase, Phase::Cancelled | Phase::Completed) {
             return Ok(());
         }
+        // A cleanup that has failed withdraws the intent.
+        if status.phase == Phase::Failed
+            && status.intent != Intent::Cancel
+            && let Some(mut failure) = status.failure
+        {
+            failure.what = format!("cannot finish cancelling {name}: {}", failure.what);
+            return Err(failure);
+        }
+        if let Some(blocker) = status.waits_for {
+            reason = format!("the cleanup is waiting for {blocker}");
+            if Instant::now() >= report_at {
+                report(&reason);
+                report_at = Instant::now() + CANCEL_REPORT_INTERVAL;
+            }
+        }
         sleep(POLL_INTERVAL).await;
     }
-    let what = "timed out cancelling the previous run's job: its transactions on the target are not \
-         resolved yet";
-    Err(Failure::new(Code::TimedOut, what))
+    let failure = Failure::new(
+        Code::TimedOut,
+        format!("timed out cancelling {name}: {reason}"),
+    );
+    Err(failure.fix("run the same command again to finish cancelling"))
 }
 
 #[cfg(test)]

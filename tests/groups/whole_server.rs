@@ -1,9 +1,10 @@
 //! A PostgreSQL server moves with its databases' properties, and no database is left behind.
 
-use test_support::processes::sterna_command::TestDir;
+use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::Kind;
+use test_support::wait::until;
 
-use super::fixture::{LIVE, RunningGroup, Server, query_strings, with_job_file};
+use super::fixture::{ACCOUNT, LIVE, RunningGroup, Server, query_strings, with_job_file};
 
 const ITEMS: &str = "CREATE TABLE items (id serial PRIMARY KEY); INSERT INTO items DEFAULT VALUES";
 const PROPERTIES: &str = "SELECT concat_ws('|', datname, encoding, datcollate, to_jsonb(d) ->> 'datlocprovider', \
@@ -177,4 +178,40 @@ async fn only_the_primary_migrates_all_roles() {
         );
     }
     group.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelling_survives_dropped_databases_and_reports_a_failed_cleanup() {
+    let (source, mut target, job, mut group) = start_with_roles().await;
+    group.process.kill().await;
+    let active = "SELECT slot_name::text FROM pg_replication_slots WHERE active";
+    until("the slots to be idle", short_wait(), || async {
+        query(&source, active).await.is_empty().then_some(())
+    })
+    .await;
+    source.process.drop_database("app").await;
+    target.process.drop_database("app2").await;
+    target
+        .process
+        .exec(&[&format!("ALTER ROLE {ACCOUNT} NOLOGIN")])
+        .await;
+    target.process.stop().await;
+
+    let cancel = || with_job_file(&group.dir, &job, &["clone", "--cancel"]);
+    let mut waiting = cancel().spawn();
+    waiting
+        .wait_output("the cleanup is waiting for", short_wait())
+        .await;
+    target.process.run().await;
+    let refused = waiting.finish(short_wait()).await;
+    assert!(refused.to_string().contains("ST2002"), "{refused}");
+    assert_ne!(refused.code, 0, "{refused}");
+
+    target
+        .process
+        .exec(&[&format!("ALTER ROLE {ACCOUNT} LOGIN")])
+        .await;
+    cancel().ok().await;
+    let slots = "SELECT slot_name::text FROM pg_replication_slots";
+    assert_eq!(query(&source, slots).await, [""; 0]);
 }

@@ -90,6 +90,12 @@ async fn poll_until_phase(
                 {
                     output::print_note(quiet, &format!("{job}: {current}"));
                 }
+                if phase == Phase::Cancelled
+                    && let Some(blocker) = &status.waits_for
+                    && last.as_ref().is_none_or(|it| it.waits_for.is_none())
+                {
+                    output::print_note(quiet, &format!("{job}: waiting for {blocker}"));
+                }
                 (last, queued) = (Some(status), states.queued);
             }
             // The cluster was reachable before, so it may be electing a leader or restarting.
