@@ -58,10 +58,11 @@ async fn databases_are_created_with_their_properties_and_roles() {
     }
     assert_eq!(query(&target, PROPERTIES).await, [""; 0]);
 
-    with_job_file(&dir, &job, &["clone", "--grants"])
-        .run()
-        .await
-        .expect_ok();
+    let read_only = "ALTER DATABASE app SET default_transaction_read_only=on";
+    source.process.exec(&[read_only]).await;
+    let cloned = with_job_file(&dir, &job, &["clone", "--grants"]).ok().await;
+    assert!(cloned.to_string().contains(read_only), "{cloned}");
+    target.process.exec(&[read_only]).await;
     assert_eq!(
         query(&target, PROPERTIES).await,
         query(&source, PROPERTIES).await

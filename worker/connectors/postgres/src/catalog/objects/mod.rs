@@ -356,14 +356,18 @@ pub async fn add_role_notes(
     notes: &mut Notes,
 ) -> Result<()> {
     if spec.moves_server() && spec.loads_live_database() {
-        let sql = "SELECT string_agg(s, ', ') FROM pg_database d, LATERAL (SELECT c || coalesce(' of role ' || \
-                   nullif(setrole, 0)::regrole, '') FROM pg_db_role_setting, unnest(setconfig) c WHERE \
+        // On the target, these would also stop Sterna's own writes and sessions.
+        let sql = "SELECT string_agg('ALTER ' || s, '; ' ORDER BY s) FROM pg_database d, LATERAL (SELECT \
+                   concat_ws(' IN ', 'ROLE ' || CASE WHEN setrole <> 0 THEN setrole::regrole::text WHEN \
+                   setdatabase = 0 THEN 'ALL' END, CASE WHEN setdatabase <> 0 THEN format('DATABASE %I', \
+                   d.datname) END) || ' SET ' || c FROM pg_db_role_setting, unnest(setconfig) c WHERE \
                    setdatabase IN (0, d.oid) AND c ~ '^default_transaction_read_only=' UNION ALL SELECT \
-                   'CONNECTION LIMIT 0' WHERE d.datconnlimit = 0) v(s) WHERE d.datname = current_database()";
-        if let Some(settings) = session.scalar(sql).await? {
+                   format('DATABASE %I CONNECTION LIMIT 0', d.datname) WHERE d.datconnlimit = 0) v(s) WHERE \
+                   d.datname = current_database()";
+        if let Some(statements) = session.scalar(sql).await? {
             notes.push(format!(
-                "not migrated: {settings}; such settings may serve to stop the source's clients, so \
-                 apply them on the target yourself"
+                "settings that stop writes or connections are not migrated; to keep them, run this on \
+                 the target after the job has completed: {statements}"
             ));
         }
     }
