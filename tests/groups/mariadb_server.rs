@@ -240,6 +240,9 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
         (query(&source, readers).await.len() == 1).then_some(())
     })
     .await;
+    let pending = "ALTER DATABASE app COMMENT 'applied at the cutover'";
+    source.process.exec(&[pending]).await;
+    group.run(&["verify"]).await.expect_ok();
 
     for (verb, old, new) in [("cutover", &source, &target), ("reverse", &target, &source)] {
         target

@@ -14,8 +14,8 @@ use crate::plan::{self, Plan, TablePlan, mapping, naming};
 use crate::schema::inventory::HIDDEN_KIND;
 use crate::schema::table_index::TableIndex;
 use crate::schema::{
-    CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, TableSchema,
-    table_hierarchy,
+    CanonicalType, Catalog, CellForm, Column, Engine, ExistingObjects, ObjectStage, SchemaObject,
+    TableSchema, table_hierarchy,
 };
 use crate::spec::job::{FollowMode, JobPurpose, JobSpec, TargetMode, VerifyMode};
 use crate::spec::transform_rules::ColumnRule;
@@ -202,6 +202,9 @@ pub fn part_count(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> u32 {
 fn ignore_expected_missing_objects(plan: &mut Plan, spec: &JobSpec) {
     let follows =
         matches!(&spec.purpose, JobPurpose::Verify(options) if options.following.is_some());
+    // Empty databases and the defaults of databases are synced at the cutover.
+    plan.schema_differences
+        .retain(|diff| !follows || diff.kind != SchemaObject::DATABASE);
     // A CDC job creates these objects only on completion, because they would act on replicated
     // changes.
     let excused: BTreeSet<(String, String)> = std::mem::take(&mut plan.objects)
