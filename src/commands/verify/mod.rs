@@ -2,6 +2,7 @@
 //! the reports.
 
 mod on_cluster;
+mod reference_copies;
 pub(super) mod resync_dry_run;
 
 use common::base::error_code::{Code, Failure};
@@ -232,9 +233,12 @@ impl Reporter<'_> {
     fn report(&mut self, found: Comparison<'_>) -> Result<u8> {
         self.require_matches(&found)?;
         let (args, global) = (self.args, self.global);
-        let mut report = VerifyReport::from_status(found.status, args.plan.as_deref())?;
+        // Of two active copies of a reference table, either may be the correct one.
+        let is_repairable = self.member.is_none() || found.extension.group.is_some();
+        let plan = args.plan.as_deref().filter(|_| is_repairable);
+        let mut report = VerifyReport::from_status(found.status, plan)?;
         report.inventory.clone_from(found.inventory);
-        if let Some(path) = &args.plan {
+        if let Some(path) = plan {
             let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());
             self.plans.push(RepairPlan::new(
                 found.spec,

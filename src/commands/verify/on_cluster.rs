@@ -12,7 +12,7 @@ use common::status::verification_job::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{Comparison, Reporter, validate_spec, verify_options};
+use super::{Comparison, Reporter, reference_copies, validate_spec, verify_options};
 use crate::cli::{GlobalArgs, VerifyArgs};
 use crate::cluster_client::{ClusterClient, new_uid, poll_interval};
 use crate::commands::job::group::for_each_member;
@@ -29,28 +29,64 @@ const NAME_ATTEMPTS: usize = 8;
 pub(super) async fn run(name: &str, reporter: &mut Reporter<'_>, signals: Signals) -> Result<u8> {
     let global = reporter.global;
     let client = ClusterClient::for_cluster(global)?;
-    let members = client.member_names(name).await?;
+    let mut members = client.member_names(name).await?;
     if members.is_empty() {
-        return Box::pin(verify_job(&client, name, reporter, signals)).await;
+        return Box::pin(verify_job(&client, name, None, reporter, signals)).await;
     }
+    let references = Box::pin(reference_copies::derive_specs(
+        &client,
+        &members,
+        reporter.args,
+    ))
+    .await?;
+    members.extend(references.iter().map(|spec| spec.name.clone()));
     for_each_member(name, &members, global, async |at: usize| {
         reporter.member = Some(members[at].clone());
-        Box::pin(verify_job(&client, &members[at], reporter, signals.clone())).await
+        let spec = references.iter().find(|spec| spec.name == members[at]);
+        Box::pin(verify_job(
+            &client,
+            &members[at],
+            spec,
+            reporter,
+            signals.clone(),
+        ))
+        .await
     })
     .await
 }
 
+/// Runs the verification `spec`, or else that of the job `name`.
 async fn verify_job(
     client: &ClusterClient,
     name: &str,
+    spec: Option<&JobSpec>,
     reporter: &mut Reporter<'_>,
     mut signals: Signals,
 ) -> Result<u8> {
     let (args, global) = (reporter.args, reporter.global);
     let mut progress = ProgressDisplay::new(args.progress, global);
     let mut submitted = None;
+    let verifying = async {
+        let extension = JobSpecExtension::default();
+        let spec = match spec {
+            Some(spec) => {
+                Box::pin(submit_or_attach(
+                    client,
+                    name,
+                    spec.clone(),
+                    &extension,
+                    &progress,
+                ))
+                .await?
+            }
+            None => Box::pin(submit_derived(client, name, args, &progress)).await?,
+        };
+        submitted = Some(spec.name.clone());
+        let status = wait_for_end(client, &spec.name, args.timeout, &mut progress).await?;
+        Ok::<_, Failure>((status, spec))
+    };
     let end = tokio::select! {
-        end = submit_and_wait(client, name, args, &mut progress, &mut submitted) => Ok(end?),
+        end = Box::pin(verifying) => Ok(end?),
         stop = signals.wait_for_stop() => Err(stop),
     };
     progress.finish();
@@ -74,14 +110,13 @@ async fn verify_job(
     }
 }
 
-/// Submits the verification job, or finds the one already running, and waits for it to end.
-async fn submit_and_wait(
+/// Submits the verification job, or finds the one already running.
+async fn submit_derived(
     client: &ClusterClient,
     name: &str,
     args: &VerifyArgs,
-    progress: &mut ProgressDisplay,
-    submitted: &mut Option<String>,
-) -> Result<(JobStatus, JobSpec)> {
+    progress: &ProgressDisplay,
+) -> Result<JobSpec> {
     let (job, spec) = (client.job_status(name).await?, client.spec(name).await?);
     let spec = match &spec.purpose {
         // The named job is itself a verification, so show its report again.
@@ -102,9 +137,7 @@ async fn submit_and_wait(
             submit_or_attach(client, &job.job, derived, &extension, progress).await?
         }
     };
-    *submitted = Some(spec.name.clone());
-    let status = wait_for_end(client, &spec.name, args.timeout, progress).await?;
-    Ok((status, spec))
+    Ok(spec)
 }
 
 /// Submits the verification as `NAME-verify-N`, unless an identical one is already running.
