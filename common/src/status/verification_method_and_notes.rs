@@ -150,7 +150,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
         notes.extend(names.iter().map(|name| format!("{name}: {note}")));
     }
     if job.spec.is_sharded()
-        && !job.spec.verifies_placement()
+        && job.stream.is_some()
         && job.is_group_member()
         && job.complete
         && job.authority.is_source()
@@ -159,6 +159,7 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
                     meanwhile can be missing from the target, or be there twice";
         notes.push(note.to_owned());
     }
+    notes.extend(job.describe_pending_opening());
     notes.extend(inexact_generated_notes(job));
     notes.extend(job.inconsistency_notes());
     notes.extend(job.ported_objects().filter_map(|object| object.note()));

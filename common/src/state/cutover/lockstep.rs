@@ -7,7 +7,8 @@ use super::attempt::SwitchProgress;
 use super::wrong_state;
 use crate::base::error_code::{Code, Failure};
 use crate::base::id::JobId;
-use crate::cutover::{HookKind, Side};
+use crate::cutover::{CutoverOperation, CutoverTask, HookKind, Side};
+use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;
 use crate::spec::group::GroupMember;
 use crate::state::{Applied, CutoverStep, Intent, Job, Phase, Rejected, State};
@@ -38,6 +39,31 @@ impl Job {
         !self
             .group()
             .is_some_and(|it| it.delegates_write_block(&self.spec, self.authority))
+    }
+
+    /// Returns whether the task enables writes on a new database without which the group has continued.
+    pub(super) fn is_pending_opening(&self, task: &CutoverTask) -> bool {
+        task.act == CutoverOperation::Open { side: task.to }
+            && self.is_group_member()
+            && self.cutover_step() > Some(CutoverStep::Opening)
+    }
+
+    /// Tells the user what to do while the job has such a task.
+    pub(crate) fn describe_pending_opening(&self) -> Option<String> {
+        let mut tasks = self.waiting_tasks().chain(self.leased_tasks());
+        let (_, task) = tasks.find(
+            |(_, task)| matches!(&task.kind, TaskKind::Cutover(it) if self.is_pending_opening(it)),
+        )?;
+        let why = task
+            .last_failure
+            .as_ref()
+            .map_or("no answer", |it| it.what.as_str());
+        Some(format!(
+            "the group has switched, but writes could not be enabled on the {} of job {} ({why}); \
+             restore that server, and Sterna enables them; if it is permanently lost, see \
+             docs/operations/groups.md",
+            self.authority, self.spec.name
+        ))
     }
 
     fn fails_to_reopen(&self) -> bool {
@@ -83,6 +109,9 @@ impl State {
             if switch.is_none() || dry_run || !jobs().any(Job::has_failing_hook) {
                 return Err(super::already_in_progress(active, dry_run));
             }
+        }
+        if let Some(what) = jobs().find_map(Job::describe_pending_opening) {
+            return Err(wrong_state(what));
         }
         if let Some(job) = jobs().find(|job| job.is_group_member() && job.phase == Phase::Cancelled)
         {
@@ -134,7 +163,7 @@ impl State {
         let (side, lost, open) = (lost.authority, &lost.spec.name, &open.spec.name);
         Some(format!(
             "the {side} of job {open} already accepts writes, so the group cannot switch back \
-             without the {side} of job {lost}; restore that server, and the switch continues"
+             without the {side} of job {lost}; the switch continues without that server"
         ))
     }
 
@@ -209,6 +238,7 @@ impl State {
 
     /// Advances the members for which the last command has opened a barrier.
     pub(crate) fn advance_groups(&mut self) {
+        self.continue_without_lost_databases();
         loop {
             let mut idle: BTreeMap<_, Vec<JobId>> = BTreeMap::new();
             for (id, job) in self
@@ -235,6 +265,33 @@ impl State {
             }
             if !has_advanced {
                 return;
+            }
+        }
+    }
+
+    /// Ends the wait for new databases that keep failing once all others accept writes. The group cannot
+    /// switch back then, so waiting would only keep all clients paused. Their tasks are still retried.
+    fn continue_without_lost_databases(&mut self) {
+        let is_decided = |id: JobId| {
+            self.jobs[&id].lacks_new_side() || self.has_finished_step(id, CutoverStep::Opening)
+        };
+        let lost = self.jobs().filter(|(id, job)| {
+            job.is_group_member()
+                && job.lacks_new_side()
+                && self.describe_partial_opening(*id).is_some()
+                && self.members_with(*id).into_iter().all(is_decided)
+        });
+        let lost = Vec::from_iter(lost.map(|(id, _)| id));
+        for id in lost {
+            self.begin_step(id, CutoverStep::Switching);
+            let job = self.existing_job(id);
+            let found = job.describe_pending_opening();
+            if let Some((found, attempt)) = found.zip(job.cutover.as_deref_mut()) {
+                let check =
+                    Check::warning("writes-enabled", attempt.to.end(), Code::CheckFound, found);
+                attempt
+                    .found
+                    .push(check.means("the clients of that database cannot write"));
             }
         }
     }

@@ -275,7 +275,9 @@ impl Job {
     /// Adds the task that drops the active side's triggers when an attempt has ended. With them,
     /// applications would depend on Sterna's account.
     pub(super) fn add_block_trigger_removal(&mut self) {
+        // The removal would outdate the fencing token of a pending task that enables writes.
         let is_due = self.phase == Phase::CutOver
+            && self.describe_pending_opening().is_none()
             && self
                 .plan
                 .iter()

@@ -490,6 +490,7 @@ impl Job {
                 .cutover
                 .iter()
                 .all(|attempt| attempt.dry_run || attempt.step.is_over()),
+            TaskKind::Cutover(step) if self.is_pending_opening(step) => true,
             // Blocks writes on a side that was unreachable during an emergency failback.
             TaskKind::Cutover(step) => {
                 step.act == CutoverOperation::Close && step.to == self.authority
