@@ -70,10 +70,18 @@ impl JobSpec {
     /// Returns whether the final verification requires that no row has entered or left the shard. Members
     /// that end without a cutover stop at different moments, between which a row could change its shard.
     pub fn verifies_placement(&self) -> bool {
-        self.is_sharded()
-            && self.loads_live_database()
-            && self.verify == VerifyMode::Full
-            && !self.allow_changing_source
+        self.is_sharded() && self.loads_live_database() && self.verify == VerifyMode::Full
+    }
+
+    /// Fails for a shard whose final verification is turned off, so that only a cutover may end it.
+    pub fn require_placement_check(&self) -> Result<(), Failure> {
+        if !self.is_sharded() || !self.loads_live_database() || self.verifies_placement() {
+            return Ok(());
+        }
+        let what = "without a cutover, a row that changes its shard can be lost or doubled, and \
+                    `--verify none` would not detect that";
+        let fix = "repeat the clone or apply command with `--verify full`, or use --follow and `sterna cutover`";
+        Err(Failure::new(Code::WrongState, what).fix(fix))
     }
 
     /// Returns the validated contents of the job's shard rule.

@@ -63,6 +63,9 @@ impl State {
         if job.complete {
             return Ok(Applied::Done);
         }
+        job.spec
+            .require_placement_check()
+            .map_err(Rejected::Refused)?;
         job.complete = true;
         // During a reload, replication of the other tables continues.
         if self.reload_of(id).is_none() {

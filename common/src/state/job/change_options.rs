@@ -41,6 +41,7 @@ impl State {
             let what = format!("{}; the job is {}", names.join(", "), job.phase);
             return Err(Rejected::Refused(Failure::new(Code::OptionFixed, what)));
         }
+        job.check_placement_verified(&spec)?;
         self.check_new_hosts(id, &spec)?;
         let job = self.job_mut(id)?;
         if is_reloading {
@@ -99,6 +100,14 @@ impl Job {
             return Err(Rejected::WrongState("the job is ending".to_owned()));
         }
         Ok(())
+    }
+
+    /// Rejects options with which a shard would end without a cutover and without verification.
+    fn check_placement_verified(&self, spec: &JobSpec) -> Result<(), Rejected> {
+        if self.phase == Phase::CutOver || (spec.follow == FollowMode::Live && !self.complete) {
+            return Ok(());
+        }
+        spec.require_placement_check().map_err(Rejected::Refused)
     }
 
     /// Rejects a change of the table selection, as is necessary while a reload is running.
@@ -271,7 +280,7 @@ impl Job {
                 let is_own = self.spec.reload.is_none()
                     && self.spec.reverse.is_none()
                     && !self.spec.target.is_archive();
-                // A new table that cannot be translated must not prevent a failback.
+                // A new table that cannot be replicated must not prevent a failback.
                 let is_unchanged = |name: String| spec.excludes(&name) == self.spec.excludes(&name);
                 let mut names = plan
                     .tables
@@ -279,7 +288,7 @@ impl Job {
                     .flat_map(|it| [it.source.full_name(), it.target.full_name()]);
                 let is_in_time = (is_copied && self.is_followed())
                     || (self.phase == Phase::CutOver
-                        && can_translate_schema(spec, plan)
+                        && (can_translate_schema(spec, plan) || spec.is_sharded())
                         && names.all(is_unchanged))
                     || (self.phase == Phase::Failed && self.excludes_only_objects(spec));
                 let is_allowed = is_own && !plan.loses_merged_cascades(spec);

@@ -72,7 +72,7 @@ pub async fn check(
                 check_foreign_keys(&plan, &keys),
             ]);
         }
-        checks.extend((plan.follow != FollowMode::Live).then(|| consistency_warning(spec)));
+        checks.extend((plan.follow != FollowMode::Live).then(|| check_consistency(spec)));
     }
     checks
 }
@@ -95,15 +95,22 @@ fn warning(name: &str, found: impl Into<String>) -> Check {
     Check::warning(name, CheckScope::Source, Code::CheckFound, found)
 }
 
-fn consistency_warning(spec: &JobSpec) -> Check {
+fn check_consistency(spec: &JobSpec) -> Check {
+    if let Err(failure) = spec.require_placement_check() {
+        return Check::failed(
+            "shard-consistency",
+            CheckScope::Source,
+            Code::CheckFailed,
+            failure.what,
+        )
+        .means("the shards could differ from the source although the job succeeds")
+        .fix(format!("-- {}", failure.fixes.join("; ")));
+    }
     warning(
         "shard-consistency",
         "without --follow, each shard is copied as of a different moment",
     )
-    .means(match spec.verifies_placement() {
-        true => "the final verification fails if rows are inserted, deleted or moved meanwhile",
-        false => "a row that changes its shard meanwhile can be missing or copied twice",
-    })
+    .means("the final verification fails if rows are inserted, deleted or moved meanwhile")
     .fix("-- stop writes during the copy, or use --follow and a cutover")
 }
 
