@@ -56,6 +56,13 @@ impl Databases {
         )
     }
 
+    fn merge_job(&self, target: &str) -> String {
+        let [target, first, second] = [target, "s0", "s1"].map(|name| self.server.url(name));
+        format!(
+            "target = {{ url = '{target}' }}\nsources = [{{ url = '{first}' }}, {{ url = '{second}' }}]\n{SHARDING}\n"
+        )
+    }
+
     /// Inserts orders on both shards, and asserts that no two orders have the same key.
     async fn generate_keys(&self) {
         for (tenant, shard) in self.shards.iter().enumerate() {
@@ -118,7 +125,10 @@ async fn split_and_fail_back(kind: Kind) {
     let rename = ["UPDATE countries SET name = 'Myanmar'"];
     second.exec(&rename).await;
     assert_failback_refused(&group, "reference-copies").await;
+    let verified = group.run(&["verify"]).await;
+    assert_eq!(verified.code, 10, "{verified}");
     first.exec(&rename).await;
+    group.run(&["verify"]).await.expect_ok();
     group.switch("reverse").await;
     assert!(all.is_merged_in(&all.whole).await);
     assert_eq!(query_strings(&all.whole, COUNTRIES).await, ["Myanmar"]);
@@ -185,12 +195,83 @@ async fn misplaced_duplicate_and_exchanged_rows_are_not_lost() {
     until_merged().await;
     until_failback_is_ready(&group).await;
 
-    let create = ["CREATE TABLE later AS SELECT 1 AS tenant"];
-    second.exec(&create).await;
-    assert_failback_refused(&group, "tables-left-behind").await;
-    all.whole.exec(&create).await;
     group.switch("reverse").await;
     assert!(all.is_merged_in(&all.whole).await);
+    group.complete().await;
+}
+
+async fn fail_back_with_new_table(kind: Kind) {
+    let all = Databases::create(kind).await;
+    let [first, second] = &all.shards;
+    let group = RunningGroup::start(TestDir::new(), &(all.split_job() + LIVE)).await;
+    group.switch("cutover").await;
+    let create = "CREATE TABLE later (id serial PRIMARY KEY, tenant int)";
+    first
+        .exec(&[create, "INSERT INTO later VALUES (1, 0)"])
+        .await;
+    second
+        .exec(&[create, "INSERT INTO later VALUES (2, 1), (3, 1)"])
+        .await;
+    assert_failback_refused(&group, "tables-left-behind").await;
+    all.whole
+        .exec(&[create, "INSERT INTO later VALUES (1, 0), (2, 1)"])
+        .await;
+    group
+        .until("the new table to be reported", |it| {
+            it["cutover"]["reverse"]["warnings"]
+                .to_string()
+                .contains("later")
+        })
+        .await;
+    assert_failback_refused(&group, "tables-left-behind").await;
+
+    all.whole.exec(&["DELETE FROM later"]).await;
+    let job = all
+        .merge_job("whole")
+        .replace(", reference = ['countries']", "");
+    with_job_file(&TestDir::new(), &job, &["clone", "-t", "later"])
+        .ok()
+        .await;
+    for database in [second, &all.whole] {
+        database.exec(&["INSERT INTO later VALUES (4, 1)"]).await;
+    }
+    group.switch("reverse").await;
+    all.whole
+        .exec(&["INSERT INTO later (tenant) VALUES (0)"])
+        .await;
+    let blocks = "SELECT CONCAT(trigger_name) FROM information_schema.triggers WHERE event_object_table = 'later'";
+    assert!(!query_strings(second, blocks).await.is_empty());
+
+    let output = group.run(&["cutover", "--yes", "--wait"]).await;
+    assert!(
+        output.code != 0 && output.to_string().contains("tables-left-behind"),
+        "{output}"
+    );
+    group.complete().await;
+}
+
+#[tokio::test]
+async fn postgres_failback_compares_a_new_table() {
+    Box::pin(fail_back_with_new_table(Kind::Postgres)).await;
+}
+
+#[tokio::test]
+async fn mariadb_failback_compares_a_new_table() {
+    Box::pin(fail_back_with_new_table(Kind::Mariadb)).await;
+}
+
+#[tokio::test]
+async fn an_unverified_split_needs_a_cutover() {
+    let all = Databases::create(Kind::Postgres).await;
+    let job = all.split_job() + "verify = 'none'\n";
+    let output = with_job_file(&TestDir::new(), &job, &["clone"]).run().await;
+    assert!(
+        output.code != 0 && output.to_string().contains("shard-consistency"),
+        "{output}"
+    );
+    let group = RunningGroup::start(TestDir::new(), &(job + LIVE)).await;
+    assert_ne!(group.run(&["complete", "--yes"]).await.code, 0);
+    group.switch("cutover").await;
     group.complete().await;
 }
 
@@ -207,10 +288,7 @@ async fn copy_then_merge(kind: Kind) {
     all.generate_keys().await;
 
     let merged = all.server.create("merged", &[]).await;
-    let [target, first, second] = ["merged", "s0", "s1"].map(|name| all.server.url(name));
-    let job = format!(
-        "target = {{ url = '{target}' }}\nsources = [{{ url = '{first}' }}, {{ url = '{second}' }}]\n{SHARDING}{LIVE}"
-    );
+    let job = all.merge_job("merged") + LIVE;
     let group = RunningGroup::start(TestDir::new(), &job).await;
     group.switch("cutover").await;
     merged

@@ -129,7 +129,7 @@ pub fn trigger_condition(predicate: &RowPredicate, event: &str) -> String {
     }
 }
 
-pub(crate) fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
+pub fn table_on_side(table: &TablePlan, side: Side) -> &TableSchema {
     match side {
         Side::Source => &table.source,
         Side::Target => &table.target,

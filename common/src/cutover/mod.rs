@@ -17,6 +17,7 @@ pub mod schema_changes;
 pub mod sequence_values;
 pub mod target_only_columns;
 pub mod translated_schema;
+pub mod unplanned_tables;
 
 use std::collections::BTreeSet;
 use std::fmt;

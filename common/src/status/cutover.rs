@@ -9,6 +9,7 @@ use super::{follow_status, stall};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
+use crate::cutover::unplanned_tables::is_notice;
 use crate::cutover::{Side, check_lag, estimate_downtime_ms};
 use crate::plan::naming::shell_word;
 use crate::plan::preflight_result::Check;
@@ -210,9 +211,10 @@ fn reverse_status(
     let mut warnings = reverse_warnings(job, reverse, closed);
     warnings.extend(reported.and_then(|follow| {
         let is_behind = !follow.in_sync;
-        { follow.warning }.filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX))
+        { follow.warning }
+            .filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX) || is_notice(it))
     }));
-    if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
+    if (warnings.iter().all(|it| is_notice(it)) || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
     Some(ReverseStatus {

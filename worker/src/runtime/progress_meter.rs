@@ -45,6 +45,7 @@ impl WaitTime {
 struct CdcMeter {
     progress: Option<Box<FollowProgress>>,
     lag: LagTracker,
+    notice: Option<String>,
 }
 
 /// The progress counters of one work unit. They are only displayed, so relaxed atomic ordering
@@ -164,6 +165,11 @@ impl ProgressMeter {
         }
     }
 
+    /// Sets the text that a CDC task reports while it has no warning.
+    pub(crate) fn set_cdc_notice(&self, notice: Option<String>) {
+        lock_unpoisoned(&self.cdc).notice = notice;
+    }
+
     fn cdc_progress(&self) -> Option<Box<FollowProgress>> {
         let following = lock_unpoisoned(&self.cdc);
         let mut progress = following.progress.clone()?;
@@ -171,7 +177,9 @@ impl ProgressMeter {
         progress.lag_unknown = lag.is_none();
         progress.lag_ms = lag.unwrap_or(0);
         let warning = progress.warning.take();
-        progress.warning = warning.or_else(|| progress.log.warning());
+        progress.warning = warning
+            .or_else(|| progress.log.warning())
+            .or_else(|| following.notice.clone());
         Some(progress)
     }
 }

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::predicate::{ValueKind, cel_column};
-use super::translation::extends_condition;
+use super::predicate::{RowPredicate, ValueKind, cel_column};
+use super::translation::{extends_condition, translate_filter};
 use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet};
 use crate::base::id::TableNo;
@@ -265,6 +265,12 @@ impl JobSpec {
         });
         let own = self.rule_of(table).and_then(|rule| rule.filter.as_deref());
         combine(table, own, shard).unwrap_or_else(|_| own.map(str::to_owned))
+    }
+
+    /// Returns [`JobSpec::expected_filter`] as a predicate, if it has an exact SQL form.
+    pub fn expected_predicate(&self, table: &TableSchema, engine: Engine) -> Option<RowPredicate> {
+        let filter = translate_filter(&self.expected_filter(table)?, table)?;
+        RowPredicate::bind(&filter, engine, &|test| Some(test.column.clone()))
     }
 }
 

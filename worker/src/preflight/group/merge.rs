@@ -170,6 +170,15 @@ pub(crate) async fn differing_tables(
 async fn digest(database: &dyn Connector, table: &TableSchema) -> Result<Digest> {
     let mut request = ReadRequest::all_rows(table);
     request.form = CellForm::Native;
+    digest_rows(database, request, table).await
+}
+
+/// Digests the requested rows, whose columns correspond to those of `table`.
+pub(crate) async fn digest_rows(
+    database: &dyn Connector,
+    mut request: ReadRequest,
+    table: &TableSchema,
+) -> Result<Digest> {
     // This includes the rows of a partitioned table's partitions.
     request
         .canonical

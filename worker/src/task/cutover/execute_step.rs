@@ -22,7 +22,7 @@ use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
 use super::endpoint::{CutoverEndpoint, call_hook, leaves_to_primary, plan_without_dropped};
-use super::{definitions, prechecks, probe, recovery, shards};
+use super::{definitions, prechecks, probe, recovery, shards, unplanned_tables};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -98,6 +98,7 @@ async fn execute_step(ctx: &TaskContext, step: CutoverTask) -> Result<TaskResult
             ctx.meter
                 .timed(WaitOn::Source, end.block_writes(ctx, &step))
                 .await?;
+            Box::pin(unplanned_tables::block_for_all_shards(ctx, &step, &end)).await?;
             TaskResult::Done
         }
         CutoverOperation::Settle => finalize_new_side(ctx, &step).await?,
@@ -328,9 +329,10 @@ async fn catch_up_sequences(
 async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
     let new = CutoverEndpoint::open(ctx, step, step.to)?;
-    let (children, references, ..) = tokio::try_join!(
+    let (children, references, unplanned, ..) = tokio::try_join!(
         prechecks::unreplicated_children(ctx, step, &old),
         Box::pin(shards::compare_reference_tables(ctx, step)),
+        Box::pin(unplanned_tables::find(ctx, step)),
         sync_sequences(ctx, step, &old, &new),
         Box::pin(extension_data::finish_cutover(ctx, step)),
         inspect::group::require_unchanged(ctx, Some(step)),
@@ -338,6 +340,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
     )?;
     preflight::blocking_error(&Vec::from_iter(children.into_iter().chain(references)))
         .map_or(Ok(()), Err)?;
+    Box::pin(unplanned_tables::settle(ctx, step, &unplanned)).await?;
     add_keys(ctx, step, true).await?;
     if step.is_first {
         Box::pin(comment_on_postponed_keys(ctx)).await?;

@@ -15,3 +15,4 @@ mod prechecks;
 mod probe;
 pub mod recovery;
 pub(crate) mod shards;
+pub(super) mod unplanned_tables;

@@ -19,7 +19,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{CheckRequest, CutoverRole, Error, ExternalWrites, Result, Role};
 
 use super::endpoint::{CutoverEndpoint, plan_without_dropped};
-use super::{continuity, hook_checks, probe, shards};
+use super::{continuity, hook_checks, probe, shards, unplanned_tables};
 use crate::preflight::{self, same_database};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::source_and_target;
@@ -518,9 +518,9 @@ async fn check_unreplicated_tables(
     if new.is_empty() {
         return Vec::new();
     }
-    match Box::pin(shards::check_new_tables(ctx, step, &seen.tables, &new)).await {
+    match Box::pin(unplanned_tables::check(ctx, step)).await {
         Ok(None) => {}
-        Ok(Some(failed)) => return vec![failed],
+        Ok(Some(differing)) => return vec![differing],
         Err(error) => return vec![check_not_run("tables-left-behind", old.work.end, error)],
     }
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");

@@ -11,7 +11,7 @@ use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
-use connector_base::{Connector, Error, Result, TargetTableState};
+use connector_base::{Connector, Error, Result};
 
 use super::endpoint::{group_of, plan_without_dropped, write_block_request};
 use crate::connector;
@@ -121,53 +121,5 @@ pub(super) async fn compare_reference_tables(
     if step.act == CutoverOperation::Settle {
         check.grade = CheckOutcome::Failed;
     }
-    Ok((!names.is_empty()).then_some(check))
-}
-
-/// Fails if one of the old side's `tables` is `unreplicated` although the group selects it, and only
-/// that side has rows in it.
-pub(super) async fn check_new_tables(
-    ctx: &TaskContext,
-    step: &CutoverTask,
-    tables: &[TableSchema],
-    unreplicated: &[&str],
-) -> Result<Option<Check>> {
-    let spec = &ctx.job.spec;
-    if !spec.is_sharded() {
-        return Ok(None);
-    }
-    let is_new = |name: String| unreplicated.contains(&name.as_str()) && spec.chooses(&name);
-    let places = Vec::from_iter(
-        tables
-            .iter()
-            .filter(|it| is_new(it.full_name()))
-            .map(TableSchema::place),
-    );
-    if places.is_empty() {
-        return Ok(None);
-    }
-    let (old, new) = match step.to {
-        Side::Source => (ctx.target()?, ctx.source()?),
-        Side::Target => (ctx.source()?, ctx.target()?),
-    };
-    let at_old = old.writable()?.occupied(&places).await?;
-    let at_new = new.writable()?.occupied(&places).await?;
-    // A shard may rightly have no row of a table.
-    let is_shared = group_of(ctx).and_then(|it| it.shared_side()) == Some(step.to);
-    let mut names = Vec::new();
-    for ((place, old), new) in places.iter().zip(at_old).zip(at_new) {
-        let is_lacking =
-            new == TargetTableState::Absent || (is_shared && new == TargetTableState::Empty);
-        if old == TargetTableState::HoldsRows && is_lacking {
-            names.push(place.to_string());
-        }
-    }
-    let found = format!(
-        "tables that are not replicated have rows: {}",
-        format_name_list(&names)
-    );
-    let check = Check::failed("tables-left-behind", step.to.other().end(), Code::CutoverRefused, found)
-        .means(format!("these rows would be missing on the {}", step.to))
-        .fix("pause the writers of these tables, copy the tables with a separate split or merge, and run the command again");
     Ok((!names.is_empty()).then_some(check))
 }

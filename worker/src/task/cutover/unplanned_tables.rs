@@ -1,0 +1,327 @@
+//! Protects the tables that were created after the first cutover of a split, or of a merge of shards.
+//!
+//! No member replicates such a table. Status names it, and a switch commits only if the new side has
+//! the same rows while writes to the table are blocked.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use common::base::error_code::Code;
+use common::cutover::block_scope::table_on_side;
+use common::cutover::unplanned_tables::{REMEDY, format_notice};
+use common::cutover::{CutoverOperation, CutoverTask, Side};
+use common::plan::preflight_result::{Check, CheckOutcome};
+use common::plan::{Plan, naming};
+use common::row::digest::Digest;
+use common::schema::{CellForm, EndpointFacts, PartitionRole, TableRef, TableSchema};
+use common::spec::job::JobSpec;
+use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::{Connector, ReadRequest, Result};
+use tokio::time::{Instant, sleep};
+
+use super::endpoint::{CutoverEndpoint, plan_without_dropped};
+use crate::preflight;
+use crate::preflight::group::merge::digest_rows;
+use crate::runtime::loaded_job::PlanScope;
+use crate::runtime::work_unit_context::TaskContext;
+
+/// The catalog is polled this often, but for at most one part in [`POLL_DURATION_FACTOR`] of the time.
+const POLL_INTERVAL_MIN: Duration = Duration::from_secs(10);
+const POLL_DURATION_FACTOR: u32 = 100;
+/// The time that a separate job gets to apply its last changes after writes are blocked.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// A table of the active side that the group selects but has not planned.
+pub(super) struct UnplannedTable {
+    schema: TableSchema,
+    inactive_name: TableRef,
+}
+
+fn facts(plan: &Plan, side: Side) -> &EndpointFacts {
+    match side {
+        Side::Source => &plan.source,
+        Side::Target => &plan.target,
+    }
+}
+
+/// Returns a job that reads all tables of `side`.
+fn spec_reading(spec: &JobSpec, side: Side) -> JobSpec {
+    let mut spec = spec.clone();
+    if side == Side::Target {
+        spec.exchange_ends();
+        spec.include.clear();
+        spec.exclude.clear();
+    }
+    spec
+}
+
+async fn list(
+    database: &dyn Connector,
+    spec: &JobSpec,
+    plan: &Plan,
+    active: Side,
+) -> Result<Vec<UnplannedTable>> {
+    let reading = spec_reading(spec, active);
+    let tables = database.source_tables(&reading).await?;
+    let (from, to) = (facts(plan, active), facts(plan, active.other()));
+    let fold = |name: &str| match from.folds_names {
+        true => name.to_lowercase(),
+        false => name.to_owned(),
+    };
+    let planned = plan.tables.iter().map(|it| table_on_side(it, active));
+    let planned = BTreeSet::from_iter(planned.map(|it| fold(&it.full_name())));
+    let is_planned = |name: &str| planned.contains(&fold(name));
+    let mut unplanned = Vec::new();
+    for schema in tables {
+        let name = schema.full_name();
+        // A table partition is blocked and read through its root.
+        if is_planned(&name)
+            || schema.member == Some(PartitionRole::Leaf)
+            || naming::is_shadow_in_job(&reading, &name, is_planned)
+        {
+            continue;
+        }
+        let inactive_name = naming::target_table_ref(&reading, &schema, from.engine, to.engine);
+        let source_name = match active {
+            Side::Source => name,
+            Side::Target => inactive_name.to_string(),
+        };
+        if spec.chooses(&source_name) {
+            unplanned.push(UnplannedTable {
+                schema,
+                inactive_name,
+            });
+        }
+    }
+    Ok(unplanned)
+}
+
+/// Reports the unplanned tables in the progress of a shard's reverse replication. Never returns.
+pub async fn watch(ctx: TaskContext) {
+    let mut interval = POLL_INTERVAL_MIN;
+    loop {
+        sleep(interval).await;
+        let started = Instant::now();
+        match Box::pin(list_for_stream(&ctx)).await {
+            Ok(names) if names.is_empty() => ctx.meter.set_cdc_notice(None),
+            Ok(names) => ctx
+                .meter
+                .set_cdc_notice(Some(format_notice(&format_name_list(&names)))),
+            Err(error) => {
+                tracing::info!(lease = %ctx.lease, %error, "cannot look for new tables");
+                continue;
+            }
+        }
+        interval = POLL_INTERVAL_MIN.max(started.elapsed() * POLL_DURATION_FACTOR);
+    }
+}
+
+/// Uses the member's job, because its reverse replication lacks the patterns and may omit tables.
+async fn list_for_stream(ctx: &TaskContext) -> Result<Vec<String>> {
+    let reverse = ctx.job.spec.reverse.as_ref();
+    let Some((reverse, uid)) = reverse.and_then(|it| Some((it, it.owner.as_ref()?))) else {
+        return Ok(Vec::new());
+    };
+    let (contexts, id, whole) = (&ctx.shared.contexts, reverse.of, PlanScope::Whole);
+    let cached = Box::pin(contexts.get(id, uid, 0, &whole)).await?;
+    let (current, _) = Box::pin(contexts.fetch_current(id, &cached)).await?;
+    let job = Box::pin(contexts.get(id, uid, current.revision, &whole)).await?;
+    let member = TaskContext { job, ..ctx.clone() };
+    let (database, active) = (ctx.source()?, reverse.feeds.other());
+    let tables = list(&*database, &member.job.spec, member.plan()?, active).await?;
+    Ok(Vec::from_iter(
+        tables.iter().map(|it| it.schema.full_name()),
+    ))
+}
+
+/// Lists the unplanned tables of a switch's old side.
+pub(super) async fn find(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<UnplannedTable>> {
+    if step.is_first || !ctx.job.spec.is_sharded() {
+        return Ok(Vec::new());
+    }
+    let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
+    let plan = plan_without_dropped(ctx, step)?;
+    list(&*old.connector, &ctx.job.spec, &plan, old.side).await
+}
+
+/// Extends the old side's enabled write block to `tables`. The other methods need no table list.
+async fn block(ctx: &TaskContext, step: &CutoverTask, tables: &[UnplannedTable]) -> Result<()> {
+    let mut old = CutoverEndpoint::open(ctx, step, step.to.other())?;
+    if tables.is_empty() || !old.work.stop.is_triggers() {
+        return Ok(());
+    }
+    old.work
+        .tables
+        .extend(tables.iter().map(|it| it.schema.clone()));
+    old.connector.guardable()?.arm(&old.work, true).await
+}
+
+/// Blocks the unplanned tables of a split's source, before the other members compare them.
+pub(super) async fn block_for_all_shards(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+) -> Result<()> {
+    if !step.is_first
+        && old.side.is_source()
+        && old.scope.has_siblings
+        && old.work.stop.is_triggers()
+    {
+        let tables = find(ctx, step).await?;
+        block(ctx, step, &tables).await?;
+    }
+    Ok(())
+}
+
+/// Compares the tables while applications still write.
+pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+    let tables = find(ctx, step).await?;
+    if tables.is_empty() {
+        return Ok(None);
+    }
+    let comparison = Comparison::open(ctx, step, &tables).await?;
+    comparison.run(ctx, step).await
+}
+
+/// Blocks `tables`, fails unless the new side has the same rows, and advances its counters.
+pub(super) async fn settle(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    tables: &[UnplannedTable],
+) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    block(ctx, step, tables).await?;
+    let deadline = Instant::now() + CATCH_UP_WAIT;
+    let comparison = Comparison::open(ctx, step, tables).await?;
+    while let Some(failed) = comparison.run(ctx, step).await? {
+        if Instant::now() >= deadline {
+            return preflight::blocking_error(&[failed]).map_or(Ok(()), Err);
+        }
+        sleep(COMPARE_RETRY_DELAY).await;
+    }
+    comparison.advance_counters().await
+}
+
+struct Comparison {
+    old: CutoverEndpoint,
+    new: CutoverEndpoint,
+    /// Each table of the old side, with that of the new side if it has the same columns.
+    tables: Vec<(TableSchema, Option<TableSchema>)>,
+}
+
+/// Returns `table` with the columns of `model` in their order, or `None` if it lacks one.
+fn with_columns_of(table: &TableSchema, model: &TableSchema) -> Option<TableSchema> {
+    let mut columns = Vec::new();
+    for column in model.copied_columns() {
+        columns.push(
+            table
+                .copied_columns()
+                .find(|it| it.name == column.name)?
+                .clone(),
+        );
+    }
+    Some(TableSchema {
+        columns,
+        ..table.clone()
+    })
+}
+
+impl Comparison {
+    async fn open(
+        ctx: &TaskContext,
+        step: &CutoverTask,
+        unplanned: &[UnplannedTable],
+    ) -> Result<Comparison> {
+        let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
+        let new = CutoverEndpoint::open(ctx, step, step.to)?;
+        let reading = spec_reading(&ctx.job.spec, step.to);
+        let existing = new.connector.source_tables(&reading).await?;
+        let tables = Vec::from_iter(unplanned.iter().map(|table| {
+            let copy = existing.iter().find(|it| it.place() == table.inactive_name);
+            (
+                table.schema.clone(),
+                copy.and_then(|it| with_columns_of(it, &table.schema)),
+            )
+        }));
+        Ok(Comparison { old, new, tables })
+    }
+
+    /// Until writes are blocked, a difference may be in flight and is only a warning, unless the new
+    /// side has none of the rows.
+    async fn run(&self, ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
+        let (mut names, mut is_final) = (Vec::new(), step.act == CutoverOperation::Settle);
+        for (table, copy) in &self.tables {
+            let expected = Box::pin(digest_shard_rows(ctx, &self.old, table, table)).await?;
+            let actual = match copy {
+                Some(copy) => Box::pin(digest_shard_rows(ctx, &self.new, copy, table)).await?,
+                None => Digest::default(),
+            };
+            if expected != actual {
+                names.push(table.full_name());
+                is_final |= actual == Digest::default();
+            }
+        }
+        let (to, shown) = (step.to, format_name_list(&names));
+        let found =
+            format!("tables that are not replicated are missing or differ on the {to}: {shown}");
+        let mut check = Check::warning(
+            "tables-left-behind",
+            self.old.work.end,
+            Code::CutoverRefused,
+            found,
+        )
+        .means("the switch is rolled back if their rows differ when writes stop")
+        .fix(REMEDY);
+        if is_final {
+            check.grade = CheckOutcome::Failed;
+        }
+        Ok((!names.is_empty()).then_some(check))
+    }
+
+    /// Advances the counters of the shared database. Those of shards must keep their series.
+    async fn advance_counters(&self) -> Result<()> {
+        let (mut at_old, mut at_new) = (self.old.work.clone(), self.new.work.clone());
+        let (originals, copies): (Vec<_>, Vec<_>) = self
+            .tables
+            .iter()
+            .filter_map(|(table, copy)| Some((table.clone(), copy.clone()?)))
+            .unzip();
+        if copies.is_empty() || !self.new.scope.has_siblings {
+            return Ok(());
+        }
+        (at_old.tables, at_new.tables) = (originals, copies);
+        let mut numbers = self.old.connector.guardable()?.numbers(&at_old).await?;
+        numbers.retain(|it| it.table.is_some());
+        self.new
+            .connector
+            .guardable()?
+            .raise(&at_new, &numbers)
+            .await
+    }
+}
+
+/// Reads a shard's whole table, so that a misplaced row is a difference, or the shard's part of the
+/// shared table. A table without a shard key is read in full, like a reference table.
+async fn digest_shard_rows(
+    ctx: &TaskContext,
+    end: &CutoverEndpoint,
+    table: &TableSchema,
+    model: &TableSchema,
+) -> Result<Digest> {
+    let plan = ctx.plan()?;
+    let predicate = ctx
+        .job
+        .spec
+        .expected_predicate(table, facts(plan, end.side).engine);
+    let condition = predicate
+        .filter(|_| end.scope.has_siblings)
+        .map(|it| it.sql(None));
+    let mut request = ReadRequest::all_rows(table).matching(condition);
+    if plan.source.engine == plan.target.engine {
+        request.form = CellForm::Native;
+    }
+    digest_rows(&*end.connector, request, model).await
+}
