@@ -147,7 +147,8 @@ impl CutoverWorld {
     }
 
     /// Checks `lockstep` for a newly assigned task: only the primary calls hooks, no member drains before
-    /// all are blocked, and clients are not switched before all new databases accept writes or are reported as lost.
+    /// all are blocked, and clients are not switched before all new databases accept writes or
+    /// are reported as lost.
     pub(super) fn check_lockstep(&mut self, job: JobId, task: &TaskKind) {
         if self.members().len() == 1 {
             return;
@@ -305,6 +306,80 @@ fn a_switch_continues_without_one_lost_new_database() {
             [true; 3]
         );
     }
+}
+
+#[test]
+fn one_refusal_leaves_all_members_unchanged() {
+    let mut world = CutoverWorld::with_server_group();
+    world
+        .submit_group(
+            &["a", "b", "c", "d"],
+            &server(),
+            &WriteBlockMethod::Triggers,
+        )
+        .expect("a new database");
+    world.until_all(|job| job.plan.is_some());
+    let reload = ExtendedCommand::ReloadGroup {
+        name: "shop".to_owned(),
+        tables: vec!["*".to_owned()],
+    };
+    assert!(world.apply_extended(reload.clone()).is_err());
+    world.until_all(|job| job.phase == Phase::Following);
+    assert_eq!(world.apply_extended(reload), Ok(Applied::Done));
+}
+
+#[test]
+fn verification_progress_covers_all_members() {
+    let mut world = CutoverWorld::with_server_group();
+    let complete = Command::Complete {
+        job: JOB,
+        lift: false,
+    };
+    world.model.apply(complete).expect("all members replicate");
+    world.run_until("verification percentage", |world| {
+        let (_, group) =
+            group_status(&world.model.state, "shop", &world.model.view).expect("a group");
+        group
+            .steps
+            .iter()
+            .any(|it| it.permille.is_some() && it.tasks_total >= 3)
+    });
+    assert_eq!(world.violations.pop(), None);
+}
+
+#[test]
+fn an_evicted_group_keeps_its_name() {
+    let mut world = CutoverWorld::with_server_group();
+    let complete = Command::Complete {
+        job: JOB,
+        lift: false,
+    };
+    world.model.apply(complete).expect("all members replicate");
+    world.until_all(|job| job.phase == Phase::Completed);
+    for no in (LAST.0 + 1..).take(ENDED_JOBS_MAX) {
+        let (source, target) = (Endpoint::new("sqlite:x"), Endpoint::new("sqlite:y"));
+        let spec = Box::new(JobSpec::new(format!("other{no}").as_str(), source, target));
+        let (uid, job, intent) = (JobUid(format!("{no:032x}")), JobId(no), Intent::Cancel);
+        for command in [
+            Command::SubmitJob { uid, spec },
+            Command::SetIntent { job, intent },
+        ] {
+            world.model.apply(command).expect("another job");
+        }
+    }
+    assert!(world.model.state.job(JOB).is_none());
+    assert_eq!(world.group_phase(), Some(Phase::Completed));
+    assert!(world.model.apply(delete("shop.d")).is_err());
+    world.model.apply(delete("shop")).expect("a retired group");
+    assert_eq!(world.group_phase(), None);
+    assert!(world.model.state.retired_job("shop.d").is_none());
+}
+
+fn delete(name: &str) -> Command {
+    Command::Operator(OperatorRequest::DeleteJob {
+        name: name.to_owned(),
+        force: true,
+    })
 }
 
 #[test]
