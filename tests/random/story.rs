@@ -240,6 +240,14 @@ impl Story {
         self.has_any(&[Setup::WholeServer, Setup::Split, Setup::Merge])
     }
 
+    /// Returns what precedes the job's table names. Between MySQL servers, a group names the database.
+    pub fn table_prefix(&self) -> &'static str {
+        match self.has(Setup::OneDatabaseGroup) && self.from.is_mysql() && self.to.is_mysql() {
+            true => "shop.",
+            false => "",
+        }
+    }
+
     pub fn keeps_target_tables(&self) -> bool {
         self.has_any(&[Setup::Append, Setup::Truncate])
     }

@@ -15,6 +15,8 @@ const SCHEMA_CHANGE_PHRASES: [&str; 4] = [
 /// `applies` is set (`--drift apply`), indexes and defaults are omitted, because they must match.
 pub fn unmigrated_object_names(output: &str, applies: bool) -> Vec<String> {
     let mut names = Vec::new();
+    // A group may name each object with its database.
+    let output = output.replace(" shop.", " ");
     // Similar notes about several tables share one line.
     let notes = output.lines().filter_map(|line| line.strip_prefix("note "));
     let parts = notes.flat_map(|line| {

@@ -38,7 +38,8 @@ impl Run<'_> {
             }
             Event::Reload => {
                 self.has_ddl_after_switch |= self.has_switched();
-                return self.request(&["reload", "-t", "customer"]).await;
+                let table = format!("{}customer", self.story.table_prefix());
+                return self.request(&["reload", "-t", &table]).await;
             }
             Event::Resync => return self.request(&["resync"]).await,
             Event::Verify | Event::Repair if self.has_switched() => {

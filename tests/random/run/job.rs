@@ -144,7 +144,7 @@ impl<'a> Job<'a> {
             file.push_str("[cutover]\nswitch.exec = ['sh', 'hook']\n");
         }
         if story.has_rules() {
-            file.push_str("[[table]]\nname = 'orders'\n");
+            file += &format!("[[table]]\nname = '{}orders'\n", story.table_prefix());
         }
         let rules = [
             (Setup::RowFilter, "filter = 'tenant == 1'\n"),
@@ -449,7 +449,8 @@ impl<'a> Job<'a> {
             .iter()
             .filter(|option| option.starts_with("--accept="));
         losses
-            .filter_map(|loss| Some(loss.split_once(':')?.1.to_owned()))
+            .filter_map(|loss| loss.split_once(':'))
+            .map(|(_, column)| column.replacen(self.story.table_prefix(), "", 1))
             .collect()
     }
 
