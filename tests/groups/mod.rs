@@ -6,5 +6,6 @@ pub(crate) mod fixture;
 mod job_files;
 mod mariadb_server;
 mod merge;
+mod sequences;
 mod shard_maps;
 mod whole_server;

@@ -13,6 +13,7 @@ use crate::base::id::TableNo;
 use crate::plan::Plan;
 use crate::plan::preflight_result::{Check, CheckScope};
 use crate::schema::TableSchema;
+use crate::spec::group::ShardMap;
 
 /// The values that a sequence or auto-increment column may still generate.
 #[derive(Clone, Debug)]
@@ -153,12 +154,38 @@ pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) 
     )
     .means("different rows would have the same key, and could not be merged again");
     if !plan.target.engine.facts().is_file {
-        check = check.fix(format!("SET GLOBAL auto_increment_increment = {shards}, GLOBAL auto_increment_offset = {offset}"))
+        check = check
+            .fix(counter_settings(series))
             .fix("-- add both settings to the option file; each shard needs a server of its own");
     }
     Some(check.fix(
         "-- if the application keeps these keys apart, set `sharding.ignore_auto_increment = true`",
     ))
+}
+
+/// Returns a warning about the current `tables` of an active shard whose settings do not match `series`.
+pub fn describe_shard_counters(
+    map: &ShardMap,
+    series: KeySeries,
+    tables: &[TableSchema],
+) -> Option<String> {
+    let colliding = tables.iter().filter_map(|table| {
+        let column = table.columns.iter().find(|it| it.auto_increment)?;
+        is_in_common_key(table, &column.name, &[map.key_column(table)?.name.as_str()])
+            .then(|| format!("{}.{}", table.full_name(), column.name))
+    });
+    Some(format!(
+        "other shards can generate the same values for {}; each shard needs its own server, with \
+         these settings also in its option file; run on this shard: {};",
+        abbreviate_list(&Vec::from_iter(colliding))?,
+        counter_settings(series)
+    ))
+}
+
+fn counter_settings(KeySeries { offset, shards }: KeySeries) -> String {
+    format!(
+        "SET GLOBAL auto_increment_increment = {shards}, GLOBAL auto_increment_offset = {offset}"
+    )
 }
 
 #[cfg(test)]

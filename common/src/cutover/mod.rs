@@ -15,6 +15,7 @@ pub mod named_sequences;
 pub mod reverse_replication_plan;
 pub mod schema_changes;
 pub mod sequence_values;
+pub mod shard_sequences;
 pub mod target_only_columns;
 pub mod translated_schema;
 pub mod unplanned_tables;

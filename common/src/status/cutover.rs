@@ -217,6 +217,15 @@ fn reverse_status(
     if (warnings.iter().all(|it| is_notice(it)) || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
+    let reports = view
+        .into_iter()
+        .flat_map(|it| it.report_extensions().values());
+    let mut key_warnings = reports.flat_map(|it| &it.key_warnings);
+    warnings.extend(
+        key_warnings
+            .find(|it| it.0 == stream)
+            .map(|it| it.1.clone()),
+    );
     Some(ReverseStatus {
         job: reverse.spec.name.clone(),
         phase: reverse.phase,

@@ -61,6 +61,7 @@ pub struct ProgressMeter {
     table_counts: Mutex<Option<(TableCounts, u32)>>,
     blocker: Mutex<Option<String>>,
     index: Mutex<Option<IndexProgress>>,
+    key_warning: Mutex<Option<String>>,
 }
 
 /// A guard that measures a wait until it is dropped.
@@ -139,6 +140,15 @@ impl ProgressMeter {
 
     pub fn index_progress(&self) -> Option<IndexProgress> {
         lock_unpoisoned(&self.index).clone()
+    }
+
+    /// Sets or clears the warning that a shard can generate the keys of another shard.
+    pub fn set_key_warning(&self, warning: Option<String>) {
+        *lock_unpoisoned(&self.key_warning) = warning;
+    }
+
+    pub fn key_warning(&self) -> Option<String> {
+        lock_unpoisoned(&self.key_warning).clone()
     }
 
     fn start_wait(&self, wait: WaitOn) -> WaitGuard<'_> {

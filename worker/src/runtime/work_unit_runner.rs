@@ -353,6 +353,13 @@ impl UnitRunner {
             .collect()
     }
 
+    pub fn key_warnings(&self) -> Vec<(JobId, String)> {
+        let units = self.units.iter();
+        units
+            .filter_map(|(lease, unit)| Some((lease.job, unit.meter.key_warning()?)))
+            .collect()
+    }
+
     /// Returns the unique id of each job that has a work unit on this worker.
     pub fn jobs(&self) -> BTreeMap<JobId, JobUid> {
         let jobs = self

@@ -155,6 +155,7 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
             }
             never = lock_wait_monitor::monitor_blockers(&ctx, task.as_ref()) => match never {},
             never = lock_wait_monitor::monitor_index_build(&ctx, task.as_ref()) => match never {},
+            never = cutover::shard_sequences::watch(&ctx, task.as_ref()).boxed() => match never {},
         }
     }
     .boxed()

@@ -81,6 +81,11 @@ fn root_names(engine: Engine, tables: &[&TableSchema]) -> Vec<String> {
 }
 
 impl ShardMap {
+    /// Returns the shard key of a table that is not a table partition.
+    pub(crate) fn key_column<'t>(&self, table: &'t TableSchema) -> Option<&'t Column> {
+        KeyPatterns::new(self).key(table, &table.full_name()).ok()?
+    }
+
     /// Returns the CEL condition for the rows of one shard of a valid map, or why `key` is unsuitable.
     pub fn row_filter(&self, shard: usize, key: &Column) -> Result<String, String> {
         let (name, count, bounds) = (

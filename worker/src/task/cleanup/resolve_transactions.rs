@@ -15,7 +15,7 @@ use connector_base::{Error, ResolveRequest, Result};
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::incremental_backup;
-use crate::task::cutover::shards;
+use crate::task::cutover::shard_sequences;
 use crate::task::schema::create_foreign_keys::validate_reloaded_keys;
 use crate::task::schema::{create_objects, existing_objects};
 
@@ -83,7 +83,11 @@ async fn resolve(
     };
     if completes {
         items.extend(Box::pin(existing_objects::update_at_completion(ctx, altered.clone())).await?);
-        Box::pin(shards::interleave_at_completion(ctx)).await?;
+        Box::pin(shard_sequences::interleave_at_completion(
+            ctx,
+            altered.clone(),
+        ))
+        .await?;
         Box::pin(create_objects::start_scheduled_jobs(ctx)).await?;
         incremental_backup::record_log_retention(ctx).await?;
     }

@@ -22,7 +22,7 @@ use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
 use super::endpoint::{CutoverEndpoint, call_hook, leaves_to_primary, plan_without_dropped};
-use super::{definitions, prechecks, probe, recovery, shards, unplanned_tables};
+use super::{definitions, prechecks, probe, recovery, shard_sequences, shards, unplanned_tables};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -223,7 +223,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         // No check can tell whether every server allows this, and a refusal must not cost a write stop.
         let plan = plan_without_dropped(ctx, step)?;
         Box::pin(named_sequences::advance(ctx, &plan, step.to)).await?;
-        Box::pin(shards::interleave_sequences(ctx, &plan, step.to)).await?;
+        Box::pin(shard_sequences::interleave(ctx, &plan, step.to)).await?;
     }
     Box::pin(extension_data::prepare_cutover(ctx, step)).await?;
     let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
@@ -293,7 +293,7 @@ async fn sync_sequences(
     };
     ctx.meter.timed(WaitOn::Target, raising).await?;
     Box::pin(named_sequences::advance(ctx, plan, new.side)).await?;
-    Box::pin(shards::interleave_sequences(ctx, plan, new.side)).await
+    Box::pin(shard_sequences::interleave(ctx, plan, new.side)).await
 }
 
 /// Advances the sequences of the `inactive` side to those of the active one, whose last rows may still

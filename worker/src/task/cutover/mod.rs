@@ -14,5 +14,6 @@ mod new_databases;
 mod prechecks;
 mod probe;
 pub mod recovery;
+pub(super) mod shard_sequences;
 pub(crate) mod shards;
 pub(super) mod unplanned_tables;

@@ -1,11 +1,10 @@
-//! Keeps shards mergeable: their sequences generate different keys, and their copies of reference tables
+//! Keeps shards mergeable: their counters generate different keys, and their copies of reference tables
 //! are equal at a failback.
 
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cutover::key_generators::check_shard_counters;
-use common::cutover::sequence_values::map_sequence_values;
 use common::cutover::{CutoverOperation, CutoverTask, Side};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -13,48 +12,11 @@ use common::schema::TableSchema;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Error, Result};
 
-use super::endpoint::{group_of, plan_without_dropped, write_block_request};
+use super::endpoint::{group_of, plan_without_dropped};
 use crate::connector;
 use crate::preflight::group::merge::differing_tables;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::mapped_definitions;
-
-/// Confines the sequences of `side` to the series of that shard, if it is the target of a split.
-pub(super) async fn interleave_sequences(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<()> {
-    let Some(series) = group_of(ctx)
-        .and_then(|it| it.key_series())
-        .filter(|_| side == Side::Target)
-    else {
-        return Ok(());
-    };
-    let (source, target) = (ctx.source()?, ctx.target()?);
-    let [at_source, at_target] = [Side::Source, Side::Target]
-        .map(|side| write_block_request(ctx, plan.tables.clone(), side));
-    let increments = source.guardable()?.sequence_increments(&at_source).await?;
-    let mut increments = map_sequence_values(plan, Side::Target, increments);
-    if plan.source.engine != plan.target.engine {
-        // The target's schema may have increments of its own.
-        increments.iter_mut().for_each(|it| it.next = 0);
-    }
-    target
-        .guardable()?
-        .interleave_sequences(&at_target, series, &increments)
-        .await
-}
-
-/// Interleaves the sequences of a split that completes without a cutover.
-pub async fn interleave_at_completion(ctx: &TaskContext) -> Result<()> {
-    if !ctx.job.spec.loads_live_database() || group_of(ctx).and_then(|it| it.key_series()).is_none()
-    {
-        return Ok(());
-    }
-    let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
-    if Box::pin(current).await?.1.has_switched {
-        return Ok(());
-    }
-    let plan = ctx.whole_plan().await?;
-    interleave_sequences(ctx, &plan, Side::Target).await
-}
 
 /// Fails if the auto-increment columns of a split's target could generate the keys of another shard.
 pub async fn check_counters(target: &dyn Connector, plan: &Plan) -> Option<Check> {

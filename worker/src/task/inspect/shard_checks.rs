@@ -152,12 +152,12 @@ fn check_cycling_sequences(plan: &Plan) -> Option<Check> {
     let identities = tables.map(|it| format!("the identity of {}", it.source.full_name()));
     let names = Vec::from_iter(sequences.map(|it| it.name.clone()).chain(identities));
     let found = format!(
-        "cycling sequences are not interleaved: {}",
+        "the shards divide the ranges of these cycling sequences: {}",
         format_name_list(&names)
     );
     let check = warning("shard-sequences", found)
-        .means("all shards draw the same values from them")
-        .fix("-- if these values must be unique, alter the sequences so that they do not cycle");
+        .means("a busy shard repeats its values sooner; a range with fewer than two values per shard is not divided")
+        .fix("-- if these values must be unique, make the ranges wide enough for the busiest shard");
     (!names.is_empty()).then_some(check)
 }
 

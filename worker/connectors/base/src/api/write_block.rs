@@ -15,8 +15,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::JobUid;
-use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
+use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
@@ -150,21 +150,29 @@ pub trait WriteBlocker: Send + Sync {
         Ok(Some((1, 1)))
     }
 
-    /// Returns the size of each source sequence's increment, in the form of [`WriteBlocker::numbers`].
-    async fn sequence_increments(&self, _work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
+    /// Describes all sequences of the database, and their links to the columns of `tables`.
+    async fn shard_sequences(
+        &self,
+        role: Role,
+        tables: &[TableSchema],
+    ) -> Result<Vec<ShardSequence>> {
+        let _ = (role, tables);
         Ok(Vec::new())
     }
 
-    /// Confines the job's sequences, except cycling ones, to `series`. `increments` are the source's.
-    /// No application may use the sequences meanwhile.
+    /// Applies `changes`. No application may use their sequences meanwhile.
     async fn interleave_sequences(
         &self,
         work: &WriteBlockRequest,
-        series: KeySeries,
-        increments: &[SequenceValue],
+        changes: &[SeriesChange],
     ) -> Result<()> {
-        let _ = (work, series, increments);
+        let _ = (work, changes);
         Ok(())
+    }
+
+    /// Returns the statements with which a user applies a change to a sequence that is in use.
+    fn interleave_script(&self, _change: &SeriesChange) -> String {
+        String::new()
     }
 
     /// Returns the next value of every sequence and AUTO_INCREMENT column, even if rows with

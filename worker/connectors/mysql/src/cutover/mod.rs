@@ -29,8 +29,8 @@ use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cutover::block_scope::BlockScope;
-use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
+use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::TableSchema;
@@ -724,17 +724,24 @@ impl WriteBlocker for MysqlConnector {
         shard_sequences::read_series(&self.host).await.map(Some)
     }
 
-    async fn sequence_increments(&self, _: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
-        shard_sequences::read_increments(&self.host).await
+    async fn shard_sequences(
+        &self,
+        role: Role,
+        tables: &[TableSchema],
+    ) -> Result<Vec<ShardSequence>> {
+        shard_sequences::list(&self.host, role, tables).await
     }
 
     async fn interleave_sequences(
         &self,
         work: &WriteBlockRequest,
-        series: KeySeries,
-        increments: &[SequenceValue],
+        changes: &[SeriesChange],
     ) -> Result<()> {
-        shard_sequences::interleave(&self.host, work, series, increments).await
+        shard_sequences::interleave(&self.host, work, changes).await
+    }
+
+    fn interleave_script(&self, change: &SeriesChange) -> String {
+        shard_sequences::script(change)
     }
 
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {

@@ -1,30 +1,20 @@
 //! Keeps the generated keys of shards apart. `AUTO_INCREMENT` follows two server settings, which Sterna
 //! only reads; each MariaDB sequence has an increment of its own.
 
+use common::base::id::TableNo;
 use common::cutover::SequenceValue;
-use common::cutover::group::KeySeries;
+use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
+use common::schema::{ColumnDefault, TableRef, TableSchema};
 use connector_base::{Result, Role, WriteBlockRequest};
 
 use super::sequences::query_each;
 use crate::connection::quote::{quote_ident, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
 
-/// A sequence that does not cycle.
-struct Sequence {
-    name: String,
-    /// The quoted, qualified name.
-    sql_name: String,
-    next: i128,
-    increment: i128,
-}
-
-impl Sequence {
-    fn has_value(&self, value: &SequenceValue) -> bool {
-        value.table.is_none() && value.name == self.name
-    }
-}
-
-async fn read_sequences(session: &mut MysqlSession, host: &MysqlHost) -> Result<Vec<Sequence>> {
+async fn read_sequences(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+) -> Result<Vec<ShardSequence>> {
     let sql = format!(
         "SELECT table_name FROM information_schema.tables WHERE table_schema = {} AND table_type = 'SEQUENCE'",
         text_literal(&host.database)
@@ -40,20 +30,18 @@ async fn read_sequences(session: &mut MysqlSession, host: &MysqlHost) -> Result<
     let qualify = |name: &str| format!("{}.{}", quote_ident(&host.database), quote_ident(name));
     let queries = Vec::from_iter(names.iter().map(|name| {
         format!(
-            "SELECT next_not_cached_value, `increment`, cycle_option FROM {}",
+            "SELECT next_not_cached_value, `increment`, cycle_option, minimum_value, maximum_value FROM {}",
             qualify(name)
         )
     }));
     let rows = query_each(session, &queries).await?;
     let sequences = names.into_iter().zip(rows).filter_map(|(name, row)| {
         let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i128>().ok();
-        let sequence = Sequence {
-            sql_name: qualify(&name),
-            name,
-            next: cell(0)?,
-            increment: cell(1)?,
-        };
-        (cell(2)? == 0).then_some(sequence)
+        let sql_name = qualify(&name);
+        let mut sequence = ShardSequence::new(TableRef { schema: None, name }, sql_name, cell(1)?);
+        sequence.next = cell(0);
+        sequence.cycle = cell(3).zip(cell(4)).filter(|_| cell(2) != Some(0));
+        Some(sequence)
     });
     Ok(sequences.collect())
 }
@@ -67,48 +55,62 @@ pub async fn read_series(host: &MysqlHost) -> Result<(u64, u64)> {
     Ok((cell(0).unwrap_or(1), cell(1).unwrap_or(1)))
 }
 
-/// Implements `WriteBlocker::sequence_increments`.
-pub async fn read_increments(host: &MysqlHost) -> Result<Vec<SequenceValue>> {
-    let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let sequences = read_sequences(&mut session, host).await?;
-    let increment = |it: Sequence| SequenceValue {
-        table: None,
-        name: it.name,
-        next: it.increment.unsigned_abs() as u64,
-    };
-    Ok(sequences.into_iter().map(increment).collect())
+/// Implements `WriteBlocker::shard_sequences`.
+pub async fn list(
+    host: &MysqlHost,
+    role: Role,
+    tables: &[TableSchema],
+) -> Result<Vec<ShardSequence>> {
+    let mut session = host.open(role, SessionUse::Read).await?;
+    let mut sequences = read_sequences(&mut session, host).await?;
+    for (no, table) in (0u32..).map(TableNo).zip(tables) {
+        for column in &table.columns {
+            if let Some(ColumnDefault::Expression(sql)) = &column.default
+                && let Some((_, argument)) = sql.split_once("nextval(")
+                && let Some(sequence) = sequences
+                    .iter_mut()
+                    .find(|it| argument.contains(&(quote_ident(&it.name.name) + ")")))
+            {
+                sequence.column = Some((no, column.name.clone()));
+            }
+        }
+    }
+    Ok(sequences)
 }
 
 /// Implements `WriteBlocker::interleave_sequences`.
 pub async fn interleave(
     host: &MysqlHost,
     work: &WriteBlockRequest,
-    series: KeySeries,
-    increments: &[SequenceValue],
+    changes: &[SeriesChange],
 ) -> Result<()> {
-    if increments.iter().all(|it| it.table.is_some()) {
-        return Ok(());
-    }
     let (mut session, mut moves) = (super::open_session(host, work).await?, Vec::new());
-    for sequence in read_sequences(&mut session, host).await? {
-        let Some(original) = increments.iter().find(|it| sequence.has_value(it)) else {
-            continue;
-        };
-        let (next, increment) = series.interleave(sequence.next, sequence.increment, original.next);
-        let name = &sequence.sql_name;
-        if increment != sequence.increment {
+    for change in changes {
+        if let Some(sql) = change.alter_sql() {
             work.current.still_ours().await?;
-            session
-                .run(&format!("ALTER SEQUENCE {name} INCREMENT BY {increment}"))
-                .await?;
+            session.run(&sql).await?;
         }
-        moves.push(format!("SETVAL({name}, {next}, 0)"));
+        moves.push(format!(
+            "SETVAL({}, {}, 0)",
+            change.sequence.sql_name, change.next
+        ));
     }
     if !moves.is_empty() {
         work.current.still_ours().await?;
         session.run(&format!("DO {}", moves.join(", "))).await?;
     }
     Ok(())
+}
+
+/// Implements `WriteBlocker::interleave_script`. `SETVAL` takes only constants.
+pub fn script(change: &SeriesChange) -> String {
+    let name = &change.sequence.sql_name;
+    change.script(&format!(
+        "SELECT next_not_cached_value, cycle_count INTO @v, @c FROM {name}; \
+         EXECUTE IMMEDIATE CONCAT('DO SETVAL({}, ', {}, ', 0, ', @c, ')')",
+        name.replace('\'', "''"),
+        change.successor_sql("@v")
+    ))
 }
 
 /// Rounds `values` up to values that their sequences generate, because `SETVAL` would change the offset.
@@ -120,9 +122,18 @@ pub async fn round_to_series(
     let mut session = super::open_session(host, work).await?;
     for sequence in read_sequences(&mut session, host).await? {
         let (sign, size) = (sequence.increment.signum(), sequence.increment.abs().max(1));
-        if let Some(value) = values.iter_mut().find(|it| sequence.has_value(it)) {
+        let mut named = values.iter_mut().filter(|it| it.table.is_none());
+        if let Some(current) = sequence.next
+            && let Some(value) = named.find(|it| it.name == sequence.name.name)
+        {
+            // At the end of a cycle, the position is one past the limit and not in the series.
+            let current = match sequence.cycle {
+                Some((min, max)) if current > max => min,
+                Some((min, max)) if current < min => max,
+                _ => current,
+            };
             let next = value.next.cast_signed();
-            let gap = sign * (sign * (sequence.next - i128::from(next))).rem_euclid(size);
+            let gap = sign * (sign * (current - i128::from(next))).rem_euclid(size);
             value.next = next.saturating_add(gap as i64).cast_unsigned();
         }
     }

@@ -13,6 +13,7 @@ mod blocked_tables;
 mod read_only_mode;
 mod readiness_checks;
 mod sequences;
+mod shard_sequences;
 pub(crate) mod target_write_detection;
 mod unreported_schema_changes;
 
@@ -24,8 +25,8 @@ use common::base::error_code::ErrorClass;
 use common::base::fault_injection::Fault;
 use common::base::limits;
 use common::cutover::block_scope::BlockScope;
-use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
+use common::cutover::shard_sequences::{SeriesChange, ShardSequence};
 use common::cutover::{SequenceValue, WriteBlockMethod};
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::{TableRef, TableSchema};
@@ -659,17 +660,24 @@ impl WriteBlocker for Postgres {
         Ok(None)
     }
 
-    async fn sequence_increments(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {
-        sequences::read_increments(&self.host, work).await
+    async fn shard_sequences(
+        &self,
+        role: Role,
+        tables: &[TableSchema],
+    ) -> Result<Vec<ShardSequence>> {
+        shard_sequences::list(&self.host, role, tables).await
     }
 
     async fn interleave_sequences(
         &self,
         work: &WriteBlockRequest,
-        series: KeySeries,
-        increments: &[SequenceValue],
+        changes: &[SeriesChange],
     ) -> Result<()> {
-        sequences::interleave(&self.host, work, series, increments).await
+        shard_sequences::interleave(&self.host, work, changes).await
+    }
+
+    fn interleave_script(&self, change: &SeriesChange) -> String {
+        shard_sequences::script(change)
     }
 
     async fn numbers(&self, work: &WriteBlockRequest) -> Result<Vec<SequenceValue>> {

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use common::base::id::TableNo;
 use common::cutover::SequenceValue;
 use common::cutover::block_scope::BlockScope;
-use common::cutover::group::KeySeries;
 use common::cutover::key_generators::KeyGenerator;
 use common::sql::lexer::Syntax;
 use connector_base::{Result, WriteBlockRequest};
@@ -19,7 +18,7 @@ use crate::connection::session::{PgEndpoint, PgSession};
 use crate::ddl::sequence_advance::{SequenceMove, continue_at, is_shared, sequence_columns};
 
 /// Number of sequences read or advanced per round trip.
-const SEQUENCES_PER_QUERY: usize = 100;
+pub(super) const SEQUENCES_PER_QUERY: usize = 100;
 
 /// A sequence and the column that owns it, if any.
 #[derive(Debug, Deserialize)]
@@ -122,68 +121,6 @@ pub async fn read_key_generators(
     Ok(generators)
 }
 
-/// Implements `WriteBlocker::sequence_increments`.
-pub async fn read_increments(
-    host: &PgEndpoint,
-    work: &WriteBlockRequest,
-) -> Result<Vec<SequenceValue>> {
-    let mut session = super::pooled_session(host, work).await?;
-    let sequences = list_sequences(&mut session, host, work).await?;
-    Ok(Vec::from_iter(
-        sequences
-            .iter()
-            .map(|it| to_counter_value(it, it.step.saturating_abs())),
-    ))
-}
-
-/// Implements `WriteBlocker::interleave_sequences`.
-pub async fn interleave(
-    host: &PgEndpoint,
-    work: &WriteBlockRequest,
-    series: KeySeries,
-    increments: &[SequenceValue],
-) -> Result<()> {
-    let mut session = super::pooled_session(host, work).await?;
-    let increments = BTreeMap::from_iter(
-        increments
-            .iter()
-            .map(|it| ((it.table, it.name.clone()), it.next)),
-    );
-    let columns = sequence_columns(&mut session, &table_names_array(host, &work.tables)).await?;
-    let used = BTreeSet::from_iter(columns.into_iter().map(|it| it.sequence));
-    let mut sequences = Vec::new();
-    for sequence in list_sequences(&mut session, host, work).await? {
-        let SequenceValue { table, name, .. } = to_counter_value(&sequence, 1);
-        let original = increments.get(&(table, name)).copied();
-        let original = original.or(used.contains(&sequence.name).then_some(0));
-        sequences.extend(original.map(|original| (sequence, original)));
-    }
-    for some in sequences.chunks(SEQUENCES_PER_QUERY) {
-        let queries = Vec::from_iter(some.iter().map(|(JobSequence { name, .. }, _)| {
-            format!(
-                "SELECT CASE WHEN NOT seqcycle THEN (last_value::numeric + is_called::int * seqincrement)::text END \
-                 FROM {name} s JOIN pg_catalog.pg_sequence ON seqrelid = s.tableoid"
-            )
-        }));
-        let (rows, mut statements) = (session.rows(&queries.join("; ")).await?, Vec::new());
-        for ((JobSequence { name, step, .. }, original), row) in some.iter().zip(rows) {
-            let Some(next) = row.iter().flatten().find_map(|it| it.parse().ok()) else {
-                continue;
-            };
-            let (next, increment) = series.interleave(next, i128::from(*step), *original);
-            if increment != i128::from(*step) {
-                statements.push(format!("ALTER SEQUENCE {name} INCREMENT BY {increment}"));
-            }
-            statements.push(continue_at(name, next, SequenceMove::Exact));
-        }
-        if !statements.is_empty() {
-            work.current.still_ours().await?;
-            session.run(&statements.join("; ")).await?;
-        }
-    }
-    Ok(())
-}
-
 /// Converts a sequence's next value to the engine-independent form. Other engines support only
 /// ascending, positive column counters. Any other sequence is identified by its name, which only a
 /// server with the same sequence can use; a negative value is stored as its 64-bit pattern.
@@ -248,7 +185,8 @@ pub async fn advance_to_values(
             }
             counter => counters.push((column, counter)),
         }
-        if column.cycles {
+        // A member must not undo the advance of another one.
+        if column.cycles && !scope.has_siblings {
             cycling.insert(column.sequence.as_str());
         }
     }

@@ -67,12 +67,14 @@ pub async fn with_safe_sequence_values(
         let mode = forward_move(&sequence.name, &columns, &shared);
         let is_forward_only =
             appends || mode == SequenceMove::Shared || !sequence.is_own.unwrap_or(is_alone);
-        for statement in object
-            .statements
-            .iter_mut()
-            .skip(usize::from(!is_forward_only))
-        {
-            *statement = forward_only_setval(sequence, statement, mode).ok_or_else(|| {
+        // A shard's part of a cycle may begin after the value, which a plain `setval` would refuse.
+        let (mode, kept) = match work.spec.fills_shard() {
+            true if is_forward_only => (SequenceMove::Shared, 0),
+            true => (SequenceMove::Exact, 0),
+            false => (mode, usize::from(!is_forward_only)),
+        };
+        for statement in object.statements.iter_mut().skip(kept) {
+            *statement = safe_setval(sequence, statement, mode).ok_or_else(|| {
                 let what = format!(
                     "cannot parse the value of sequence {} from the statement: {statement}",
                     sequence.name
@@ -134,14 +136,9 @@ async fn read_target_sequences(
         .collect())
 }
 
-/// Rewrites a planned `setval(…, 5, true)` so that it does nothing if the sequence is already
-/// further ahead. The value is parsed from the statement, because plans and archives store nothing
-/// else.
-fn forward_only_setval(
-    sequence: &TargetSequence,
-    setval: &str,
-    mode: SequenceMove,
-) -> Option<String> {
+/// Rewrites a planned `setval(…, 5, true)` so that it moves the sequence only as `mode` allows. The
+/// value is parsed from the statement, because plans and archives store nothing else.
+fn safe_setval(sequence: &TargetSequence, setval: &str, mode: SequenceMove) -> Option<String> {
     let (end, is_called) = [true, false]
         .into_iter()
         .filter_map(|is_called| Some((setval.rfind(&format!(", {is_called})"))?, is_called)))
@@ -149,7 +146,7 @@ fn forward_only_setval(
     let value: i64 = setval[..end].rsplit_once(", ")?.1.parse().ok()?;
     let TargetSequence { name, step, .. } = sequence;
     let next = i128::from(value) + i128::from(if is_called { *step } else { 0 });
-    if mode == SequenceMove::Shared {
+    if mode != SequenceMove::Forward {
         return Some(continue_at(name, next, mode));
     }
     let behind = if *step > 0 { "<" } else { ">" };
