@@ -195,6 +195,11 @@ async fn misplaced_duplicate_and_exchanged_rows_are_not_lost() {
     until_merged().await;
     until_failback_is_ready(&group).await;
 
+    second
+        .exec(&["CREATE TABLE child () INHERITS (orders)"])
+        .await;
+    assert_failback_refused(&group, "unreplicated-partitions").await;
+    second.exec(&["DROP TABLE child"]).await;
     group.switch("reverse").await;
     assert!(all.is_merged_in(&all.whole).await);
     group.complete().await;
@@ -220,7 +225,7 @@ async fn fail_back_with_new_table(kind: Kind) {
         .until("the new table to be reported", |it| {
             it["cutover"]["reverse"]["warnings"]
                 .to_string()
-                .contains("later")
+                .contains("not replicated: later")
         })
         .await;
     assert_failback_refused(&group, "tables-left-behind").await;

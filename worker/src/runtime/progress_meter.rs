@@ -45,7 +45,6 @@ impl WaitTime {
 struct CdcMeter {
     progress: Option<Box<FollowProgress>>,
     lag: LagTracker,
-    notice: Option<String>,
 }
 
 /// The progress counters of one work unit. They are only displayed, so relaxed atomic ordering
@@ -142,7 +141,7 @@ impl ProgressMeter {
         lock_unpoisoned(&self.index).clone()
     }
 
-    /// Sets or clears the warning that a shard can generate the keys of another shard.
+    /// Sets or clears the warning about a shard's unreplicated tables and colliding keys.
     pub fn set_key_warning(&self, warning: Option<String>) {
         *lock_unpoisoned(&self.key_warning) = warning;
     }
@@ -175,11 +174,6 @@ impl ProgressMeter {
         }
     }
 
-    /// Sets the text that a CDC task reports while it has no warning.
-    pub(crate) fn set_cdc_notice(&self, notice: Option<String>) {
-        lock_unpoisoned(&self.cdc).notice = notice;
-    }
-
     fn cdc_progress(&self) -> Option<Box<FollowProgress>> {
         let following = lock_unpoisoned(&self.cdc);
         let mut progress = following.progress.clone()?;
@@ -187,9 +181,7 @@ impl ProgressMeter {
         progress.lag_unknown = lag.is_none();
         progress.lag_ms = lag.unwrap_or(0);
         let warning = progress.warning.take();
-        progress.warning = warning
-            .or_else(|| progress.log.warning())
-            .or_else(|| following.notice.clone());
+        progress.warning = warning.or_else(|| progress.log.warning());
         Some(progress)
     }
 }

@@ -15,7 +15,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::runtime::progress_meter::ProgressMeter;
 use crate::runtime::work_unit_context::TaskContext;
-use crate::task::cutover::unplanned_tables;
 
 pub struct CdcProgressReporter {
     meter: Arc<ProgressMeter>,
@@ -31,10 +30,6 @@ impl CdcProgressReporter {
         let mut poller = JoinSet::new();
         let meter = Arc::clone(&ctx.meter);
         poller.spawn(poll_log_state(source, ctx.job.keeper().clone(), at, meter));
-        let group = ctx.job.extension.options.group.as_ref();
-        if ctx.job.spec.reverse.is_some() && group.is_some_and(|it| it.has_shards()) {
-            poller.spawn(unplanned_tables::watch(ctx.clone()));
-        }
         CdcProgressReporter {
             meter: Arc::clone(&ctx.meter),
             initial_counts: None,

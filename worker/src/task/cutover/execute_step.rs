@@ -217,6 +217,7 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
     add_keys(ctx, step, false).await?;
     fault_injection::point(Fault::CutoverArmMidway).await?;
     let blocked = old.install_write_block(ctx, step, false).await?;
+    Box::pin(unplanned_tables::arm(ctx, step)).await?;
     // Synchronize sequences now, so that only those that advance later add to the write downtime.
     if let Err(error) = sync_sequences(ctx, step, &old, &new).await {
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");

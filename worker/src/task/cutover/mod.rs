@@ -16,4 +16,4 @@ mod probe;
 pub mod recovery;
 pub(super) mod shard_sequences;
 pub(crate) mod shards;
-pub(super) mod unplanned_tables;
+mod unplanned_tables;

@@ -15,6 +15,7 @@ use connector_base::{Error, Result, Role};
 use tokio::time::sleep;
 
 use super::endpoint::{group_of, write_block_request};
+use super::unplanned_tables;
 use crate::runtime::work_unit_context::TaskContext;
 
 /// The number of sequences whose statements one warning shows.
@@ -76,26 +77,32 @@ pub async fn interleave_at_completion(ctx: &TaskContext, altered: Option<Arc<Pla
     interleave(ctx, &plan, Side::Target).await
 }
 
-/// In the reverse replication of a split, keeps reporting the shard's sequences that are not
-/// interleaved. Sterna does not alter them, because the application may be using them.
+/// In the reverse replication of a shard, keeps reporting unplanned tables, and sequences that are not
+/// interleaved. Sterna does not alter those, because the application may be using them.
 pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
-    let is_cdc = matches!(task, Some(TaskKind::Follow { .. }));
-    let plan = ctx
-        .plan()
-        .ok()
-        .filter(|it| is_cdc && it.merges_shard(&ctx.job.spec));
-    let Some(series) = plan.and_then(|it| it.strategy.group.as_ref()?.key_series()) else {
+    let is_cdc = matches!(task, Some(TaskKind::Follow { .. })) && ctx.job.spec.reverse.is_some();
+    let Some(group) = group_of(ctx).filter(|it| is_cdc && it.has_shards()) else {
         return std::future::pending().await;
     };
+    let is_active = ctx.plan().is_ok_and(|it| it.merges_shard(&ctx.job.spec));
+    let series = group.key_series().filter(|_| is_active);
     loop {
         sleep(*crate::timers::SCHEMA_POLL).await;
-        match describe_collisions(ctx, series).await {
+        match Box::pin(describe_shard(ctx, series)).await {
             Ok(warning) => ctx.meter.set_key_warning(warning),
             Err(error) => {
-                tracing::warn!(lease = %ctx.lease, %error, "cannot check the shard's sequences");
+                tracing::warn!(lease = %ctx.lease, %error, "cannot check the shard's tables and sequences");
             }
         }
     }
+}
+
+async fn describe_shard(ctx: &TaskContext, series: Option<KeySeries>) -> Result<Option<String>> {
+    let mut warnings = Vec::from_iter(Box::pin(unplanned_tables::describe(ctx)).await?);
+    if let Some(series) = series {
+        warnings.extend(describe_collisions(ctx, series).await?);
+    }
+    Ok((!warnings.is_empty()).then(|| warnings.join("; ")))
 }
 
 async fn describe_collisions(ctx: &TaskContext, series: KeySeries) -> Result<Option<String>> {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use common::base::error_code::Code;
 use common::cutover::block_scope::table_on_side;
-use common::cutover::unplanned_tables::{REMEDY, format_notice};
 use common::cutover::{CutoverOperation, CutoverTask, Side};
 use common::plan::preflight_result::{Check, CheckOutcome};
 use common::plan::{Plan, naming};
@@ -25,9 +24,8 @@ use crate::preflight::group::merge::digest_rows;
 use crate::runtime::loaded_job::PlanScope;
 use crate::runtime::work_unit_context::TaskContext;
 
-/// The catalog is polled this often, but for at most one part in [`POLL_DURATION_FACTOR`] of the time.
-const POLL_INTERVAL_MIN: Duration = Duration::from_secs(10);
-const POLL_DURATION_FACTOR: u32 = 100;
+const REMEDY: &str = "copy these tables to the inactive side with a separate merge or split, or \
+                      exclude them (docs/guides/shards.md)";
 /// The time that a separate job gets to apply its last changes after writes are blocked.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const COMPARE_RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -75,7 +73,8 @@ async fn list(
     let mut unplanned = Vec::new();
     for schema in tables {
         let name = schema.full_name();
-        // A table partition is blocked and read through its root.
+        // A table partition is blocked and read through its root. If that root is planned,
+        // `unreplicated_children` refuses the switch.
         if is_planned(&name)
             || schema.member == Some(PartitionRole::Leaf)
             || naming::is_shadow_in_job(&reading, &name, is_planned)
@@ -97,31 +96,12 @@ async fn list(
     Ok(unplanned)
 }
 
-/// Reports the unplanned tables in the progress of a shard's reverse replication. Never returns.
-pub async fn watch(ctx: TaskContext) {
-    let mut interval = POLL_INTERVAL_MIN;
-    loop {
-        sleep(interval).await;
-        let started = Instant::now();
-        match Box::pin(list_for_stream(&ctx)).await {
-            Ok(names) if names.is_empty() => ctx.meter.set_cdc_notice(None),
-            Ok(names) => ctx
-                .meter
-                .set_cdc_notice(Some(format_notice(&format_name_list(&names)))),
-            Err(error) => {
-                tracing::info!(lease = %ctx.lease, %error, "cannot look for new tables");
-                continue;
-            }
-        }
-        interval = POLL_INTERVAL_MIN.max(started.elapsed() * POLL_DURATION_FACTOR);
-    }
-}
-
-/// Uses the member's job, because its reverse replication lacks the patterns and may omit tables.
-async fn list_for_stream(ctx: &TaskContext) -> Result<Vec<String>> {
+/// Returns the warning of a shard's reverse replication about unplanned tables. It uses the member's
+/// job, because reverse replication lacks the patterns and may omit tables.
+pub(super) async fn describe(ctx: &TaskContext) -> Result<Option<String>> {
     let reverse = ctx.job.spec.reverse.as_ref();
     let Some((reverse, uid)) = reverse.and_then(|it| Some((it, it.owner.as_ref()?))) else {
-        return Ok(Vec::new());
+        return Ok(None);
     };
     let (contexts, id, whole) = (&ctx.shared.contexts, reverse.of, PlanScope::Whole);
     let cached = Box::pin(contexts.get(id, uid, 0, &whole)).await?;
@@ -130,9 +110,12 @@ async fn list_for_stream(ctx: &TaskContext) -> Result<Vec<String>> {
     let member = TaskContext { job, ..ctx.clone() };
     let (database, active) = (ctx.source()?, reverse.feeds.other());
     let tables = list(&*database, &member.job.spec, member.plan()?, active).await?;
-    Ok(Vec::from_iter(
-        tables.iter().map(|it| it.schema.full_name()),
-    ))
+    let names = Vec::from_iter(tables.iter().map(|it| it.schema.full_name()));
+    let warning = format!(
+        "new tables are not replicated: {}; a switch requires equal rows on both sides, so {REMEDY}",
+        format_name_list(&names)
+    );
+    Ok((!names.is_empty()).then_some(warning))
 }
 
 /// Lists the unplanned tables of a switch's old side.
@@ -145,16 +128,26 @@ pub(super) async fn find(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Un
     list(&*old.connector, &ctx.job.spec, &plan, old.side).await
 }
 
-/// Extends the old side's enabled write block to `tables`. The other methods need no table list.
+/// Extends the old side's write block to `tables`. The other methods need no table list.
 async fn block(ctx: &TaskContext, step: &CutoverTask, tables: &[UnplannedTable]) -> Result<()> {
+    if tables.is_empty() {
+        return Ok(());
+    }
+    let is_enabled = step.act != CutoverOperation::Arm;
     let mut old = CutoverEndpoint::open(ctx, step, step.to.other())?;
-    if tables.is_empty() || !old.work.stop.is_triggers() {
+    if !old.work.stop.is_triggers() {
         return Ok(());
     }
     old.work
         .tables
         .extend(tables.iter().map(|it| it.schema.clone()));
-    old.connector.guardable()?.arm(&old.work, true).await
+    old.connector.guardable()?.arm(&old.work, is_enabled).await
+}
+
+/// Extends the write block to the current tables. After `Arming` has done so, the write stop needs no DDL.
+pub(super) async fn arm(ctx: &TaskContext, step: &CutoverTask) -> Result<()> {
+    let tables = find(ctx, step).await?;
+    block(ctx, step, &tables).await
 }
 
 /// Blocks the unplanned tables of a split's source, before the other members compare them.
@@ -168,8 +161,7 @@ pub(super) async fn block_for_all_shards(
         && old.scope.has_siblings
         && old.work.stop.is_triggers()
     {
-        let tables = find(ctx, step).await?;
-        block(ctx, step, &tables).await?;
+        arm(ctx, step).await?;
     }
     Ok(())
 }
