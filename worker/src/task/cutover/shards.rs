@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
 use common::cutover::key_generators::check_shard_counters;
-use common::cutover::{CutoverOperation, CutoverTask, Side};
+use common::cutover::{CutoverOperation, CutoverTask};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
