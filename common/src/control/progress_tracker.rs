@@ -12,7 +12,6 @@ use super::failure_detector::WorkerHealth;
 use super::step_progress::observe_steps;
 use crate::base::id::JobId;
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
-use crate::cutover::unplanned_tables::is_notice;
 use crate::protocol::lease::WorkUnit;
 use crate::protocol::messages::UnitProgress;
 use crate::protocol::task::TaskKind;
@@ -112,8 +111,7 @@ fn is_advancing(
         return false;
     };
     // A CDC task also retries by itself, and reports the error as its warning until it commits.
-    let is_retrying = after.warning.as_deref().is_some_and(|it| !is_notice(it))
-        && after.warning != after.log.warning();
+    let is_retrying = after.warning.is_some() && after.warning != after.log.warning();
     let has_read = before.read != after.read || before.position != after.position;
     after.applied.transactions > before.applied.transactions
         || after.awaited_ddl().is_some()

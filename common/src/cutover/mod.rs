@@ -18,7 +18,6 @@ pub mod sequence_values;
 pub mod shard_sequences;
 pub mod target_only_columns;
 pub mod translated_schema;
-pub mod unplanned_tables;
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -42,9 +42,9 @@ pub struct ReportExtension {
     /// The progress of long index builds.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub index_builds: Vec<(Lease, IndexProgress)>,
-    /// The warnings of reverse replication jobs whose shard can generate the keys of another shard.
+    /// The warnings of reverse replication jobs about a shard's unreplicated tables and colliding keys.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub key_warnings: Vec<(JobId, String)>,
+    pub shard_warnings: Vec<(JobId, String)>,
     /// One page of the counts of each CDC task, oldest task first. The leader keeps earlier pages.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_counts: Vec<(JobId, TableCounts)>,

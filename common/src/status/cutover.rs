@@ -9,7 +9,6 @@ use super::{follow_status, stall};
 use crate::base::error_code::Failure;
 use crate::base::id::{JobId, Millis};
 use crate::control::cluster_observations::ClusterView;
-use crate::cutover::unplanned_tables::is_notice;
 use crate::cutover::{Side, check_lag, estimate_downtime_ms};
 use crate::plan::naming::shell_word;
 use crate::plan::preflight_result::Check;
@@ -211,18 +210,17 @@ fn reverse_status(
     let mut warnings = reverse_warnings(job, reverse, closed);
     warnings.extend(reported.and_then(|follow| {
         let is_behind = !follow.in_sync;
-        { follow.warning }
-            .filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX) || is_notice(it))
+        { follow.warning }.filter(|it| is_behind || it.starts_with(super::awaited_ddl::PREFIX))
     }));
-    if (warnings.iter().all(|it| is_notice(it)) || reverse.intent == Intent::Pause) && !closed {
+    if (warnings.is_empty() || reverse.intent == Intent::Pause) && !closed {
         warnings.extend(describe_interruption(state, (stream, reverse), view));
     }
     let reports = view
         .into_iter()
         .flat_map(|it| it.report_extensions().values());
-    let mut key_warnings = reports.flat_map(|it| &it.key_warnings);
+    let mut shard_warnings = reports.flat_map(|it| &it.shard_warnings);
     warnings.extend(
-        key_warnings
+        shard_warnings
             .find(|it| it.0 == stream)
             .map(|it| it.1.clone()),
     );

@@ -392,7 +392,7 @@ impl LeaderSession {
         extension.policy_error = self.parts.shared.policy.load_error();
         extension.refused_jobs = self.parts.shared.policy.refused_jobs();
         extension.index_builds = self.parts.runner.index_builds();
-        extension.key_warnings = self.parts.runner.key_warnings();
+        extension.shard_warnings = self.parts.runner.shard_warnings();
         extension
     }
 

@@ -60,7 +60,7 @@ pub struct ProgressMeter {
     table_counts: Mutex<Option<(TableCounts, u32)>>,
     blocker: Mutex<Option<String>>,
     index: Mutex<Option<IndexProgress>>,
-    key_warning: Mutex<Option<String>>,
+    shard_warning: Mutex<Option<String>>,
 }
 
 /// A guard that measures a wait until it is dropped.
@@ -142,12 +142,12 @@ impl ProgressMeter {
     }
 
     /// Sets or clears the warning about a shard's unreplicated tables and colliding keys.
-    pub fn set_key_warning(&self, warning: Option<String>) {
-        *lock_unpoisoned(&self.key_warning) = warning;
+    pub fn set_shard_warning(&self, warning: Option<String>) {
+        *lock_unpoisoned(&self.shard_warning) = warning;
     }
 
-    pub fn key_warning(&self) -> Option<String> {
-        lock_unpoisoned(&self.key_warning).clone()
+    pub fn shard_warning(&self) -> Option<String> {
+        lock_unpoisoned(&self.shard_warning).clone()
     }
 
     fn start_wait(&self, wait: WaitOn) -> WaitGuard<'_> {

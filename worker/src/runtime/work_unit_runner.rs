@@ -353,10 +353,10 @@ impl UnitRunner {
             .collect()
     }
 
-    pub fn key_warnings(&self) -> Vec<(JobId, String)> {
+    pub fn shard_warnings(&self) -> Vec<(JobId, String)> {
         let units = self.units.iter();
         units
-            .filter_map(|(lease, unit)| Some((lease.job, unit.meter.key_warning()?)))
+            .filter_map(|(lease, unit)| Some((lease.job, unit.meter.shard_warning()?)))
             .collect()
     }
 

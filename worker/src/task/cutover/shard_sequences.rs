@@ -89,7 +89,7 @@ pub async fn watch(ctx: &TaskContext, task: Option<&TaskKind>) -> Infallible {
     loop {
         sleep(*crate::timers::SCHEMA_POLL).await;
         match Box::pin(describe_shard(ctx, series)).await {
-            Ok(warning) => ctx.meter.set_key_warning(warning),
+            Ok(warning) => ctx.meter.set_shard_warning(warning),
             Err(error) => {
                 tracing::warn!(lease = %ctx.lease, %error, "cannot check the shard's tables and sequences");
             }
