@@ -34,7 +34,14 @@ pub(super) async fn derive_specs(
         let replicated = Box::pin(client.spec(stream)).await?.include;
         let name = format!("{member}.reference");
         let mut spec = JobSpec::new(name.as_str(), first.clone(), shard.target);
-        spec.parallel = shard.parallel;
+        (spec.parallel, spec.throttle) = (shard.parallel, shard.throttle);
+        // Both sides are shards, to which the limits of the target apply.
+        for loads in [
+            &mut spec.throttle.max_load,
+            &mut spec.throttle.critical_load,
+        ] {
+            loads.source.clone_from(&loads.target);
+        }
         job_builder::apply_options(&args.job, &mut spec);
         let chosen = first_stream
             .tables

@@ -490,13 +490,7 @@ async fn check_unreplicated_tables(
     if detects_new_tables(step) {
         return Vec::new();
     }
-    let mut spec = ctx.job.spec.clone();
-    if step.to == Side::Source {
-        spec.exchange_ends();
-        // The patterns refer to source table names.
-        spec.include.clear();
-        spec.exclude.clear();
-    }
+    let spec = unplanned_tables::spec_reading(&ctx.job.spec, old.side);
     let warning =
         |code: Code, found: String| Check::warning("tables-left-behind", old.work.end, code, found);
     let seen = match old.connector.inspect(Role::Source, &spec).await {

@@ -16,7 +16,7 @@ use common::schema::{CellForm, EndpointFacts, PartitionRole, TableRef, TableSche
 use common::spec::job::JobSpec;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
 use connector_base::{Connector, ReadRequest, Result};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::{CutoverEndpoint, plan_without_dropped};
 use crate::preflight;
@@ -44,10 +44,11 @@ fn facts(plan: &Plan, side: Side) -> &EndpointFacts {
 }
 
 /// Returns a job that reads all tables of `side`.
-fn spec_reading(spec: &JobSpec, side: Side) -> JobSpec {
+pub(super) fn spec_reading(spec: &JobSpec, side: Side) -> JobSpec {
     let mut spec = spec.clone();
     if side == Side::Target {
         spec.exchange_ends();
+        // The patterns refer to source table names.
         spec.include.clear();
         spec.exclude.clear();
     }
@@ -166,14 +167,21 @@ pub(super) async fn block_for_all_shards(
     Ok(())
 }
 
-/// Compares the tables while applications still write.
+/// Compares the tables while applications still write. Fails if that exceeds the downtime limit.
 pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Option<Check>> {
     let tables = find(ctx, step).await?;
     if tables.is_empty() {
         return Ok(None);
     }
     let comparison = Comparison::open(ctx, step, &tables).await?;
-    comparison.run(ctx, step).await
+    let limit = Duration::from_millis(ctx.job.spec.cutover.max_write_stop_ms);
+    let found = "comparing the tables that are not replicated takes longer than max_write_stop";
+    let end = comparison.old.work.end;
+    let too_slow = Check::failed("tables-left-behind", end, Code::CutoverRefused, found)
+        .means("they are compared again while writes are blocked")
+        .fix("raise `cutover.max_write_stop`, or exclude these tables and move them separately");
+    let compared = timeout(limit, comparison.run(ctx, step)).await;
+    compared.unwrap_or(Ok(Some(too_slow)))
 }
 
 /// Blocks `tables`, fails unless the new side has the same rows, and advances its counters.
