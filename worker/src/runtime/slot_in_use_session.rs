@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use common::base::id::{JobId, JobUid};
 use common::cdc::FollowMode;
+use common::protocol::task::TaskKind;
 use connector_base::{Connector, Result};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -21,6 +22,9 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 /// Time for which a session stays open after the job's last work unit, so that the short gap
 /// between two tasks does not cause a reconnect.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Delay before the tasks of a cutover open the session. Most end sooner, and writes may be blocked.
+const CUTOVER_DELAY: Duration = Duration::from_secs(5);
 
 type SessionsByJob = BTreeMap<(JobId, JobUid), PresenceSession>;
 
@@ -43,6 +47,7 @@ impl SourcePresence {
         &self,
         no: JobId,
         job: &LoadedJob,
+        task: Option<&TaskKind>,
         open: impl FnOnce() -> Result<Box<dyn Connector>>,
     ) {
         let off = FollowMode::Off;
@@ -57,7 +62,15 @@ impl SourcePresence {
             .is_none_or(|known| known.revision < job.revision)
         {
             let mut attending = JoinSet::new();
-            attending.spawn(maintain_session(source, job.keeper().clone()));
+            let is_delayed = matches!(
+                task,
+                Some(
+                    TaskKind::Cutover(_)
+                        | TaskKind::Drain(_)
+                        | TaskKind::Compare { still: true, .. }
+                )
+            );
+            attending.spawn(maintain_session(source, job.keeper().clone(), is_delayed));
             let session = PresenceSession {
                 _session: attending,
                 revision: job.revision,
@@ -83,7 +96,10 @@ impl SourcePresence {
     }
 }
 
-async fn maintain_session(source: Box<dyn Connector>, job: JobUid) {
+async fn maintain_session(source: Box<dyn Connector>, job: JobUid, is_delayed: bool) {
+    if is_delayed {
+        sleep(CUTOVER_DELAY).await;
+    }
     let Ok(log) = source.followable() else { return };
     while let Err(error) = log.attend(&job).await {
         tracing::debug!(%job, %error, "lost the source session that marks the job as active; reconnecting");

@@ -127,13 +127,13 @@ fn run_unit(input: UnitInput) -> BoxFuture<'static, UnitExit> {
             prepared: input.prepared,
             pins,
         };
-        ctx.shared
-            .presence
-            .ensure_session(lease.job, &ctx.job, || ctx.source());
         let task = match &input.directive.order {
             WorkOrder::Run { task } => Some(task.clone()),
             _ => None,
         };
+        ctx.shared
+            .presence
+            .ensure_session(lease.job, &ctx.job, task.as_ref(), || ctx.source());
         let work = async {
             match input.directive.order {
                 WorkOrder::Prepare { spec, decided } => {

@@ -160,8 +160,10 @@ impl ClusterThrottle {
                 .entry(*root)
                 .or_insert_with(ThrottleController::new);
             control.allowed_workers = allowed;
+            // A cutover is not throttled, and each of its short tasks would restart the probe.
             control.needs_probe = group
                 .iter()
+                .filter(|(id, _)| !state.is_waited_for(*id))
                 .any(|(id, job)| self.connections.needs_latency_probe(*id, job));
             control.decide(&inputs, group);
         }
