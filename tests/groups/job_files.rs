@@ -117,7 +117,10 @@ async fn resumed_group_adds_databases_and_loses_no_member() {
 async fn clone_reloads_and_resyncs_a_resumed_group() {
     let server = Server::start(Kind::Postgres, &[]).await;
     let job = super::commands::split(&server).await + LIVE;
+    server.database("shop").exec(&["ANALYZE orders"]).await;
     let mut group = RunningGroup::start(TestDir::new(), &job).await;
+    let status = group.run(&["status", "-o", "json"]).await.json();
+    assert_eq!(status["rows_estimated"], 10);
     for command in [&["clone", "--reload", "orders"][..], &["clone", "--resync"]] {
         let dir = interrupt(group).await;
         let shards = ["s0", "s1"].map(|name| server.database(name));

@@ -298,7 +298,10 @@ pub fn jobs_status(state: &State) -> JobsStatus {
         partitions: partition_counts(job),
         rows_copied: job.totals.iter().map(|totals| totals.digest.rows).sum(),
         rows_estimated: job.plan.as_ref().map_or(0, |plan| {
-            plan.tables.iter().map(|t| t.source.rows_estimate).sum()
+            plan.tables
+                .iter()
+                .map(|t| t.source.rows_estimate / plan.shards_of(&job.spec, t))
+                .sum()
         }),
         exit_code: exit_code(job),
     };
@@ -524,8 +527,8 @@ fn table_statuses(job: &Job) -> Vec<TableStatus> {
         target: table.target.full_name(),
         cut: Some(SplitSummary::of(table, &job.spec)),
         accepted: accepted_losses(&table.columns),
-        rows_estimated: table.source.rows_estimate,
-        bytes_estimated: table.source.bytes_estimate,
+        rows_estimated: table.source.rows_estimate / plan.shards_of(&job.spec, table),
+        bytes_estimated: table.source.bytes_estimate / plan.shards_of(&job.spec, table),
         rows_copied: totals.digest.rows,
         bytes_copied: totals.bytes,
         rows_in_flight: 0,

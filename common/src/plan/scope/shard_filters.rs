@@ -328,6 +328,16 @@ impl Plan {
         filter == Some(NO_ROWS)
     }
 
+    /// Returns the number of shards among which a split divides the source's rows of `table`, or 1.
+    pub(crate) fn shards_of(&self, spec: &JobSpec, table: &TablePlan) -> u64 {
+        let filter = table.rule.as_ref().and_then(|rule| rule.filter.as_deref());
+        let is_split = spec.fills_shard()
+            && spec.reverse.is_none()
+            && filter.is_some_and(|it| it.ends_with(MARKER));
+        let group = self.strategy.group.as_ref().filter(|_| is_split);
+        group.map_or(1, |it| it.members.len().max(1) as u64)
+    }
+
     fn source_roots(&self) -> Vec<String> {
         root_names(
             self.source.engine,
