@@ -138,7 +138,7 @@ fn render_text(status: &JobStatus, states: &JobStatusExtension) -> String {
         lines.push(String::new());
         lines.push(error::render_text(failure, false));
     }
-    if let Some(next) = next_step_hint(status, states.group.as_deref()) {
+    if let Some(next) = next_step_hint(status, states) {
         lines.push(format!("\nnext: {next}"));
     }
     lines.join("\n")
@@ -279,9 +279,9 @@ fn render_tables(status: &JobStatus, states: &JobStatusExtension) -> String {
     }
 }
 
-fn next_step_hint(status: &JobStatus, group: Option<&str>) -> Option<String> {
+fn next_step_hint(status: &JobStatus, states: &JobStatusExtension) -> Option<String> {
     let job = &status.job;
-    let switched = group.unwrap_or(job);
+    let switched = states.group.as_ref().unwrap_or(job);
     match status.phase {
         // This prints the full report and can write a repair plan.
         Phase::Completed if status.verify.is_some() => Some(format!("sterna verify -j {job}")),
@@ -289,6 +289,13 @@ fn next_step_hint(status: &JobStatus, group: Option<&str>) -> Option<String> {
         Phase::Failed | Phase::Cancelled => status.next_step_after_failure(),
         _ if status.cutover.iter().any(|it| !it.step.is_over()) => {
             Some(format!("sterna cutover status -j {job}"))
+        }
+        _ if status.intent == Intent::Run
+            && states.members.iter().any(|it| it.phase == Phase::Cancelled) =>
+        {
+            Some(format!(
+                "repeat the clone or apply command   or   sterna cancel -j {job}"
+            ))
         }
         _ if status.intent == Intent::Pause => Some(format!("sterna resume -j {job}")),
         _ if status.follow.iter().any(|it| it.running_resync().is_some()) => {

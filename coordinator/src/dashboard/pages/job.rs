@@ -70,7 +70,7 @@ pub fn render(job: &JobResource, viewer: Viewer) -> Markup {
             details.card open {
                 summary { "Omitted items" }
                 ul { @for group in &job.summary.omissions { li { (group) } } }
-                a href={ (job_path(&status.job)) "/plan" } { "All omissions and their reasons" }
+                a.single href={ (job_path(&status.job)) "/plan" } { "All omissions and their reasons" }
             }
         }
         @if !status.notes.is_empty() {
