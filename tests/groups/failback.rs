@@ -370,3 +370,37 @@ async fn unblock_reopens_only_the_source_of_an_interrupted_split() {
         .exec(&["INSERT INTO orders (tenant) VALUES (0), (1)"])
         .await;
 }
+
+#[tokio::test]
+async fn a_cutover_ends_although_one_shard_cannot_be_opened() {
+    let all = Databases::create(Kind::Postgres).await;
+    let [first, second] = &all.shards;
+    let (dir, job, hold) = (TestDir::new(), all.split_job() + LIVE, FaultHold::new());
+    let clone =
+        with_job_file(&dir, &job, &["clone"]).env("STERNA_FAULT", &hold.at("cutover-settled"));
+    let mut group = RunningGroup::attach(dir, clone.env("STERNA_LOG", "warn").spawn()).await;
+    group.run(&["cutover", "--yes"]).await.expect_ok();
+    group
+        .process
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    let function = "SELECT oid::regprocedure::text FROM pg_proc WHERE proname ~ '^sterna_gate_'";
+    let function = query_strings(first, function).await.remove(0);
+    let set_owner = |role: &str| [format!("ALTER FUNCTION {function} OWNER TO {role}")];
+    first.exec(&set_owner("CURRENT_USER")).await;
+    hold.release();
+    group
+        .until("the cutover to end", |it| it["cutover"]["step"] == "done")
+        .await;
+    second
+        .exec(&["INSERT INTO orders (tenant) VALUES (1)"])
+        .await;
+    assert_failback_refused(&group, "could not be enabled").await;
+
+    first.exec(&set_owner(super::fixture::ACCOUNT)).await;
+    until_failback_is_ready(&group).await;
+    all.generate_keys().await;
+    group.switch("reverse").await;
+    assert!(all.is_merged_in(&all.whole).await);
+    group.complete().await;
+}
