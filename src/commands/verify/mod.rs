@@ -237,6 +237,7 @@ impl Reporter<'_> {
         let is_repairable = self.member.is_none() || found.extension.group.is_some();
         let plan = args.plan.as_deref().filter(|_| is_repairable);
         let mut report = VerifyReport::from_status(found.status, plan)?;
+        report.is_repairable = is_repairable;
         report.inventory.clone_from(found.inventory);
         if let Some(path) = plan {
             let cluster = args.of.as_ref().map_or_else(Vec::new, |_| global.cluster());

@@ -31,6 +31,8 @@ pub struct VerifyReport<'a> {
     pub plan: Option<&'a Path>,
     /// Its omitted items were not compared.
     pub inventory: Inventory,
+    /// False if applications write to both sides.
+    pub is_repairable: bool,
 }
 
 /// The overall result of a verification.
@@ -59,6 +61,7 @@ impl<'a> VerifyReport<'a> {
             verify,
             plan,
             inventory: Inventory::default(),
+            is_repairable: true,
         })
     }
 
@@ -208,6 +211,12 @@ impl<'a> VerifyReport<'a> {
             }
         }
         match (outcome, self.plan) {
+            (VerifyOutcome::RowsDiffer, _) if !self.is_repairable => {
+                steps.push(
+                    "make these rows equal on all shards; the source above is the first shard"
+                        .to_owned(),
+                );
+            }
             (VerifyOutcome::RowsDiffer, Some(plan)) => {
                 let plan = endpoint_url::quote(&plan.to_string_lossy());
                 steps.push(format!("sterna repair --plan {plan} --dry-run"));

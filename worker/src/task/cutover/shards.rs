@@ -79,7 +79,7 @@ pub(super) async fn compare_reference_tables(
     );
     let mut check = Check::warning("reference-copies", CheckScope::Target, Code::Differences, found)
         .means("a failback keeps only the first shard's rows, so it is rolled back if they still differ when writes stop")
-        .fix("make these tables equal; `sterna verify -t TABLE` with the URLs of the two shards lists the rows");
+        .fix(format!("make these tables equal; `sterna verify -j {}` lists the rows", group.name));
     if step.act == CutoverOperation::Settle {
         check.grade = CheckOutcome::Failed;
     }
