@@ -29,7 +29,13 @@ impl CdcProgressReporter {
         let (position, at) = watch::channel(Position::default());
         let mut poller = JoinSet::new();
         let meter = Arc::clone(&ctx.meter);
-        poller.spawn(poll_log_state(source, ctx.job.keeper().clone(), at, meter));
+        // Each poll takes a connection, and the streams of a group start at the same moment.
+        let group = ctx.job.extension.options.group.as_ref();
+        let offset_ms = group.map_or(0, |it| {
+            limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64
+        });
+        let (job, offset) = (ctx.job.keeper().clone(), Duration::from_millis(offset_ms));
+        poller.spawn(poll_log_state(source, job, at, meter, offset));
         CdcProgressReporter {
             meter: Arc::clone(&ctx.meter),
             initial_counts: None,
@@ -109,12 +115,13 @@ impl CdcProgressReporter {
 }
 
 /// Polls the state of the source's change log, even while the CDC task is blocked. Also reads the
-/// source's clock once.
+/// source's clock once. `offset` delays the second poll.
 async fn poll_log_state(
     source: Arc<dyn Connector>,
     job: JobUid,
     mut at: watch::Receiver<Position>,
     meter: Arc<ProgressMeter>,
+    mut offset: Duration,
 ) {
     let every = Duration::from_millis(limits::FOLLOW_LOG_STATE_MS);
     // An error means that the task has ended.
@@ -138,6 +145,6 @@ async fn poll_log_state(
                 meter.update_lag(|lag, now| lag.record_source_clock(source_ms, now));
             }
         }
-        sleep(every).await;
+        sleep(every + std::mem::take(&mut offset)).await;
     }
 }
