@@ -124,7 +124,7 @@ async fn start_with_roles() -> (Server, Server, String, RunningGroup) {
             "app2",
             &[
                 ITEMS,
-                "CREATE ROLE clerk; CREATE ROLE tuned; CREATE ROLE unused LOGIN",
+                "CREATE ROLE clerk; CREATE ROLE tuned LOGIN; CREATE ROLE unused LOGIN",
                 "GRANT SELECT ON items TO clerk",
                 "ALTER ROLE clerk SET work_mem = '5MB'",
                 "ALTER ROLE unused SET work_mem = '6MB'",
@@ -135,7 +135,10 @@ async fn start_with_roles() -> (Server, Server, String, RunningGroup) {
         .await;
     source.allow_role_creation().await;
     target.allow_role_creation().await;
-    let job = format!("grants = true\n{}{LIVE}", job_file(&source, &target).await);
+    let job = format!(
+        "grants = true\n{}{LIVE}probe = {{ user = 'tuned' }}",
+        job_file(&source, &target).await
+    );
     let group = RunningGroup::start(TestDir::new(), &job).await;
     (source, target, job, group)
 }
@@ -154,6 +157,7 @@ async fn only_the_primary_migrates_all_roles() {
             .ok()
             .await;
         let checks = status.json()["cutover"].to_string();
+        assert!(checks.contains("tuned can log in"), "{checks}");
         assert_eq!(
             checks.contains("password of unused"),
             has_all_roles,

@@ -19,7 +19,7 @@ const REOPEN_ATTEMPTS: u16 = 3;
 const STEP_PRECEDENCE_MS: u64 = 2_000;
 
 impl Job {
-    /// Returns whether the job calls the hooks and tests the application's login.
+    /// Returns whether the job calls the hooks.
     pub(crate) fn leads_cutover(&self) -> bool {
         self.group().is_none_or(GroupMember::is_primary)
     }

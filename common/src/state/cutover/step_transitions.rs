@@ -244,7 +244,7 @@ impl State {
             return;
         };
         switch.is_armed = true;
-        if job.spec.cutover.probe.is_some() && job.leads_cutover() {
+        if job.spec.cutover.probe.is_some() {
             job.add_cutover_task(CutoverOperation::Probe);
         }
         if needs_reverse {
