@@ -82,9 +82,11 @@ fn assert_pgbouncer_checks(pooler: &PgBouncer, port: u16) {
             .env(key, value);
         call_hook(&mut command, "check", "target", port, "switch_new")
     };
+    assert!(check("switch", ("PGBOUNCER_NAMES", "shop")));
     let not_admin = settings[0].1.replace("user=postgres", "user=app");
     for (name, mistake) in [
         ("hold", ("PGBOUNCER_NAME", "unknown")),
+        ("hold", ("PGBOUNCER_NAMES", "shop unknown")),
         ("switch", ("PGBOUNCER_INI", "/nonexistent")),
         ("release", ("PGBOUNCER", not_admin.as_str())),
     ] {
