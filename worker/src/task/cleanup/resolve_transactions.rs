@@ -26,26 +26,6 @@ pub async fn run(
     drop_bookkeeping: bool,
     completes: bool,
 ) -> Result<TaskResult> {
-    let cancels_member = drop_bookkeeping && !completes && ctx.job.spec.moves_database_of_server();
-    match Box::pin(resolve(ctx, units, partitions, drop_bookkeeping, completes)).await {
-        // A database with prepared transactions can be neither dropped nor renamed.
-        Err(error) if cancels_member && error.failure.code == Code::NoSuchDatabase => {
-            Ok(TaskResult::Resolved {
-                committed: 0,
-                rolled_back: 0,
-            })
-        }
-        resolved => resolved,
-    }
-}
-
-async fn resolve(
-    ctx: &TaskContext,
-    units: Vec<ResolveUnit>,
-    partitions: u32,
-    drop_bookkeeping: bool,
-    completes: bool,
-) -> Result<TaskResult> {
     let WorkUnit::Task(task) = ctx.lease.unit else {
         let what = format!(
             "resolving transactions requires a task lease, but work unit {} is a partition",
@@ -57,11 +37,27 @@ async fn resolve(
         job: ctx.job.uid.clone(),
         task,
         epoch: ctx.lease.epoch,
-        units: units.clone(),
+        units,
         drop_bookkeeping,
         completes,
         partitions,
     };
+    let cancels_member = drop_bookkeeping && !completes && ctx.job.spec.moves_database_of_server();
+    match Box::pin(resolve(ctx, work)).await {
+        // A database with prepared transactions can be neither dropped nor renamed.
+        Err(error) if cancels_member && error.failure.code == Code::NoSuchDatabase => {
+            Ok(TaskResult::Resolved {
+                committed: 0,
+                rolled_back: 0,
+            })
+        }
+        resolved => resolved,
+    }
+}
+
+async fn resolve(ctx: &TaskContext, work: ResolveRequest) -> Result<TaskResult> {
+    let (drop_bookkeeping, completes) = (work.drop_bookkeeping, work.completes);
+    let units = work.units.clone();
     let target = ctx.target()?;
     let reload = ctx.job.spec.reload.as_ref();
     let reload = reload.filter(|_| drop_bookkeeping);
