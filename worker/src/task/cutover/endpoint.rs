@@ -12,11 +12,11 @@ use common::plan::preflight_result::Check;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::WorkUnit;
 use common::schema::TableSchema;
-use common::spec::group::GroupMember;
+use common::spec::group::{GroupKind, GroupMember};
 use connector_base::api::external_write_check;
 use connector_base::{Connector, CutoverRole, ExternalWrites, Result, WriteBlockRequest};
 
-use super::hooks;
+use super::hooks::{self, CallMode};
 use crate::runtime::work_unit_context::TaskContext;
 
 /// A name that no table has.
@@ -24,6 +24,16 @@ const UNWATCHED_TABLE: &str = "sterna_unwatched";
 
 pub(super) fn group_of(ctx: &TaskContext) -> Option<&GroupMember> {
     ctx.job.extension.options.group.as_ref()
+}
+
+/// Returns the kind of the job's group, as hooks receive it.
+pub(super) fn group_kind(ctx: &TaskContext) -> Option<&'static str> {
+    match &group_of(ctx)?.kind {
+        GroupKind::Server(_) => Some("server"),
+        GroupKind::Split(_) => Some("split"),
+        GroupKind::Merge(_) => Some("merge"),
+        _ => None,
+    }
 }
 
 /// Returns whether the job calls its hooks. In a group, only the primary does.
@@ -48,7 +58,14 @@ pub(super) async fn call_hook(
         return Ok(());
     };
     let call = hook_call(ctx, step, kind, authority).await;
-    hooks::run(hook, &call, &ctx.shared.policy, &ctx.lease_check()).await
+    hooks::invoke(
+        hook,
+        (&call, CallMode::Act),
+        group_kind(ctx),
+        &ctx.shared.policy,
+        &ctx.lease_check(),
+    )
+    .await
 }
 
 pub(super) async fn hook_call(

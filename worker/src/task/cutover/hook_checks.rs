@@ -24,7 +24,7 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use url::Url;
 
-use super::endpoint::{hook_call, runs_hooks};
+use super::endpoint::{group_kind, hook_call, runs_hooks};
 use super::hooks::{self, CallMode};
 use crate::runtime::work_unit_context::TaskContext;
 
@@ -130,7 +130,14 @@ async fn check_hook(ctx: &TaskContext, hook: &Hook, call: &HookCall) -> Result<&
     if !accepts_check {
         return Ok("unchecked: the hook can be started, but has no check call");
     }
-    hooks::invoke(hook, (call, CallMode::Check), policy, &ctx.lease_check()).await?;
+    hooks::invoke(
+        hook,
+        (call, CallMode::Check),
+        group_kind(ctx),
+        policy,
+        &ctx.lease_check(),
+    )
+    .await?;
     Ok("the hook passed its check call")
 }
 

@@ -50,12 +50,14 @@ pub(crate) async fn run(
     policy: &WorkerPolicy,
     current: &LeaseCheck,
 ) -> Result<()> {
-    invoke(hook, (call, CallMode::Act), policy, current).await
+    invoke(hook, (call, CallMode::Act), None, policy, current).await
 }
 
+/// Like [`run`]. `group` is the kind of the job's group.
 pub(super) async fn invoke(
     hook: &Hook,
     (call, mode): (&HookCall, CallMode),
+    group: Option<&str>,
     policy: &WorkerPolicy,
     current: &LeaseCheck,
 ) -> Result<()> {
@@ -67,10 +69,10 @@ pub(super) async fn invoke(
         let attempt = async {
             match &hook.run {
                 HookRun::Exec(argv) if policy.may_run_programs() => {
-                    exec(argv, call, mode, policy).await
+                    exec(argv, call, mode, group, policy).await
                 }
                 HookRun::Exec(argv) => Err(commands_disabled_error(argv, call)),
-                HookRun::Http(url) => post(url, call, mode).await,
+                HookRun::Http(url) => post(url, call, mode, group).await,
             }
         };
         let failed = match timeout_at(deadline, attempt).await {
@@ -193,6 +195,7 @@ async fn exec(
     argv: &[String],
     call: &HookCall,
     mode: CallMode,
+    group: Option<&str>,
     policy: &WorkerPolicy,
 ) -> Result<()> {
     let title = describe_hook(&HookRun::Exec(argv.to_vec()), call);
@@ -213,6 +216,7 @@ async fn exec(
         .command(program)
         .args(arguments)
         .envs(hook_environment(call, mode))
+        .env("STERNA_GROUP", group.unwrap_or_default())
         .stdin(Stdio::null())
         .stdout(output.try_clone().map_err(cannot)?)
         .stderr(output.try_clone().map_err(cannot)?)
@@ -280,17 +284,26 @@ pub(super) fn describe_http_error(error: reqwest::Error) -> String {
     Vec::from_iter(causes.map(ToString::to_string)).join(": ")
 }
 
-fn request_body(call: &HookCall, mode: CallMode) -> serde_json::Result<Vec<u8>> {
-    if mode == CallMode::Act {
+fn request_body(
+    call: &HookCall,
+    mode: CallMode,
+    group: Option<&str>,
+) -> serde_json::Result<Vec<u8>> {
+    if mode == CallMode::Act && group.is_none() {
         return serde_json::to_vec(call);
     }
     let mut body = serde_json::to_value(call)?;
-    body["hook"] = CHECK_CALL.into();
-    body["check"] = call.hook.name().into();
+    if let Some(group) = group {
+        body["group"] = group.into();
+    }
+    if mode == CallMode::Check {
+        body["hook"] = CHECK_CALL.into();
+        body["check"] = call.hook.name().into();
+    }
     serde_json::to_vec(&body)
 }
 
-async fn post(url: &str, call: &HookCall, mode: CallMode) -> Result<()> {
+async fn post(url: &str, call: &HookCall, mode: CallMode, group: Option<&str>) -> Result<()> {
     let title = describe_hook(&HookRun::Http(url.to_owned()), call);
     let to_error = |error: reqwest::Error| {
         let class = if error.is_builder() {
@@ -302,7 +315,7 @@ async fn post(url: &str, call: &HookCall, mode: CallMode) -> Result<()> {
         hook_error(class, format!("the HTTP request to {title} failed: {why}"))
     };
     let client = crate::http_client::build(url).map_err(to_error)?;
-    let body = request_body(call, mode).map_err(|error| {
+    let body = request_body(call, mode, group).map_err(|error| {
         let what = format!("{title}: {error}");
         Error::permanent(Code::Internal, what)
     })?;
@@ -354,6 +367,28 @@ mod tests {
         Hook {
             run: HookRun::Exec(argv),
             timeout_ms,
+        }
+    }
+
+    #[tokio::test]
+    async fn shipped_scripts_refuse_to_switch_a_split() {
+        let (policy, lease) = (WorkerPolicy::new(None, true), LeaseCheck::always());
+        for name in ["pgbouncer", "haproxy"] {
+            let script = format!(
+                "PGBOUNCER=host=/nonexistent HAPROXY=/nonexistent '{}/../deploy/switch/{name}'",
+                env!("CARGO_MANIFEST_DIR")
+            );
+            let (hook, call) = (shell(&script, 60_000), call());
+            let checked = invoke(
+                &hook,
+                (&call, CallMode::Check),
+                Some("split"),
+                &policy,
+                &lease,
+            )
+            .await;
+            let what = checked.expect_err("refused").failure.what;
+            assert!(what.contains("clients of a split"), "{what}");
         }
     }
 
