@@ -272,14 +272,18 @@ pub(super) fn translate_views<'a>(
         }
     }
     for (object, missing) in waiting.into_values().flatten() {
-        let reason = if spec.separates_from(&missing) {
-            format!("it reads {missing}, and the target has no views between databases")
-        } else {
-            format!("it reads {missing}, which is not migrated")
-        };
+        let reason = describe_missing_relation(spec, &missing);
         porting
             .omitted
             .push(ObjectStatus::omitted(&object.source, &reason));
+    }
+}
+
+fn describe_missing_relation(spec: &JobSpec, missing: &TableRef) -> String {
+    if spec.separates_from(missing) {
+        format!("it reads {missing}, and the target has no views between databases")
+    } else {
+        format!("it reads {missing}, which is not migrated")
     }
 }
 
