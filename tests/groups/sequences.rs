@@ -77,10 +77,8 @@ async fn cycling_and_late_sequences(kind: Kind) {
         names.push("orders_n_seq");
         for shard in &shards {
             until("the new column", short_wait(), || async {
-                shard
-                    .query_bool("SELECT COUNT(n) = 0 FROM orders")
-                    .await
-                    .ok()
+                let sql = "SELECT relname::text FROM pg_class WHERE relname = 'orders_n_seq'";
+                query_strings(shard, sql).await.pop()
             })
             .await;
         }
