@@ -183,11 +183,11 @@ async fn create_chain(server: &Server, name: &str, ids: &str) -> Database {
         .create(name, &["CREATE TABLE a (id int PRIMARY KEY)"])
         .await;
     let actions = "ON DELETE CASCADE ON UPDATE CASCADE";
-    let columns = "id int PRIMARY KEY, up int, FOREIGN KEY (up) REFERENCES";
+    let columns = "id int PRIMARY KEY, up int, CONSTRAINT";
     database
         .exec(&[
-            format!("CREATE TABLE b ({columns} a (id) {actions})"),
-            format!("CREATE TABLE c ({columns} b (id) {actions})"),
+            format!("CREATE TABLE b ({columns} b_up FOREIGN KEY (up) REFERENCES a (id) {actions})"),
+            format!("CREATE TABLE c ({columns} c_up FOREIGN KEY (up) REFERENCES b (id) {actions})"),
             format!("INSERT INTO a SELECT seq FROM {ids}"),
             format!("INSERT INTO b SELECT seq, seq FROM {ids}"),
             format!("INSERT INTO c SELECT seq, seq FROM {ids}"),
@@ -264,4 +264,36 @@ async fn unlogged_cascades_reach_exactly_the_rows_of_their_source() {
         let found = query_strings(&merged, &(rows("merged") + " ORDER BY 1")).await;
         assert_eq!(found, query_strings(&merged, &both).await, "{table}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reference_table_can_be_added_but_a_dropped_cascade_stops_the_merge() {
+    let server = Server::start(Kind::Mariadb, &[]).await;
+    let eu = create_chain(&server, "eu", "seq_1_to_1").await;
+    let us = create_chain(&server, "us", "seq_2_to_2").await;
+    let (merged, job) = (
+        server.create("merged", &[]).await,
+        job_file(&server, "") + LIVE,
+    );
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    for source in [&eu, &us] {
+        source
+            .exec(&["CREATE TABLE later (id int PRIMARY KEY) SELECT 1 AS id"])
+            .await;
+    }
+    let job = job.replace("countries", "later");
+    with_job_file(&group.dir, &job, &["-C", &group.address, "apply"])
+        .ok()
+        .await;
+    group.run(&["reload", "-t", "later"]).await.expect_ok();
+    group.until_in_sync().await;
+
+    eu.exec(&["ALTER TABLE b DROP FOREIGN KEY b_up", "DELETE FROM a"])
+        .await;
+    let ended = group.process.finish(short_wait()).await;
+    assert!(ended.stderr.contains("ST2015"), "{ended}");
+    assert_eq!(
+        query_strings(&merged, "SELECT concat(id) FROM b ORDER BY 1").await,
+        ["1", "2"]
+    );
 }

@@ -271,9 +271,18 @@ impl Resolver<'_> {
             && self.plan.may_rebuild(&self.ctx.job.spec, table.no)
     }
 
+    /// A merge without shards cannot sync the table, and must not keep reproducing a dropped key.
+    fn changes_merged_cascades(&self, table: &ChangedTable<'_>) -> bool {
+        let spec = &self.ctx.job.spec;
+        !self.logs_cascades
+            && spec.is_merged_without_shards()
+            && table.changed_cascades(self.plan, spec).is_some()
+    }
+
     /// Returns whether the same change on the target is enough to continue.
     fn may_adopt(&self, table: &ChangedTable<'_>, can_sync: bool) -> bool {
         self.stored.is_some()
+            && !self.changes_merged_cascades(table)
             && (self.applies_drift || !table.loses_key())
             && (can_sync || !(table.loses_key() || self.is_copy_affected(table)))
     }
@@ -287,7 +296,9 @@ impl Resolver<'_> {
             action = action.max(ChangeAction::AlterAndSync);
         }
         let mut urgency = self.urgency(no, table.changes_rows() || needs_sync);
-        if urgency == Urgency::Reported && table.loses_key() {
+        if urgency == Urgency::Reported
+            && (table.loses_key() || self.changes_merged_cascades(table))
+        {
             urgency = Urgency::Blocking;
         }
         let can_sync = plan.syncs_when_stale(spec, before);
