@@ -1,5 +1,6 @@
 //! The placement of rows by a shard map, judged by the source server's own partitioning.
 
+use test_support::data::dataset::sqlite_exec;
 use test_support::processes::fault_hold::FaultHold;
 use test_support::processes::sterna_command::{TestDir, short_wait};
 use test_support::test_env::{Database, Kind};
@@ -269,4 +270,25 @@ async fn a_row_that_moves_after_a_shard_has_stopped_fails_the_split() {
             shard.exec(&["DROP TABLE t CASCADE"]).await;
         }
     }
+}
+
+#[tokio::test]
+async fn sqlite_shards_are_verified() {
+    let dir = TestDir::new();
+    let [whole, even, odd] = ["whole.db", "even.db", "odd.db"].map(|name| dir.file(name));
+    sqlite_exec(
+        &whole,
+        "CREATE TABLE t (id int PRIMARY KEY, k int); INSERT INTO t VALUES (1, 1), (2, 2)",
+    )
+    .await;
+    let job = format!(
+        "source = {{ url = 'sqlite://{whole}' }}\nsharding = {{ method = 'modulo', key = 'k' }}\n\
+         shards = [{{ name = 'even', url = 'sqlite://{even}' }}, {{ name = 'odd', url = 'sqlite://{odd}' }}]\n"
+    );
+    for command in ["clone", "verify"] {
+        with_job_file(&dir, &job, &[command]).ok().await;
+    }
+    sqlite_exec(&even, "INSERT INTO t VALUES (1, 1)").await;
+    let verified = with_job_file(&dir, &job, &["verify"]).run().await;
+    assert_eq!(verified.code, 10, "{verified}");
 }

@@ -11,6 +11,7 @@ use crate::base::error_code::{Code, Failure};
 use crate::base::glob_pattern::{Pattern, PatternSet};
 use crate::base::id::TableNo;
 use crate::engine::predicate_syntax::is_canonical_uuid;
+use crate::plan::data_loss::{Loss, LossAcceptance};
 use crate::plan::{Plan, TablePlan};
 use crate::row::partition_hash::HashedType;
 use crate::schema::table_hierarchy::TableHierarchy;
@@ -409,6 +410,11 @@ impl Plan {
                 ));
             }
         }
+        // A verification is planned as if every value were coerced, which no SQL condition allows for.
+        let is_lenient = self.source.engine.facts().takes_any_value
+            && spec
+                .accept
+                .contains(&LossAcceptance::implied(Loss::StorageClass));
         for (no, key) in self.shard_keys(map) {
             let table = self.table(no);
             let name = format!(
@@ -424,7 +430,7 @@ impl Plan {
                 .any(|it| it.changes_values())
             {
                 problems.insert(format!("a rule changes the values of the shard key {name}"));
-            } else if table.source_predicate(self.source.engine).is_none() {
+            } else if !is_lenient && table.source_predicate(self.source.engine).is_none() {
                 problems.insert(format!(
                     "the source cannot select the rows of a shard by {name} in SQL"
                 ));
