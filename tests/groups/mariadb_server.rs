@@ -144,7 +144,8 @@ async fn switch_with_table(
     database: &str,
 ) -> String {
     let added = format!(
-        "SELECT table_name FROM information_schema.tables WHERE table_schema = '{database}'"
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = '{database}' \
+         AND table_type = 'BASE TABLE'"
     );
     until("the new table", short_wait(), || async {
         query(new, &added).await.pop()
@@ -370,6 +371,7 @@ async fn interrupt_cutover(source: &Server, job: &str, sql: &[&str]) -> RunningG
     let (dir, hold) = (TestDir::new(), FaultHold::new());
     let clone = with_job_file(&dir, &format!("{job}{LIVE}"), &["clone"]);
     let clone = clone
+        .env("STERNA_LOG", "warn")
         .env("STERNA_FAULT", &hold.at("cutover-closed"))
         .spawn();
     let mut group = RunningGroup::attach(dir, clone).await;
