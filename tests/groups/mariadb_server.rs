@@ -275,6 +275,8 @@ async fn changes_and_new_databases_survive_cutover_and_failback() {
             .exec(&[&format!("INSERT INTO other.before_{verb} VALUES (1)")])
             .await;
     }
+    let progress = group.process.err();
+    assert!(!progress.contains("view app_cutover.report"), "{progress}");
     group.complete().await;
     assert_eq!(query(&source, "SHOW DATABASES LIKE 'other'").await, [""; 0]);
 }

@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::id::TableNo;
+use crate::cdc::refresh_planned_objects::is_fixed_by_revision;
 use crate::plan::TablePlan;
 use crate::row::batch::StoredAs;
 use crate::state::{CopyConsistency, Job, State, TableTotals};
@@ -168,15 +169,21 @@ pub(super) fn job_notes(state: &State, job: &Job) -> Vec<String> {
     notes.extend(job.dropped_foreign_keys.iter().map(|key| {
         format!("a reload dropped the target's foreign key {key}: add it again if it is needed")
     }));
-    notes.extend(
-        job.changed
-            .iter()
-            .map(schema_drift_and_failures::drift_note),
-    );
+    notes.extend(drift_notes(job));
     notes.extend(super::cdc::suspended_table_notes(job));
     notes.extend(job.rewrite_notes());
     let reverse = job.stream.and_then(|id| state.job(id));
     notes.extend(reverse.into_iter().flat_map(Job::rewrite_notes));
     notes.extend(job.left.iter().cloned());
     notes
+}
+
+/// Omits the objects that a running cutover is about to create or update.
+fn drift_notes(job: &Job) -> Vec<String> {
+    let plan = job.plan.as_deref().filter(|_| job.is_cutting_over());
+    job.changed
+        .iter()
+        .filter(|change| plan.is_none_or(|plan| !is_fixed_by_revision(change, plan, &job.spec)))
+        .map(schema_drift_and_failures::drift_note)
+        .collect()
 }
