@@ -358,8 +358,16 @@ impl TargetKey<'_> {
             return Ok(None);
         };
         let example = first_value(target, self.table.clone(), key, condition).await;
+        let caveat = if spec.moves_database_of_server()
+            && spec.reverse.is_some()
+            && self.referenced.is_none()
+        {
+            ", possibly only until the switch brings both databases up to date"
+        } else {
+            ""
+        };
         Ok(Some(format!(
-            "rows violate foreign key {}: {count} in {} (parent {}){}",
+            "rows violate foreign key {}: {count} in {} (parent {}){}{caveat}",
             key.name,
             self.table.full_name(),
             key.parent(),
