@@ -324,7 +324,7 @@ pub(super) async fn poll(
     if let Some(queued) = &summary.queued {
         status.waits_for = Some(format!("admission ({queued})"));
     }
-    if status.phase < Phase::Following {
+    if status.phase < Phase::Following || status.phase == Phase::Failed {
         add_tables(client, &mut status, &summary).await?;
     }
     Ok((status, summary.steps))
