@@ -387,7 +387,7 @@ async fn a_cutover_ends_although_one_shard_cannot_be_opened() {
     let function = "SELECT oid::regprocedure::text FROM pg_proc WHERE proname ~ '^sterna_gate_'";
     let function = query_strings(first, function).await.remove(0);
     let set_owner = |role: &str| [format!("ALTER FUNCTION {function} OWNER TO {role}")];
-    first.exec(&set_owner("CURRENT_USER")).await;
+    first.exec(&set_owner("job_reader")).await;
     hold.release();
     group
         .until("the cutover to end", |it| it["cutover"]["step"] == "done")
