@@ -119,8 +119,6 @@ struct JobScheduler<'a> {
     view: &'a ClusterView,
     urgency: Urgency,
     is_queued: bool,
-    /// Whether only the steps of the cutover may start.
-    is_resuming_group: bool,
     capacity: JobCapacity,
     writers: WriterPolicy,
     /// The number of the job's units that occupy a slot, apart from its stream.
@@ -154,7 +152,6 @@ impl<'a> JobScheduler<'a> {
             view,
             urgency,
             is_queued: false,
-            is_resuming_group: state.is_resuming_group(id, view.now),
             capacity: JobCapacity::remaining(job, gate, connection_budget(view, id, job)),
             writers: WriterPolicy::for_job(job),
             running: job.in_flight() + tasks.count() as u32,
@@ -208,9 +205,7 @@ impl<'a> JobScheduler<'a> {
             })?;
             self.last_task = Some((rank, no));
             let (kind, now) = (&task.kind, self.view.now);
-            if !matches!(task.stage, TaskStage::Waiting { not_before } if not_before <= now)
-                || (self.is_resuming_group && !matches!(kind, TaskKind::Cutover(_)))
-            {
+            if !matches!(task.stage, TaskStage::Waiting { not_before } if not_before <= now) {
                 continue;
             }
             let Some(worker) = self.choose_worker(task, slots) else {

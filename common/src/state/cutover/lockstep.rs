@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::attempt::SwitchProgress;
 use super::wrong_state;
 use crate::base::error_code::{Code, Failure};
-use crate::base::id::{JobId, Millis};
+use crate::base::id::JobId;
 use crate::cutover::{CutoverOperation, CutoverTask, HookKind, Side};
 use crate::plan::preflight_result::Check;
 use crate::protocol::task::TaskKind;
@@ -15,8 +15,6 @@ use crate::state::{Applied, CutoverStep, Intent, Job, Phase, Rejected, State};
 
 /// Failures to reopen one old database after which the clients of the others are resumed.
 const REOPEN_ATTEMPTS: u16 = 3;
-/// Time for which each step after the commit point keeps the member's other work from starting.
-const STEP_PRECEDENCE_MS: u64 = 2_000;
 
 impl Job {
     /// Returns whether the job calls the hooks.
@@ -150,19 +148,6 @@ impl State {
             .filter(|attempt| attempt.step < CutoverStep::Draining)
             .map(|attempt| attempt.stream)
             .collect()
-    }
-
-    /// Returns whether the job's group has passed its commit point and is about to resume its clients.
-    /// Starting every reverse stream and cleaning up every old one would delay that.
-    pub(crate) fn is_resuming_group(&self, id: JobId, now: Millis) -> bool {
-        let member = self.cutover_owner(id).and_then(|id| self.job(id));
-        let member = member.filter(|job| job.is_group_member());
-        member
-            .and_then(|job| job.cutover.as_deref())
-            .is_some_and(|attempt| {
-                (CutoverStep::Opening..=CutoverStep::Releasing).contains(&attempt.step)
-                    && now.since(attempt.step_since) < STEP_PRECEDENCE_MS
-            })
     }
 
     /// Explains that there is no emergency failback, if a member of the job's group cannot enable writes

@@ -250,20 +250,6 @@ fn idle_checkpoints_are_deferred_until_the_members_drain() {
 }
 
 #[test]
-fn other_work_waits_briefly_until_the_clients_resume() {
-    let mut world = CutoverWorld::with_server_group();
-    world.switch_group().expect("accepted");
-    world.until_all_at(CutoverStep::Opening);
-    for (elapsed_ms, is_releasing) in [(0, false), (2_000, true)] {
-        world.model.view.now = world.model.view.now.plus(elapsed_ms);
-        world.model.tick();
-        let tasks = world.model.running_tasks();
-        let found = tasks.iter().any(|(_, it)| matches!(it, TaskKind::Release));
-        assert_eq!(found, is_releasing, "{tasks:?}");
-    }
-}
-
-#[test]
 fn one_lost_database_does_not_keep_the_clients_paused() {
     for (member, side) in [
         (JOB, Side::Target),
