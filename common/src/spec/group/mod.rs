@@ -24,6 +24,9 @@ pub struct GroupMember {
     pub kind: GroupKind,
 }
 
+/// Smaller groups meet the goal of twice the downtime of one job, as measured with four shards.
+const MANY_DATABASES_MIN: usize = 5;
+
 /// The purpose of a group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -109,6 +112,12 @@ pub enum ShardValue {
 }
 
 impl GroupMember {
+    /// Returns whether so many members share one pair of servers that the servers' CPUs, rather than
+    /// round trips, determine the write downtime.
+    pub fn has_many_databases(&self) -> bool {
+        matches!(self.kind, GroupKind::Server(_)) && self.members.len() >= MANY_DATABASES_MIN
+    }
+
     pub fn new(name: String, index: usize, members: Vec<String>, kind: GroupKind) -> GroupMember {
         GroupMember {
             name,

@@ -21,7 +21,9 @@ use connector_base::api::foreign_keys::KeyOperation;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
-use super::endpoint::{CutoverEndpoint, call_hook, leaves_to_primary, plan_without_dropped};
+use super::endpoint::{
+    CutoverEndpoint, call_hook, group_of, leaves_to_primary, plan_without_dropped,
+};
 use super::{definitions, prechecks, probe, recovery, shard_sequences, shards, unplanned_tables};
 use crate::preflight;
 use crate::runtime::progress_meter::WaitOn;
@@ -330,15 +332,35 @@ async fn catch_up_sequences(
 async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<TaskResult> {
     let old = CutoverEndpoint::open(ctx, step, step.to.other())?;
     let new = CutoverEndpoint::open(ctx, step, step.to)?;
-    let (children, references, unplanned, ..) = tokio::try_join!(
-        prechecks::unreplicated_children(ctx, step, &old),
-        Box::pin(shards::compare_reference_tables(ctx, step)),
-        Box::pin(unplanned_tables::find(ctx, step)),
-        sync_sequences(ctx, step, &old, &new),
-        Box::pin(extension_data::finish_cutover(ctx, step)),
-        inspect::group::require_unchanged(ctx, Some(step)),
-        recovery::ensure_not_abandoned(&*new.connector, &new.work)
-    )?;
+    let children = Box::pin(prechecks::unreplicated_children(ctx, step, &old));
+    let references = Box::pin(shards::compare_reference_tables(ctx, step));
+    let unplanned = Box::pin(unplanned_tables::find(ctx, step));
+    let sequences = Box::pin(sync_sequences(ctx, step, &old, &new));
+    let extensions = Box::pin(extension_data::finish_cutover(ctx, step));
+    let unchanged = Box::pin(inspect::group::require_unchanged(ctx, Some(step)));
+    let not_abandoned = Box::pin(recovery::ensure_not_abandoned(&*new.connector, &new.work));
+    // Many members keep both servers busy. Consecutive queries then share a pooled session, whereas
+    // each concurrent one would start a backend.
+    let (children, references, unplanned) =
+        if group_of(ctx).is_some_and(|it| it.has_many_databases()) {
+            unchanged.await?;
+            let found = (children.await?, references.await?, unplanned.await?);
+            not_abandoned.await?;
+            sequences.await?;
+            extensions.await?;
+            found
+        } else {
+            let (children, references, unplanned, ..) = tokio::try_join!(
+                children,
+                references,
+                unplanned,
+                sequences,
+                extensions,
+                unchanged,
+                not_abandoned
+            )?;
+            (children, references, unplanned)
+        };
     preflight::blocking_error(&Vec::from_iter(children.into_iter().chain(references)))
         .map_or(Ok(()), Err)?;
     Box::pin(unplanned_tables::settle(ctx, step, &unplanned)).await?;
