@@ -29,6 +29,11 @@ pub async fn check_members(
         found.extend(Box::pin(server::check_creation(spec, secrets)).await);
         found.extend(Box::pin(check_member(spec, &extension, secrets)).await);
     }
+    if let Some((spec, extension)) = members.first()
+        && let Some(primary) = &extension.group
+    {
+        found.extend(server::check_downtime(spec, primary));
+    }
     let mut checks = Vec::new();
     for check in found {
         if !checks.contains(&check) {

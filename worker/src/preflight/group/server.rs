@@ -5,7 +5,7 @@ use common::cutover::Side;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::schema::TableSchema;
 use common::spec::group::{DatabaseSelection, GroupMember};
-use common::spec::job::JobSpec;
+use common::spec::job::{FollowMode, JobSpec};
 use connector_base::Result;
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
@@ -26,6 +26,22 @@ pub(super) async fn check_creation(spec: &JobSpec, secrets: &Secrets) -> Option<
             check_not_run(name, end, error).means("the job cannot start without this database")
         }
     })
+}
+
+/// Warns that each database with a job of its own adds to the write downtime of all.
+pub(super) fn check_downtime(spec: &JobSpec, member: &GroupMember) -> Option<Check> {
+    let count = member.members.len();
+    if spec.follow != FollowMode::Live || !spec.moves_database_of_server() || count < 2 {
+        return None;
+    }
+    let found = format!("{count} databases switch together, each with its own sessions");
+    Some(
+        Check::warning("group-downtime", CheckScope::Both, Code::CheckFound, found)
+            .means("the write downtime of a cutover or failback grows with the number of databases")
+            .fix("-- measure it on staging servers: sterna drill run live-baseline SOURCE TARGET --databases N")
+            .fix("-- to shorten it, move independent databases in separate groups, with --database (`databases.include`)")
+            .fix("-- to allow a longer one, raise `cutover.max_write_stop`"),
+    )
 }
 
 /// Checks that the account sees all databases, and that each rule and include pattern applies to one.
