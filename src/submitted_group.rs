@@ -129,11 +129,12 @@ impl SubmittedGroup {
     }
 
     /// Adds, replaces and removes members, and stores changed patterns. [`Self::pair_with`] must have
-    /// accepted `wanted`. Returns whether the group changed.
+    /// accepted `wanted`. `report` receives progress messages. Returns whether the group changed.
     pub async fn update_members(
         &self,
         client: &ClusterClient,
         wanted: &[MemberJob],
+        report: impl Fn(&str),
     ) -> Result<bool> {
         let primary = wanted
             .first()
@@ -147,8 +148,7 @@ impl SubmittedGroup {
             .unfinished()
             .filter(|job| is_cancelled(job) || !is_wanted(job, wanted))
         {
-            let report = |text: &str| crate::output::print_note(false, text);
-            Box::pin(resume::cancel(client, &job.job, report)).await?;
+            Box::pin(resume::cancel(client, &job.job, &report)).await?;
         }
         Box::pin(client.submit_group(wanted, &new_uid())).await?;
         Ok(true)

@@ -223,7 +223,8 @@ impl GroupStart<'_> {
                 retry_while_stopping(async || self.client.amend(&job.job, spec).await).await?;
             }
         }
-        if before.update_members(self.client, &wanted).await? {
+        let report = |text: &str| self.progress.print_message(text);
+        if before.update_members(self.client, &wanted, report).await? {
             let count = plural(wanted.len() as u64, "member");
             self.progress
                 .print_message(&format!("the group has {count}"));

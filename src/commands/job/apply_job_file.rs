@@ -41,7 +41,9 @@ pub async fn run(
     let (spec, group) = job_file_reader::read_definition(&args.file, &[])?;
     let name = &spec.name;
     let done = match &group {
-        Some(group) => Box::pin(apply_group(client, &spec, group, args.again)).await?,
+        Some(group) => {
+            Box::pin(apply_group(client, &spec, group, args.again, global.quiet)).await?
+        }
         None => match find_existing_job(client, &spec).await? {
             None => submit(client, &spec, "submitted").await?,
             Some((job, known)) => reconcile_job(client, &spec, (&job, &known), args.again).await?,
@@ -223,6 +225,7 @@ async fn apply_group(
     template: &JobSpec,
     group: &GroupSpec,
     again: bool,
+    quiet: bool,
 ) -> Result<ApplyOutcome> {
     let name = &template.name;
     group.validate(template)?;
@@ -235,14 +238,14 @@ async fn apply_group(
         if before.unfinished().next().is_some() {
             if let Err(failure) = &listed {
                 output::print_note(
-                    false,
+                    quiet,
                     &format!(
                         "warning: could not look for new databases: {}",
                         failure.what
                     ),
                 );
             }
-            let updated = Box::pin(update_group(client, before, &wanted?)).await;
+            let updated = Box::pin(update_group(client, before, &wanted?, quiet)).await;
             message = Some(updated.map_err(add_restart_remedies)?);
         } else if before.is_completed()
             && !again
@@ -319,6 +322,7 @@ async fn update_group(
     client: &ClusterClient,
     before: &SubmittedGroup,
     wanted: &[MemberJob],
+    quiet: bool,
 ) -> Result<String> {
     let pairs = before.pair_with(wanted)?;
     let mut known = Vec::new();
@@ -337,7 +341,8 @@ async fn update_group(
             changed.extend(changes.iter().map(ToString::to_string));
         }
     }
-    if before.update_members(client, wanted).await? {
+    let report = |text: &str| output::print_note(quiet, text);
+    if before.update_members(client, wanted, report).await? {
         changed.insert("members".to_owned());
     }
     if changed.is_empty() {
