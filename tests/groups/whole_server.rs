@@ -46,6 +46,13 @@ async fn databases_are_created_with_their_properties_and_roles() {
             .contains("ALTER SYSTEM SET max_replication_slots = 6"),
         "{live}"
     );
+    let only_downtime = ["check", "--include-check", "group-downtime", "-o", "json"];
+    for (mode, warnings) in [(LIVE, 1), ("", 0)] {
+        let checked = with_job_file(&dir, &format!("{job}{mode}"), &only_downtime)
+            .ok()
+            .await;
+        assert_eq!(checked.json()["warnings"], warnings, "{checked}");
+    }
     let grants = with_job_file(&dir, &job, &["check", "--grants"])
         .run()
         .await;
@@ -80,7 +87,10 @@ async fn a_new_database_refuses_the_switch_in_both_directions() {
         Server::start(Kind::Postgres, &[]).await,
     );
     source.create("app", &[ITEMS]).await;
-    source.create("app_empty", &[]).await;
+    // From five databases on, each member finalizes its new side with consecutive queries.
+    for name in ["app_empty", "app3", "app4", "app5"] {
+        source.create(name, &[]).await;
+    }
     target.create("post_unrelated", &[]).await;
     source
         .process
@@ -188,6 +198,25 @@ async fn only_the_primary_migrates_all_roles() {
 #[tokio::test(flavor = "multi_thread")]
 async fn cancelling_survives_dropped_databases_and_reports_a_failed_cleanup() {
     let (source, mut target, job, mut group) = start_with_roles().await;
+    // `sterna apply` cannot list the databases, and says so unless it is quiet.
+    source
+        .process
+        .exec(&["REVOKE SELECT ON pg_database FROM PUBLIC"])
+        .await;
+    let apply = ["-C", &group.address, "apply", "--quiet"];
+    for (args, warns) in [(&apply[..3], true), (&apply[..], false)] {
+        let applied = with_job_file(&group.dir, &job, args).run().await;
+        assert_eq!(
+            applied.to_string().contains("could not look"),
+            warns,
+            "{applied}"
+        );
+    }
+    source
+        .process
+        .exec(&["GRANT SELECT ON pg_database TO PUBLIC"])
+        .await;
+
     group.process.kill().await;
     let active = "SELECT slot_name::text FROM pg_replication_slots WHERE active";
     until("the slots to be idle", short_wait(), || async {
