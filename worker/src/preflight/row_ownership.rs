@@ -98,6 +98,7 @@ async fn claim_rows(
                 "no filter"
             }
             None => "the filter has no SQL form on the target",
+            Some(_) if spec.is_merged_without_shards() => "all sources have the same filter",
             Some(own) if !spec.is_sharded() && !own.selects_values(&table.target) => {
                 "the filter selects no particular values, or text outside any unique or foreign key"
             }

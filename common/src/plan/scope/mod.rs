@@ -173,8 +173,9 @@ pub fn identifying_filter(spec: &JobSpec, table: &TableSchema) -> Option<RowPred
             .then(|| test.column.clone())
     };
     let predicate = RowPredicate::bind(&filter, spec.source.engine()?, &unchanged)?;
-    let is_claimed =
-        (spec.is_sharded() || predicate.selects_values(table)) && !spec.overwrite_active_target;
+    let is_claimed = (spec.is_sharded() || predicate.selects_values(table))
+        && !spec.is_merged_without_shards()
+        && !spec.overwrite_active_target;
     (is_claimed || !spec.shares_tables()).then_some(predicate)
 }
 
