@@ -177,6 +177,77 @@ async fn mariadb_shards_merge_and_fail_back() {
     Box::pin(merge_and_fail_back(Kind::Mariadb)).await;
 }
 
+/// Adds a reference table and its child to a merge, and then reloads each table in each member. Only
+/// the tables in `reloadable` accept that.
+async fn add_and_reload_tables(kind: Kind, sharding: &str, reloadable: &[&str]) {
+    let server = Server::start(kind, &[]).await;
+    let schema = ["CREATE TABLE orders (id int PRIMARY KEY)"];
+    let (eu, us) = (
+        server.create("eu", &schema).await,
+        server.create("us", &schema).await,
+    );
+    eu.exec(&["INSERT INTO orders VALUES (2)"]).await;
+    us.exec(&["INSERT INTO orders VALUES (3)"]).await;
+    let merged = server.create("merged", &[]).await;
+    let job =
+        job_file(&server, sharding) + "table = [{ name = 'orders', filter = 'id > 0' }]" + LIVE;
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    for source in [&eu, &us] {
+        source
+            .exec(&[
+                "CREATE TABLE countries (id int PRIMARY KEY)",
+                "INSERT INTO countries VALUES (2), (3)",
+                "CREATE TABLE later (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES countries (id))",
+                "INSERT INTO later SELECT id FROM orders",
+            ])
+            .await;
+    }
+    reload_new_tables(&group, "countries,later").await;
+    for table in ["orders", "countries", "later"] {
+        let rows = format!("SELECT concat(id) FROM {table} ORDER BY 1");
+        for member in ["shop.eu", "shop.us"] {
+            let reload = ["reload", "-j", member, "-t", table];
+            let output = group.sterna(&reload).run().await;
+            group.until_in_sync().await;
+            assert_eq!(
+                query_strings(&merged, &rows).await,
+                ["2", "3"],
+                "{reload:?}"
+            );
+            assert_eq!(output.code == 0, reloadable.contains(&table), "{output}");
+        }
+    }
+    group.complete().await;
+}
+
+/// Adds tables to both members, and asserts that neither reload fails.
+async fn reload_new_tables(group: &RunningGroup, tables: &str) {
+    group.run(&["reload", "-t", tables]).await.expect_ok();
+    until("both reloads", short_wait(), || async {
+        let events = group.run(&["events", "-o", "json"]).await.stdout;
+        assert!(!events.contains("\"not_reloaded\""), "{events}");
+        (events.matches("\"reloaded\"").count() == 2).then_some(())
+    })
+    .await;
+    group.until_in_sync().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reloads_keep_the_rows_of_other_shards() {
+    let sharding = "method = 'modulo', key = 'id',";
+    Box::pin(add_and_reload_tables(
+        Kind::Postgres,
+        sharding,
+        &["orders", "later"],
+    ))
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reloads_keep_the_rows_of_other_sources_with_the_same_filter() {
+    Box::pin(add_and_reload_tables(Kind::Mariadb, "", &[])).await;
+}
+
 /// Creates three tables that cascade in a chain. Each has the `ids` of a MariaDB sequence table.
 async fn create_chain(server: &Server, name: &str, ids: &str) -> Database {
     let database = server
@@ -285,8 +356,7 @@ async fn a_reference_table_can_be_added_but_a_dropped_cascade_stops_the_merge() 
     with_job_file(&group.dir, &job, &["-C", &group.address, "apply"])
         .ok()
         .await;
-    group.run(&["reload", "-t", "later"]).await.expect_ok();
-    group.until_in_sync().await;
+    reload_new_tables(&group, "later").await;
 
     eu.exec(&["ALTER TABLE b DROP FOREIGN KEY b_up", "DELETE FROM a"])
         .await;

@@ -3,6 +3,7 @@
 //! A member defines objects only when all members have reached the same stage, and after the earlier
 //! ones. So each object is created once, keys are built and validated on consistent rows, and no
 //! trigger fires on a copied row. A cutover has its own barriers, between which the members take turns.
+//! Their reloads, which create and fill new tables in place, run one at a time.
 //!
 //! Shards, split or merged, start their final verification only when all have received their last row.
 //! The members of a split or a live server write nothing until the primary has checked the group.
@@ -14,6 +15,9 @@ use crate::state::{Job, Phase, State};
 
 /// Returns the member that must make progress before `job` may start a task.
 pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job> {
+    if job.spec.reload.is_some() && job.spec.is_merged() {
+        return member_with_earlier_reload(state, job).filter(|_| job.ending.is_none());
+    }
     if job.spec.fills_shard() && job.leads_cutover() && lifts_source(job) {
         // The primary's write block keeps the source from issuing keys that another shard has used.
         let members = state.group_members(&job.group()?.name).into_iter();
@@ -56,6 +60,17 @@ pub(super) fn awaited_member<'a>(state: &'a State, job: &Job) -> Option<&'a Job>
         (Phase::Verifying, _) if verifies => others.find(|other| stage(other).0 < Phase::Verifying),
         _ => None,
     }
+}
+
+/// Returns the member whose reload is the oldest in the group, unless that is `reload` itself.
+fn member_with_earlier_reload<'a>(state: &'a State, reload: &Job) -> Option<&'a Job> {
+    let own = reload.spec.reload.as_ref()?.of;
+    let members = state.members_with(own);
+    let first = state
+        .active_jobs()
+        .filter_map(|(_, job)| job.spec.reload.as_ref())
+        .find(|it| members.contains(&it.of))?;
+    state.job(first.of).filter(|_| first.of != own)
 }
 
 /// Returns the job's phase, and whether it has applied its last change so that only DDL remains.

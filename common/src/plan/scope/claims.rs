@@ -64,9 +64,14 @@ impl Plan {
         for table in &self.tables {
             let name = table.source.full_name();
             let is_claimed = self.strategy.claimed_tables.contains(&name);
-            let reason = if needs_filter && !(is_claimed && table.has_filter()) {
+            // As at the start of a merge, a reference table only prevents a resync.
+            let copies_rows = !self.skips_reference_rows(table);
+            let is_reference = !copies_rows || (spec.is_sharded() && !table.has_filter());
+            let is_allowed =
+                (is_claimed && table.has_filter()) || (is_reference && !spec.auto_resync);
+            let reason = if needs_filter && !is_allowed {
                 "no row filter identifies the job's rows in it, as in the job's other tables"
-            } else if !is_claimed && table.change_key().is_empty() {
+            } else if copies_rows && !is_claimed && table.change_key().is_empty() {
                 "it has no key, and its target rows may be those of an interrupted attempt"
             } else {
                 continue;
