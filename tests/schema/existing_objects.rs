@@ -226,6 +226,52 @@ async fn a_table_that_became_a_view_is_named_before_anything_is_dropped() {
     }
 }
 
+async fn check_missing_columns(kind: Kind, mode: &str) {
+    let Some(lab) = TestEnv::new(&[kind]).await else {
+        return;
+    };
+    let source = lab.database(kind, &format!("wide_{mode}")).await;
+    let target = lab.database(kind, &format!("narrow_{mode}")).await;
+    let tier = "ALTER TABLE t ADD tier VARCHAR(9) NOT NULL DEFAULT 'basic'";
+    source
+        .exec(&[TABLE, ROW, tier, "ALTER TABLE t ADD n INT"])
+        .await;
+    target.exec(&[TABLE]).await;
+    let state = lab.dir.file("state");
+    let args = [
+        "clone",
+        &source.url,
+        &target.url,
+        "--target-mode",
+        mode,
+        "--state-dir",
+        &state,
+    ];
+    let refused = Sterna::new(lab.dir.path(), &args).run().await;
+    assert!(refused.stderr.contains("ST3006"), "{refused}");
+    let advice = refused.stderr.lines().find_map(|line| {
+        line.strip_prefix("  do      ")?
+            .split_once(" on the target")
+    });
+    let (script, _) = advice.unwrap_or_else(|| panic!("{refused}"));
+    target.exec(&script.split("; ").collect::<Vec<_>>()).await;
+    Sterna::new(lab.dir.path(), &args).run().await.expect_ok();
+    // The added column has its default too.
+    for database in [&source, &target] {
+        database.exec(&["INSERT INTO t (id) VALUES (2)"]).await;
+    }
+    row_diff::assert_same(&source, &target, &[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_advised_statements_add_missing_columns() {
+    for kind in [Kind::Sqlite, Kind::Mariadb, Kind::Postgres] {
+        for mode in ["truncate", "append"] {
+            Box::pin(check_missing_columns(kind, mode)).await;
+        }
+    }
+}
+
 /// A schema with every kind of PostgreSQL dependency on the table `item`.
 const DEPENDENT_OBJECTS: [&str; 15] = [
     "CREATE TYPE state AS ENUM ('new')",

@@ -129,7 +129,10 @@ pub fn adopt_existing_table(
                     own.name
                 ));
             }
-            None => problems.push(format!("column {} is missing", column.name)),
+            None => problems.push(format!(
+                "column {} is missing (planned type {})",
+                column.name, column.native_type
+            )),
         }
     }
     if !problems.is_empty() {

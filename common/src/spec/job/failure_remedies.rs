@@ -11,6 +11,8 @@ use crate::schema::inventory::REVIEW_ADVICE;
 const NEW_BACKUP: &str = "running the same command again begins a new backup; in a cluster, cancel the job and apply it again";
 const ASSESS: &str = "to find and resolve all values that do not fit at once, run \
     `sterna check --data --write-job FILE.toml` with this job's arguments";
+const DROPS_OWN_TABLES: &str = "warning: --target-mode recreate drops the target's own tables, \
+    with any rows from other sources";
 const RESTART_APPEND: &str = "cancel the job, delete the rows that it added, and start it again";
 
 impl JobSpec {
@@ -127,12 +129,16 @@ impl JobSpec {
         let recreates = remedies.iter().any(Remedy::recreates_tables);
         let is_in_place = can_resync && failure.code == Code::ReplayMismatch;
         let reloads = !is_in_place && remedies.iter().any(Remedy::reloads_tables);
+        let keeps_tables = self.shares_tables() || self.target_mode == TargetMode::Truncate;
         let last = if self.is_lost_backup(&failure) {
             remedies = remedies.into_iter().filter_map(before_new_backup).collect();
             match self.since() {
                 Some(_) => self.full_backup(),
                 None => NEW_BACKUP.to_owned(),
             }
+        } else if failure.code == Code::TargetDiffers && keeps_tables && recreates && !reloads {
+            // A new job would find the same difference.
+            DROPS_OWN_TABLES.to_owned()
         } else if self.shares_tables() && (recreates || reloads) {
             self.remove_reloads(&mut remedies);
             if can_resync && failure.code == Code::SchemaDrift {
@@ -236,6 +242,8 @@ mod tests {
         spec.target_mode = TargetMode::Truncate;
         assert!(spec.advised(lost.clone()).fixes[1].contains("the target's own tables"));
         assert_eq!(spec.advised(altered.clone()), altered);
+        let differs = spec.advised(Failure::new(Code::TargetDiffers, ""));
+        assert!(differs.fixes[1].starts_with("warning") && !differs.fixes[1].contains("cancel"));
         spec.target_mode = TargetMode::Append;
         assert!(spec.advised(lost).fixes[1].contains("rows from other sources"));
         assert_eq!(spec.advised(altered).fixes, [RESTART_APPEND]);

@@ -9,6 +9,7 @@ pub mod date_conversion;
 pub mod fault_injection;
 pub mod lease_validity;
 pub mod lock_yield;
+pub mod missing_columns;
 pub mod pending_changes;
 pub mod preflight;
 pub mod read;

@@ -15,6 +15,7 @@ use common::protocol::task::TaskKind;
 use common::schema::{CellForm, Column, Engine, ObjectStage, TableSchema};
 use common::spec::job::{FollowMode, JobSpec, TargetMode};
 use connector_base::shared::fault_injection;
+use connector_base::shared::missing_columns::refuse_missing_columns;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, Result, TargetTableState};
@@ -347,6 +348,14 @@ async fn validate_existing_tables(
     for ((table, engine), existing) in tables.iter().zip(&engines).zip(&columns) {
         let engine = engine.first().map_or("", String::as_str);
         if engine != "InnoDB" || !is_widened(table, existing) {
+            let missing = table
+                .columns
+                .iter()
+                .filter(|it| existing.iter().all(|found| found.name != it.name));
+            if engine == "InnoDB" {
+                let name = table_name(database, table);
+                refuse_missing_columns(table, &name, missing, sql_builder::column_sql)?;
+            }
             validate_table(table, engine, existing)?;
         }
     }

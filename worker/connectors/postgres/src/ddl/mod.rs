@@ -38,6 +38,7 @@ use common::schema::access_limits::AccessLimits;
 use common::schema::{Engine, PartitionRole, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
+use connector_base::shared::missing_columns::refuse_missing_columns;
 use connector_base::shared::recovery::metadata_tables::metadata_missing_error;
 use connector_base::shared::recovery::{self, table_creation_lock};
 use connector_base::{DdlRequest, Error, LeaseCheck, Result, TargetTableState};
@@ -314,7 +315,11 @@ pub async fn create_table(
         return create_objects::try_create(at, sql, Created::Table(plan)).await;
     }
     let name = sql_builder::qualified_table_name(table, &at.schema);
-    verify_columns(table, &tables::read_columns(&mut at.session, &name).await?)?;
+    verify_columns(
+        table,
+        &name,
+        &tables::read_columns(&mut at.session, &name).await?,
+    )?;
     // An empty table with matching columns is accepted, because an earlier attempt of this task may
     // have created it.
     if mode == TargetMode::RequireEmpty && found == TargetTableState::HoldsRows {
@@ -361,7 +366,7 @@ async fn truncate_existing<'a>(
                 continue;
             };
             let existing = columns.get(&oid).map(Vec::as_slice);
-            verify_columns(&plan.target, existing.unwrap_or_default())?;
+            verify_columns(&plan.target, &name, existing.unwrap_or_default())?;
             // Table partitions are either separate job tables or are truncated through the
             // partitioned table.
             let only = match plan.source.member {
@@ -389,14 +394,16 @@ pub enum CreateOutcome {
 }
 
 /// Fails if the columns of an existing target table do not match the plan.
-fn verify_columns(table: &TableSchema, existing: &[ColumnRow]) -> Result<()> {
+fn verify_columns(table: &TableSchema, quoted_name: &str, existing: &[ColumnRow]) -> Result<()> {
+    let mut missing = Vec::new();
     let differs = |what: String| {
         let what = format!("table {}: {what}", table.full_name());
         Err(Error::permanent(Code::TargetDiffers, what))
     };
     for column in &table.columns {
         let Some(found) = existing.iter().find(|found| found.name == column.name) else {
-            return differs(format!("column {} is missing on the target", column.name));
+            missing.push(column);
+            continue;
         };
         let (expected, actual) = (
             normalize_type_name(&column.native_type),
@@ -421,6 +428,12 @@ fn verify_columns(table: &TableSchema, existing: &[ColumnRow]) -> Result<()> {
             ));
         }
     }
+    refuse_missing_columns(
+        table,
+        quoted_name,
+        missing.into_iter(),
+        sql_builder::column_definition,
+    )?;
     // An extra column is acceptable if it is nullable or gets a value automatically.
     let needed = |found: &&ColumnRow| {
         let has_default = found.expression.is_some() || !found.identity.is_empty();

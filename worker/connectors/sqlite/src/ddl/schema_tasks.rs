@@ -13,6 +13,7 @@ use common::protocol::task::TaskKind;
 use common::schema::{Column, Engine, ForeignKey, Index, TableSchema};
 use common::spec::job::TargetMode;
 use connector_base::shared::fault_injection;
+use connector_base::shared::missing_columns::refuse_missing_columns;
 use connector_base::{DdlRequest, Error, Result};
 
 use super::column_and_key_clauses::{column_clause, foreign_key_clause, quoted_list};
@@ -378,6 +379,15 @@ async fn object_type(session: &mut SqliteSession, name: &str) -> Result<Option<S
 /// Checks that an existing table can receive the rows: it must have their columns and require no
 /// others. Suppresses its triggers.
 async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) -> Result<()> {
+    let mut missing = Vec::from_iter(table.copied_columns().filter(|it| !is_hidden_rowid(it)));
+    let sql = "SELECT name FROM pragma_table_xinfo(?)";
+    for row in session.query(sql, args([&table.name])).await? {
+        let name = crate::connection::session::cell::<String>(&row, 0)?;
+        missing.retain(|column| !column.name.eq_ignore_ascii_case(&name));
+    }
+    refuse_missing_columns(table, &quote(&table.name), missing.into_iter(), |column| {
+        column_clause(column, false)
+    })?;
     let sql = "SELECT name, (\"notnull\" OR pk) AND dflt_value IS NULL FROM pragma_table_xinfo(?) WHERE hidden = 0";
     let (mut existing, mut required) = (Vec::new(), Vec::new());
     for row in session.query(sql, args([&table.name])).await? {
