@@ -51,6 +51,14 @@ async fn a_reader_that_loses_a_row_fails_clone_backup_verify_and_repair() {
         assert_fails(&command(&dir, args[0], args).run().await, "ST6007");
     }
 
+    server.create("same_engine");
+    let binary = command(
+        &dir,
+        "binary",
+        &["clone", &lossy, &server.url("same_engine")],
+    );
+    assert_fails(&binary.run().await, "ST6007");
+
     // The lost row is the only difference between these databases.
     server.create("fewer");
     server.sql("fewer", &format!("{ITEMS} DELETE FROM item WHERE id = 700"));

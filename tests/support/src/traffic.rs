@@ -1,5 +1,5 @@
 //! A TCP relay on loopback that counts traffic. It can also fail over to another server, or lose
-//! rows of a PostgreSQL COPY.
+//! rows of a PostgreSQL result.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -121,7 +121,7 @@ async fn forward(
                     .into_bytes();
                 length = body.len() as u32 + 4;
             }
-            if kind != b'd' || !String::from_utf8_lossy(&body).contains(lost) {
+            if !matches!(kind, b'd' | b'D') || !String::from_utf8_lossy(&body).contains(lost) {
                 to_client
                     .write_all(&[&[kind][..], &length.to_be_bytes(), &body].concat())
                     .await?;

@@ -1,6 +1,6 @@
 //! A minimal protocol client for bulk reads. It parses COPY TO STDOUT data in the socket buffer
-//! ([`BufferedSocket`]) without allocating a message per row, and can fetch a SELECT in portions
-//! through a [`Portal`].
+//! ([`BufferedSocket`]) without allocating a message per row, and can fetch a SELECT through a
+//! [`Portal`].
 //!
 //! It supports only session settings and sequential reads. If [`PgBulkConnection::open`] fails, the
 //! caller opens a driver session, which reports the error.
@@ -203,9 +203,30 @@ impl PgBulkConnection {
         Ok(sent.await.map_err(|error| self.io_error(&error))?)
     }
 
+    /// Starts a SELECT whose rows [`PgBulkConnection::fill`] returns in the binary COPY format. With
+    /// `commits`, the same round trip ends the transaction.
+    pub async fn send_select(
+        &mut self,
+        select: &str,
+        formats: &[u16],
+        commits: bool,
+    ) -> Result<()> {
+        if !self.deferred.is_empty() {
+            self.run("").await?;
+        }
+        own_statement_counts::record_statement(&self.name);
+        let mut messages = portal_fetch::parse_and_execute(select, formats);
+        if commits {
+            messages.extend(portal_fetch::parse_and_execute("COMMIT", &[]));
+        }
+        messages.extend(portal_fetch::SYNC);
+        self.portal.insert(Portal::new(true)).needs_sync = false;
+        self.send(&messages).await
+    }
+
     /// Opens a portal for a SELECT. [`PgBulkConnection::request_rows`] requests its rows, and
-    /// [`PgBulkConnection::fill`] returns them in the COPY format.
-    pub async fn open_portal(&mut self, select: &str, binary: bool) -> Result<()> {
+    /// [`PgBulkConnection::fill`] returns them in the COPY format, which is binary with `formats`.
+    pub async fn open_portal(&mut self, select: &str, formats: Option<&[u16]>) -> Result<()> {
         if !self.deferred.is_empty() {
             self.run("").await?;
         }
@@ -219,8 +240,9 @@ impl PgBulkConnection {
             }
         }
         own_statement_counts::record_statement(&self.name);
-        self.portal = Some(Portal::new(binary));
-        self.send(&portal_fetch::parse_and_bind(select, binary))
+        self.portal = Some(Portal::new(formats.is_some()));
+        let formats = formats.unwrap_or_default();
+        self.send(&portal_fetch::parse_and_bind(select, formats))
             .await
     }
 
@@ -253,6 +275,7 @@ impl PgBulkConnection {
                 taken += HEADER_BYTES + body.len();
                 match (kind, &mut self.portal) {
                     (b'd', _) => enough = take(body)?,
+                    (b'D', Some(portal)) if portal.has_copy_format() => enough = take(body)?,
                     (b'D', Some(portal)) => {
                         if portal.convert_row(body, &mut copied) == body.len()
                             && portal.is_between_rows()
@@ -284,8 +307,10 @@ impl PgBulkConnection {
                 return Ok(FillStatus::Enough);
             }
             if is_over && let Some(portal) = self.portal.take() {
+                if portal.needs_sync {
+                    self.send(&portal_fetch::SYNC).await?;
+                }
                 take(&portal.into_trailer())?;
-                self.send(&portal_fetch::SYNC).await?;
             }
             if taken > 0 {
                 continue;

@@ -1,8 +1,12 @@
-//! Reads a SELECT through a suspended portal, a limited number of rows at a time, and converts the
-//! rows to the COPY format.
+//! Reads a SELECT through a portal, and converts the rows to the COPY format.
 //!
 //! Throttled jobs use this instead of COPY, which runs megabytes ahead into the socket buffers. A
 //! portal limits how much work the server does at once and makes that work measurable.
+//!
+//! Binary reads use it because each column can have its own [`result_format`], which saves up to a
+//! quarter of the server's CPU time.
+
+use common::schema::Column;
 
 use crate::connection::copy_format::binary_copy;
 use crate::connection::copy_format::text_copy::escape;
@@ -21,6 +25,8 @@ pub struct Portal {
     header_written: bool,
     /// The progress within a partly converted text row.
     row: Option<DataRowProgress>,
+    /// Whether [`SYNC`] has yet to be sent after the last row.
+    pub needs_sync: bool,
 }
 
 /// The position within a DataRow message, which has a field count followed by each field's length
@@ -39,7 +45,13 @@ impl Portal {
             binary,
             header_written: false,
             row: None,
+            needs_sync: true,
         }
+    }
+
+    /// Returns whether the remaining DataRow messages need no conversion.
+    pub fn has_copy_format(&self) -> bool {
+        self.header_written
     }
 
     /// Converts a DataRow message, or its next chunk, to the COPY format, replacing the contents of
@@ -116,14 +128,32 @@ impl Portal {
     }
 }
 
-/// Returns the Parse and Bind messages that open the unnamed portal.
-pub fn parse_and_bind(select: &str, binary: bool) -> Vec<u8> {
+/// Returns the code of the cheapest format that yields a column's binary form. A string has the same
+/// bytes in both formats, but the server allocates a kilobyte for each binary value.
+pub fn result_format(column: &Column) -> u16 {
+    let name = column.native_type.as_str();
+    let name = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '(' || c == ')');
+    u16::from(!matches!(name, "text" | "character" | "character varying"))
+}
+
+/// Returns the Parse and Bind messages that open the unnamed portal. Without `formats`, all columns
+/// are text.
+pub fn parse_and_bind(select: &str, formats: &[u16]) -> Vec<u8> {
     let mut out = Vec::with_capacity(select.len() + 32);
     let parse = [&b"\0"[..], select.as_bytes(), b"\0\0\0"].concat();
     write_message(b'P', &parse, &mut out);
-    // No parameters, and one format for all columns.
-    let bind = [0, 0, 0, 0, 0, 0, 0, 1, 0, u8::from(binary)];
+    // No names and no parameters. A table has at most 1,600 columns.
+    let mut bind = vec![0; 6];
+    bind.extend((formats.len() as u16).to_be_bytes());
+    bind.extend(formats.iter().flat_map(|format| format.to_be_bytes()));
     write_message(b'B', &bind, &mut out);
+    out
+}
+
+/// Returns the messages that run a statement to its end.
+pub fn parse_and_execute(sql: &str, formats: &[u16]) -> Vec<u8> {
+    let mut out = parse_and_bind(sql, formats);
+    write_message(b'E', &[0; 5], &mut out);
     out
 }
 
@@ -145,7 +175,28 @@ fn write_message(kind: u8, body: &[u8], out: &mut Vec<u8>) {
 
 #[cfg(test)]
 mod tests {
+    use common::schema::CanonicalType;
+
     use super::*;
+
+    #[test]
+    fn only_strings_are_requested_as_text() {
+        let format = |name: &str| {
+            result_format(&Column::new(
+                "c",
+                name,
+                CanonicalType::Text { max_chars: None },
+            ))
+        };
+        assert_eq!(
+            ["text", "character(3)", "character varying"].map(format),
+            [0; 3]
+        );
+        assert_eq!(
+            ["jsonb", "character(3)[]", "numeric(5,2)"].map(format),
+            [1; 3]
+        );
+    }
 
     #[test]
     fn data_rows_convert_to_copy_format() {
@@ -176,7 +227,7 @@ mod tests {
     #[test]
     fn messages_have_correct_length_fields() {
         assert_eq!(execute_and_flush(7), b"E\0\0\0\x09\0\0\0\0\x07H\0\0\0\x04");
-        let opened = parse_and_bind("SELECT 1", true);
+        let opened = parse_and_bind("SELECT 1", &[1]);
         assert_eq!(&opened[..5], b"P\0\0\0\x10");
         assert_eq!(&opened[17..22], b"B\0\0\0\x0e");
         assert_eq!(opened.len(), 32);

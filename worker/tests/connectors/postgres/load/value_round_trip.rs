@@ -148,6 +148,12 @@ async fn edge_case_values_round_trip_in_binary_format() {
     read.binary = true;
     assert_eq!(digest(&target, read.clone()).await, loaded.digest);
     assert_eq!(digest(&target, row_by_row(&read)).await, loaded.digest);
+    // A counted read starts with COPY, and fetches its other ranges from a portal.
+    for bounds in [&[][..], &["2", "2", "4"]] {
+        let mut counted = ReadRequest::source(&plan, vec!["id".into()], split_at(bounds));
+        (counted.binary, counted.counted) = (true, true);
+        assert_eq!(digest(&source, counted).await, loaded.digest);
+    }
     // Pinned reads go through the driver and must also respect the throttled batch size.
     read.pinned = true;
     assert_eq!(digest(&source, read.clone()).await, loaded.digest);

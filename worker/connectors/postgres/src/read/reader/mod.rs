@@ -1,5 +1,5 @@
 //! Reads a table's key ranges one after another on one connection, with
-//! `COPY (SELECT …) TO STDOUT`. A throttled job fetches the SELECT in small portions instead.
+//! `COPY (SELECT …) TO STDOUT`. Binary and throttled reads fetch the SELECT from a portal instead.
 //!
 //! Each range normally has its own snapshot, because a long-lived snapshot holds back vacuum on the
 //! source and a throttled range can take minutes. A pinned read uses one snapshot for all ranges
@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 
 use super::bulk_read_client::{FillStatus, PgBulkConnection};
 use super::heap_layout::RewriteCheck;
+use super::portal_fetch::result_format;
 use super::range_condition::range_condition;
 use crate::cdc::standby;
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
@@ -77,6 +78,8 @@ struct BulkRead {
     /// The status of the current statement.
     status: FillStatus,
     decoder: CopyOutDecoder,
+    /// For a binary read, the format in which a portal returns each column.
+    formats: Option<Vec<u16>>,
     portion: BatchSize,
     /// Average row size of the last batch.
     row_bytes: usize,
@@ -141,6 +144,9 @@ impl PostgresReader {
         let rows = rows.with_memory_budget(request.room.clone());
         let mut copies = BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical);
         copies.in_transaction = in_transaction || request.pinned || request.counted;
+        copies.formats = request
+            .binary
+            .then(|| request.table.copied_columns().map(result_format).collect());
         copies.portion = request.portion.clone();
         copies.rewrite_check = RewriteCheck::for_request(host, request);
         copies.conn.set_read_deadline(read_deadline_ms(request));
@@ -329,6 +335,7 @@ impl BulkRead {
             pending: selects,
             status: FillStatus::Ended,
             decoder: lines,
+            formats: None,
             portion: BatchSize::default(),
             row_bytes: INITIAL_ROW_BYTES,
             rewrite_check: None,
@@ -350,12 +357,36 @@ impl BulkRead {
         Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
+    /// Returns whether nothing else needs the transaction, so that the caller must send COMMIT after
+    /// the statement that it starts.
+    fn take_commit(&mut self) -> bool {
+        self.pending.is_empty()
+            && self.rewrite_check.is_none()
+            && std::mem::take(&mut self.in_transaction)
+    }
+
+    /// Starts to read the rows of `select`.
+    async fn start(&mut self, select: &str) -> Result<()> {
+        if self.portion.is_small() {
+            self.conn
+                .open_portal(select, self.formats.as_deref())
+                .await?;
+            self.status = FillStatus::Suspended;
+            Ok(())
+        } else if let Some(formats) = self.formats.clone() {
+            let commits = self.take_commit();
+            self.conn.send_select(select, &formats, commits).await
+        } else {
+            let sql = self.copy_statements(select);
+            self.conn.send_query(&sql).await
+        }
+    }
+
     /// Returns the COPY for `select`, followed by COMMIT if nothing else needs the transaction.
     fn copy_statements(&mut self, select: &str) -> String {
         let mut sql = self.decoder.copy_sql(select);
-        if self.in_transaction && self.pending.is_empty() && self.rewrite_check.is_none() {
+        if self.take_commit() {
             sql.push_str("; COMMIT");
-            self.in_transaction = false;
         }
         sql
     }
@@ -396,14 +427,7 @@ impl BulkRead {
                 let Some(select) = self.pending.pop() else {
                     break;
                 };
-                if self.portion.is_small() {
-                    let binary = self.decoder.binary.is_some();
-                    self.conn.open_portal(&select, binary).await?;
-                    self.status = FillStatus::Suspended;
-                } else {
-                    let sql = self.copy_statements(&select);
-                    self.conn.send_query(&sql).await?;
-                }
+                self.start(&select).await?;
             }
             if self.status == FillStatus::Suspended {
                 self.conn.request_rows(self.fetch_size()).await?;
