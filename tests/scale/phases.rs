@@ -220,6 +220,36 @@ async fn a_large_table_is_indexed_and_analyzed_while_another_waits_to_be_copied(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn foreign_keys_of_large_tables_are_validated_from_indexes() {
+    // The unique constraint keeps `late` from being analyzed during the copy.
+    let server = postgres(
+        &[
+            "session_preload_libraries=auto_explain",
+            "auto_explain.log_nested_statements=on",
+        ],
+        "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent SELECT generate_series(1, 5000);
+         CREATE TABLE early (id int PRIMARY KEY REFERENCES parent, body text);
+         CREATE TABLE late (id int PRIMARY KEY, k int UNIQUE REFERENCES parent, body text);
+         INSERT INTO early SELECT id, repeat('x', 1000) FROM parent;
+         SET session_replication_role = replica; INSERT INTO late SELECT id, id + 1, body FROM early;
+         ANALYZE; ALTER DATABASE copy SET auto_explain.log_min_duration = 0",
+    );
+    clone(&TestDir::new(), &server.url("shop"), &server.url("copy"))
+        .args(&["--slots", "1"])
+        .ok()
+        .await;
+    let log = read_lossy(&server.log_path());
+    for scan in ["early_pkey on early fk", "late_k_key on late fk"] {
+        assert!(
+            log.contains(&format!("Index Only Scan using {scan}")),
+            "{scan}"
+        );
+    }
+    let violated = "SELECT conname FROM pg_constraint WHERE NOT convalidated";
+    assert_eq!(server.sql("copy", violated), "late_k_fkey");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sqlite_tables_are_indexed_and_analyzed_in_batches() {
     let lab = TestEnv::new(&[Kind::Sqlite]).await.expect("no server");
     let source = lab.database(Kind::Sqlite, "shop").await;

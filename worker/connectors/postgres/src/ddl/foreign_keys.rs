@@ -11,8 +11,8 @@ use connector_base::shared::fault_injection;
 use connector_base::{DdlRequest, Error, Result, Role};
 
 use super::{
-    DdlSession, existing_relations, open_session, query_each_relation, query_first_column,
-    sql_builder,
+    DdlSession, existing_relations, indexed_validation, open_session, query_each_relation,
+    query_first_column, sql_builder,
 };
 use crate::connection::quote::{ident, qualified, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
@@ -47,6 +47,8 @@ struct PendingKey {
     references: String,
     add: String,
     validate: String,
+    /// See [`indexed_validation::is_indexed`].
+    is_indexed: bool,
     state: KeyState,
 }
 
@@ -216,13 +218,19 @@ async fn pending_statements(
         // Partitioned tables do not support NOT VALID foreign keys before PostgreSQL 18.
         let is_root = tables[key.table].target.member == Some(PartitionRole::Root);
         let validate_later = !is_root && !skips_validation(&key.add);
+        let validate = if key.is_indexed {
+            let name = sql_builder::qualified_table_name(&tables[key.table].target, &ddl.schema);
+            indexed_validation::prefer_merge_join(&name, &key.validate)
+        } else {
+            key.validate
+        };
         match key.state {
             KeyState::Missing if validate_later => {
                 statements.push(key.add + NOT_VALID);
-                statements.extend(validates.then_some(key.validate));
+                statements.extend(validates.then_some(validate));
             }
             KeyState::Missing => statements.push(key.add),
-            KeyState::NotValidated if validate_later && validates => statements.push(key.validate),
+            KeyState::NotValidated if validate_later && validates => statements.push(validate),
             KeyState::NotValidated | KeyState::LacksParent => {}
         }
     }
@@ -261,6 +269,7 @@ async fn pending_keys(
                     names[table],
                     ident(&name)
                 ),
+                is_indexed: indexed_validation::is_indexed(plan, planned),
                 name,
                 add,
                 state,

@@ -12,6 +12,7 @@ pub(crate) mod drop_existing;
 pub(crate) mod dry_run;
 pub(crate) mod extension_data;
 pub(crate) mod foreign_keys;
+mod indexed_validation;
 pub(crate) mod indexes;
 pub(crate) mod initial_privileges;
 pub(crate) mod materialized_views;
@@ -126,8 +127,14 @@ pub async fn run_ddl_task(
             indexes::attach_indexes(&mut ddl, &work.tables).await?;
             sequences_after_copy::advance_sequences(&mut ddl, &work, tables).await
         }
-        TaskKind::ForeignKeys { .. } => create_foreign_keys(&mut ddl, tables).await,
-        TaskKind::Analyze { .. } => indexes::analyze(&mut ddl, tables).await,
+        TaskKind::ForeignKeys { .. } => {
+            indexed_validation::set_visibility_map(&mut ddl, &work).await?;
+            create_foreign_keys(&mut ddl, tables).await
+        }
+        TaskKind::Analyze { .. } => {
+            indexes::analyze(&mut ddl, tables).await?;
+            indexed_validation::set_visibility_map(&mut ddl, &work).await
+        }
         TaskKind::Drop { table } => {
             let table = work.table(*table)?;
             drop_removed_table(&mut ddl, table, &work.tables).await
