@@ -6,6 +6,7 @@ use test_support::servers::mariadb::MariadbServer;
 use test_support::servers::postgres::PgServer;
 use test_support::test_env::{Kind, TestEnv};
 use test_support::traffic::TrafficProxy;
+use test_support::wait::until;
 
 const ANALYZED_TABLES: &str =
     "SELECT count(DISTINCT tablename) FROM pg_stats WHERE schemaname = 'public'";
@@ -247,6 +248,34 @@ async fn foreign_keys_of_large_tables_are_validated_from_indexes() {
     }
     let violated = "SELECT conname FROM pg_constraint WHERE NOT convalidated";
     assert_eq!(server.sql("copy", violated), "late_k_fkey");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn index_builds_do_not_wait_for_autovacuum() {
+    let server = postgres(
+        &["autovacuum=on", "autovacuum_naptime=1s", "deadlock_timeout=1h"],
+        "CREATE TABLE t (id int PRIMARY KEY, a int, b int) WITH (fillfactor = 10,
+           autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1);
+         CREATE INDEX ON t (a); CREATE INDEX ON t (b); INSERT INTO t SELECT generate_series(1, 100000)",
+    );
+    let (dir, hold) = (TestDir::new(), FaultHold::new());
+    let mut running = clone(&dir, &server.url("shop"), &server.url("copy"))
+        .args(&["--slots", "1", "--no-replay"])
+        .env("STERNA_LOG", "warn")
+        .env("STERNA_FAULT", &hold.at("index-midway"))
+        .spawn();
+    running
+        .wait_output("fault point stalls", short_wait())
+        .await;
+    let vacuums = "SELECT count(*) FROM pg_stat_progress_vacuum WHERE relid = 't'::regclass";
+    until("autovacuum", short_wait(), || async {
+        (server.sql("copy", vacuums) == "1").then_some(())
+    })
+    .await;
+    hold.release();
+    let ended = running.finish(short_wait()).await;
+    let indexes = "SELECT count(*) FROM pg_indexes WHERE tablename = 't'";
+    assert_eq!(server.sql("copy", indexes), "3", "{}", ended.stderr);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -52,6 +52,7 @@ use crate::catalog::tables;
 use crate::catalog::tables::catalog_rows::ColumnRow;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
+use crate::connection::version::Feature;
 use crate::error::PgError;
 use crate::load::metadata_tables;
 
@@ -69,8 +70,9 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
     } else {
         citext::EXTEND_SEARCH_PATH
     };
+    let autovacuum = cancel_autovacuum_sql(&session, work);
     session
-        .run(&format!("{DDL_SETTINGS}; {search_path}"))
+        .run(&format!("{DDL_SETTINGS}; {autovacuum}{search_path}"))
         .await?;
     // The target's own event triggers apply to the initial copy, as they would to a restored dump.
     let is_initial = work.spec.makes_tables()
@@ -91,6 +93,29 @@ pub async fn open_session(host: &PgEndpoint, work: &DdlRequest) -> Result<DdlSes
         privileges: InitialPrivileges::new(host),
         same_engine,
     })
+}
+
+/// Returns the statement that lowers `deadlock_timeout`, if permitted, for a task on newly loaded
+/// tables. Autovacuum is likely to be processing them, and yields only after that time. Other tasks
+/// keep the default, because after an early deadlock check a reader could become the victim.
+fn cancel_autovacuum_sql(session: &PgSession, work: &DdlRequest) -> String {
+    let follows_load = matches!(
+        work.kind,
+        TaskKind::Key { .. }
+            | TaskKind::EarlyIndexes { .. }
+            | TaskKind::Index { .. }
+            | TaskKind::Analyze { .. }
+            | TaskKind::ForeignKeys { .. }
+    );
+    if !follows_load || !work.spec.makes_tables() {
+        return String::new();
+    }
+    let is_permitted = if session.server.has(Feature::ParameterPrivileges) {
+        "has_parameter_privilege('deadlock_timeout', 'SET')"
+    } else {
+        "current_setting('is_superuser') = 'on'"
+    };
+    format!("SELECT set_config('deadlock_timeout', '20', false) WHERE {is_permitted}; ")
 }
 
 /// Runs one DDL task on the target. Implements `TargetConnector::define`.
