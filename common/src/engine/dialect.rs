@@ -458,6 +458,11 @@ pub trait Dialect: Sync {
         table.foreign_keys.is_empty()
     }
 
+    /// Returns whether this server version can read a range of a table's pages without the others.
+    fn scans_page_ranges(&self, _version: &str) -> bool {
+        false
+    }
+
     /// Describes the impact of snapshot mode on a source of this engine, for `sterna plan`.
     fn snapshot_cost(&self) -> &'static str {
         "a read transaction stays open during the copy"

@@ -35,6 +35,9 @@ pub struct PlanStrategy {
     /// target is analyzed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub overlaps_phases: bool,
+    /// Whether an early read-back uses the target's page ranges even if key ranges apply.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_back_by_pages: bool,
     /// Small tables that are copied together, one transaction per group.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub table_groups: Vec<Vec<TableNo>>,
@@ -114,6 +117,7 @@ impl PlanStrategy {
             checks_columns: true,
             snapshot_sessions_max: None,
             retains_log: false,
+            reads_back_by_pages: false,
             scopes_write_blocks: true,
             ports_objects: false,
             table_groups: Vec::new(),
@@ -133,11 +137,13 @@ impl PlanStrategy {
 
     /// Returns the strategy of a new plan whose snapshot uses at most half of a server's connections.
     pub(super) fn for_catalog(catalog: &Catalog, slots: u32) -> PlanStrategy {
-        let source = &catalog.source;
+        let (source, target) = (&catalog.source, &catalog.target);
         PlanStrategy {
             // Only a server discards its change log.
             retains_log: catalog.servers.is_some() && !source.engine.facts().is_file,
             snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),
+            reads_back_by_pages: target.archive.is_none()
+                && target.engine.dialect().scans_page_ranges(&target.version),
             ..PlanStrategy::current(slots)
         }
     }

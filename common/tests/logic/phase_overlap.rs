@@ -38,6 +38,7 @@ impl Run {
 
     fn extend_catalog(&self, catalog: &mut Catalog) {
         (catalog.source.engine, catalog.target.engine) = (Engine::Postgres, Engine::Postgres);
+        catalog.target.version = "15.4".to_owned();
         let index = |(name, unique): (&str, bool)| Index {
             name: name.to_owned(),
             unique,
@@ -136,6 +137,21 @@ fn a_large_table_is_finished_during_the_copy_and_small_ones_share_tasks() {
         let sizes = Vec::from_iter(tasks.map(|(_, kind)| kind.members().len()));
         assert_eq!((sizes.len(), sizes.iter().sum()), (3, TABLES), "{name}");
     }
+}
+
+#[test]
+fn key_ranges_decide_after_a_read_back_by_pages_differs() {
+    let mut run = Run::new(None);
+    run.model.configure = |spec| (spec.partition_bytes, spec.bucket_bytes) = (64, 64);
+    // Each range reports the whole table, as if its rows had moved.
+    run.complete(|lease, kind| {
+        let result = TaskResult::Cut(cluster_model::catalog(true).tables.remove(0).key);
+        (kind.wants_cut() && kind.table() == Some(LARGE))
+            .then_some(Command::RecordTask { lease, result })
+    });
+    let phases = run.phases_of("verify");
+    assert_eq!(phases[..4], [Phase::Copying; 4]);
+    assert_eq!(phases[4..], [Phase::Verifying; 3]);
 }
 
 #[test]

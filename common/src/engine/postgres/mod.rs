@@ -134,6 +134,11 @@ const BINARY_COPY_TYPES: [&str; 18] = [
     "jsonb",
 ];
 
+fn major_version(version: &str) -> Option<u32> {
+    let major = version.split(|c: char| !c.is_ascii_digit()).next()?;
+    major.parse().ok()
+}
+
 impl Dialect for PostgresDialect {
     fn object_syntax(&self) -> &dyn ObjectSyntax {
         &object_syntax::PostgresObjectSyntax
@@ -387,8 +392,7 @@ impl Dialect for PostgresDialect {
     }
 
     fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
-        let major = version.split(|c: char| !c.is_ascii_digit()).next();
-        if major.and_then(|major| major.parse::<u32>().ok()) < Some(16) {
+        if major_version(version) < Some(16) {
             return;
         }
         for table in tables {
@@ -457,6 +461,10 @@ impl Dialect for PostgresDialect {
 
     fn allows_early_read_back(&self, table: &TableSchema) -> bool {
         !is_created_unlogged(table)
+    }
+
+    fn scans_page_ranges(&self, version: &str) -> bool {
+        major_version(version) >= Some(14)
     }
 
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {

@@ -60,6 +60,8 @@ impl Job {
         // An archive indexes its files by the partition that wrote them.
         let parts = if archived && !at_source {
             self.partition_runs(table)
+        } else if !at_source && self.reads_back_by_pages(table) {
+            Vec::new()
         } else {
             self.verification_parts(table, at_source)
         };
@@ -87,6 +89,15 @@ impl Job {
                 digests.fold(Digest::default(), |sum, partition| sum + partition.digest());
             self.add_task(verify(expected, Some(part), None));
         }
+    }
+
+    /// Page ranges need no index lookups, but a rewrite between two of them would look like a
+    /// difference. Only an early read-back prefers them, because the final one follows a difference.
+    fn reads_back_by_pages(&self, table: TableNo) -> bool {
+        self.phase == Phase::Copying
+            && self.plan.iter().any(|plan| {
+                plan.strategy.reads_back_by_pages && !plan.table(table).target.is_hypertable()
+            })
     }
 
     /// Replaces a whole-table verification with one task per range between key bounds sampled on
