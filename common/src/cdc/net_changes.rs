@@ -618,6 +618,10 @@ impl NetChangeBuilder {
             }
         }
         let is_updated = by_origin.iter().map(Option::is_some).collect();
+        let rows = by_origin.iter().flatten();
+        let cells = rows.clone().flatten().flatten();
+        let bytes = cells.map(|cell| cell.len()).sum();
+        changes.updates.reserve(rows.count(), bytes);
         for (entry, row) in self.entries.iter().zip(by_origin) {
             let Some(row) = row else { continue };
             for cell in &entry.key {

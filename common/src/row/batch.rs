@@ -46,6 +46,12 @@ impl RowBatch {
         }
     }
 
+    /// Allocates room for `rows` more rows with `bytes` of cell data in total.
+    pub fn reserve(&mut self, rows: usize, bytes: usize) {
+        self.lengths.reserve(rows * self.columns);
+        self.data.reserve(bytes);
+    }
+
     /// Appends a row to a batch without columns.
     pub fn push_bare_row(&mut self) {
         debug_assert_eq!(self.columns, 0);

@@ -260,6 +260,7 @@ fn index_by_name(host: &PgEndpoint, tables: &[TablePlan]) -> BTreeMap<RelationNa
 
 #[async_trait]
 impl ChangeStream for PgChangeStream {
+    // This future is allocated for every event. Boxing the steps that query the source keeps it small.
     async fn next(&mut self) -> Result<ChangeEvent> {
         loop {
             if let Some(event) = self.ready.pop_front() {
@@ -267,16 +268,11 @@ impl ChangeStream for PgChangeStream {
                 return Ok(event);
             }
             if self.transaction.is_none() {
-                self.advance_slot().await?;
+                if self.receiver.is_flush_due() {
+                    Box::pin(self.advance_slot()).await?;
+                }
                 if self.poller.is_due() {
-                    self.promotions.check()?;
-                    if self.is_standby {
-                        let session = self.catalog.session().await?;
-                        timeline::ensure_unchanged(session, &self.host, &self.identity).await?;
-                    }
-                    self.poller.poll(&mut self.catalog, &self.tables).await?;
-                    self.poller.record_polled_lsn(self.position);
-                    self.has_advanced |= self.poller.checked_lsn(self.position) > self.reported_lsn;
+                    Box::pin(self.poll_source()).await?;
                 }
                 if let Some(drift) = self.poller.due_drift(self.position, self.position) {
                     return Ok(ChangeEvent::Drift(drift));
@@ -298,7 +294,7 @@ impl ChangeStream for PgChangeStream {
                     self.handle_event(event).await?;
                 }
                 None => {
-                    self.check_liveness().await?;
+                    Box::pin(self.check_liveness()).await?;
                     if self.transaction.is_none() {
                         return Ok(self.idle_event());
                     }
@@ -314,11 +310,21 @@ impl ChangeStream for PgChangeStream {
 }
 
 impl PgChangeStream {
+    /// Checks for a failover and for schema changes. No transaction may be open.
+    async fn poll_source(&mut self) -> Result<()> {
+        self.promotions.check()?;
+        if self.is_standby {
+            let session = self.catalog.session().await?;
+            timeline::ensure_unchanged(session, &self.host, &self.identity).await?;
+        }
+        self.poller.poll(&mut self.catalog, &self.tables).await?;
+        self.poller.record_polled_lsn(self.position);
+        self.has_advanced |= self.poller.checked_lsn(self.position) > self.reported_lsn;
+        Ok(())
+    }
+
     /// Lets the server remove the WAL that has been confirmed. No transaction may be open.
     async fn advance_slot(&mut self) -> Result<()> {
-        if !self.receiver.is_flush_due() {
-            return Ok(());
-        }
         let session = self.catalog.session().await?;
         self.receiver.flush(session).await?;
         if self.receiver.is_reopen_due() {
@@ -430,7 +436,9 @@ impl PgChangeStream {
             PgOutputMessage::Insert { relation, .. }
             | PgOutputMessage::Update { relation, .. }
             | PgOutputMessage::Delete { relation, .. } => relation,
-            PgOutputMessage::Truncate { relations } => return self.truncate(&relations).await,
+            PgOutputMessage::Truncate { relations } => {
+                return Box::pin(self.truncate(&relations)).await;
+            }
         };
         if self
             .transaction

@@ -2,11 +2,15 @@
 //! replication slot to which they belong, and transaction visibility in snapshots.
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 
 use common::base::error_code::Code;
 use common::base::id::JobUid;
 use common::cdc::{LogOrder, Position};
 use connector_base::{Error, Result, SourceTransaction};
+
+/// Room for the usual catalog state and mark, which are formatted for every source transaction.
+const STATE_TEXT_BYTES: usize = 128;
 
 /// The state of the source catalog at the last schema poll, stored with a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -63,9 +67,7 @@ impl HistoryMark {
 pub fn with_mark(mut position: Position, mark: Option<HistoryMark>) -> Position {
     if let Some(mark) = mark.filter(|_| position.text.contains('\t')) {
         let (run, lsn, time) = (mark.server_run, mark.lsn, mark.commit_time_us);
-        position
-            .text
-            .push_str(&format!(" !{run:X}.{lsn:X}.{time:X}"));
+        let _ = write!(position.text, " !{run:X}.{lsn:X}.{time:X}");
     }
     position
 }
@@ -84,17 +86,16 @@ pub fn with_catalog_state(lsn: u64, known: &PolledCatalogState) -> Position {
     let mut position = lsn_position(lsn);
     if !known.snapshot.is_empty() {
         let (seen, objects) = (&known.snapshot, &known.tables_hash);
-        position.text.push_str(&format!("\t{seen} {objects}"));
+        position.text.reserve(STATE_TEXT_BYTES);
+        let _ = write!(position.text, "\t{seen} {objects}");
         for (table, partitions) in &known.partitions {
-            position.text.push_str(&format!(" {table}:{partitions}"));
+            let _ = write!(position.text, " {table}:{partitions}");
         }
         if known.metadata_hash != 0 {
-            position
-                .text
-                .push_str(&format!(" #{:X}", known.metadata_hash));
+            let _ = write!(position.text, " #{:X}", known.metadata_hash);
         }
         if known.lsn > 0 {
-            position.text.push_str(&format!(" @{:X}", known.lsn));
+            let _ = write!(position.text, " @{:X}", known.lsn);
         }
     }
     position

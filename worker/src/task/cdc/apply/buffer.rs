@@ -339,7 +339,7 @@ impl<'a> ApplyBuffer<'a> {
             return Err(self.session.table_error(no, error));
         }
         if !batch.unknown.is_empty() {
-            self.ensure_snapshot(source.followable()?).await?;
+            Box::pin(self.ensure_snapshot(source.followable()?)).await?;
         }
         let is_last = !batch.rows.is_full();
         self.prepare_unordered(&batch).await?;
@@ -612,7 +612,8 @@ impl<'a> ApplyBuffer<'a> {
         for changes in &mut batch {
             changes.is_partial = self.partial_table == Some(changes.net.table) && !self.displaces;
         }
-        self.write_batch(batch, summary).await
+        // Unboxed, this future would be part of those that are created for every change.
+        Box::pin(self.write_batch(batch, summary)).await
     }
 
     /// Applies a batch, followed by the re-read values and foreign key actions that depend on it.

@@ -16,6 +16,9 @@ use super::tuple_decoder::{ParsedTuple, TupleDecoder};
 const OPEN_BYTES_MAX: usize = 4 * limits::BATCH_BYTES;
 /// Number of changes between checks of the combined batch size.
 const SIZE_CHECK_INTERVAL: u32 = 64;
+/// Maximum memory that is allocated for a change before it is decoded. Most batches have one small
+/// change, but a large tuple may consist of columns that the job omits.
+const RESERVED_BYTES_MAX: usize = 1 << 10;
 
 /// A collector of the current transaction's changes into per-table batches.
 #[derive(Debug, Default)]
@@ -41,6 +44,7 @@ impl PgChangeBatcher {
     pub fn insert(&mut self, table: &TupleDecoder, new: &[u8]) -> Result<()> {
         pgoutput::parse_tuple(new, &mut self.new_values)?;
         let open = batch_for(&mut self.open, &mut self.full, table, None);
+        open.rows.reserve(1, new.len().min(RESERVED_BYTES_MAX));
         let values = &self.new_values;
         let row = open.rows.rows() as u32;
         let new = ParsedTuple { data: new, values };
@@ -84,6 +88,7 @@ impl PgChangeBatcher {
         let OpenChangeBatch {
             rows, unchanged, ..
         } = open;
+        rows.reserve(2, tuples.len().min(RESERVED_BYTES_MAX));
         let first = rows.rows() as u32;
         match before {
             Some(before) if !is_key => table.push_row(rows, before, None, first, unchanged)?,
@@ -136,8 +141,10 @@ impl PgChangeBatcher {
     /// Closes and returns all remaining batches, as required at the end of a transaction.
     pub fn finish(&mut self) -> Vec<ChangeBatch> {
         let mut batches: Vec<ChangeBatch> = self.full.drain(..).collect();
-        let open = std::mem::take(&mut self.open);
-        batches.extend(open.into_iter().map(|(table, open)| open.close(table)));
+        // The emptied map keeps its memory for the next transaction.
+        while let Some((table, open)) = self.open.pop_first() {
+            batches.push(open.close(table));
+        }
         batches
     }
 

@@ -326,8 +326,8 @@ impl PgChangeStream {
                 self.ready.push_back(ChangeEvent::Rows(batch));
                 continue;
             };
-            let session = self.catalog.session().await?;
-            match computed.fill(session, batch).await {
+            let session = Box::pin(self.catalog.session()).await?;
+            match Box::pin(computed.fill(session, batch)).await {
                 Ok(batch) => self.ready.push_back(ChangeEvent::Rows(batch)),
                 Err(error) if error.class == ErrorClass::Permanent => {
                     let statement = format!(
