@@ -5,7 +5,9 @@ and foreign keys). Baselines, named `limit: ...`, are minimal pipelines of the n
 """
 
 import concurrent.futures
+import contextlib
 import dataclasses
+import json
 import math
 import os
 import pathlib
@@ -14,7 +16,9 @@ import subprocess
 import typing
 
 import sets
+import tpch
 from local_cluster import Cluster
+from measure import Outcome
 
 STREAMS = max(2, os.cpu_count())
 CHUNK_ROWS = 400_000
@@ -40,6 +44,7 @@ class Cell:
     prepare: typing.Callable = lambda bench: bench.target.renew(bench.database)
     whole: bool = True  # whether the cell fills the target, whose row counts are then checked
     size: typing.Callable = lambda bench: 0  # bytes written to files
+    workload: typing.Callable = lambda bench: contextlib.nullcontext()  # runs on the source during `act`
 
 
 def shell(line, **more):
@@ -71,14 +76,23 @@ def spread(jobs):
             done.result()
 
 
-def sterna(*options):
+def sterna(*options, verify=True):
     def act(bench):
         state = bench.folder / "state"
         shutil.rmtree(state, ignore_errors=True)
         source, target = bench.source.url(bench.database), bench.target.url(bench.database)
-        shell(f"{bench.sterna} clone {source} {target} --progress none --state-dir {state} {' '.join(options)}")
+        command = [bench.sterna, "clone", source, target, "--progress", "none", "--state-dir", state, "-o", "json",
+                   *options, *([] if verify else ["--verify", "none"])]
+        peak_kib = bench.folder / "peak"
+        status = json.loads(shell(f"/usr/bin/time -f %M -o {peak_kib} {words(command)}"))
+        return Outcome(int(peak_kib.read_text()) // 1024, status["report"]["verified"] if verify else None)
 
     return act
+
+
+def busy(name: str, orders: int | None) -> Cell:
+    """Sterna beside `tpch.updates`. Automatic throttling is off, since the other tools have none."""
+    return Cell(name, sterna("--no-governor"), workload=lambda bench: tpch.updates(bench.source, bench.database, orders))
 
 
 def cluster(workers):
@@ -227,6 +241,11 @@ def pg_dump(bench):
     shutil.rmtree(dump)
 
 
+def pg_dump_and_analyze(bench: Bench) -> None:
+    pg_dump(bench)
+    bench.target.sql("ANALYZE", bench.database)
+
+
 def pgcopydb(bench):
     work = bench.folder / "pgcopydb"
     shutil.rmtree(work, ignore_errors=True)
@@ -264,19 +283,21 @@ def attach(bench):
                      bench.database)
 
 
-STERNA = [Cell("sterna", sterna()), Cell("sterna --verify none", sterna("--verify", "none"))]
+STERNA = [Cell("sterna", sterna()), Cell("sterna --verify none", sterna(verify=False))]
+PGCOPYDB = Cell("pgcopydb -j 4", pgcopydb, "pgcopydb")
 READ = Cell("limit: read", read_all, whole=False)
 LOAD = Cell("limit: load files", load_and_index, prepare=unload)
 PIPE = Cell("limit: pipe", pipe_all)
 PAIRS = {
     "mariadb-mariadb": [*STERNA, PIPE, READ, LOAD, Cell("mysqldump | mysql", mysqldump, "mysqldump"),
                         Cell("mydumper, myloader -t 4 -r 200000", mydumper, "mydumper")],
-    "postgres-postgres": [*STERNA, PIPE, READ, LOAD, Cell("pg_dump | pg_restore -j 4", pg_dump),
-                          Cell("pgcopydb -j 4", pgcopydb, "pgcopydb")],
+    "postgres-postgres": [*STERNA, PIPE, READ, LOAD, Cell("pg_dump | pg_restore -j 4", pg_dump), PGCOPYDB],
     "mariadb-postgres": [*STERNA, PIPE, Cell("pgloader, tuned", pgloader, "pgloader")],
     "postgres-mariadb": [*STERNA, PIPE],
     "sqlite-sqlite": [*STERNA, Cell("limit: ATTACH, INSERT SELECT", attach), Cell(".dump | sqlite3", dump, "sqlite3")],
 }
+TPCH = [*STERNA, PGCOPYDB, busy("sterna, busy", 10_000), Cell("pg_dump | pg_restore -j 4, ANALYZE", pg_dump_and_analyze),
+        busy("sterna, busy on all keys", None)]
 COMMITS = [Cell("load, autocommit", load_files, prepare=unload),
            Cell("load, two-phase commit", load_in_two_phases, prepare=unload)]
 SLOTS = [Cell(f"sterna, {n} slots", sterna("--slots", str(n))) for n in (1, 2, 4, 8)]

@@ -13,6 +13,17 @@ QUIET = 0.15
 
 
 @dataclasses.dataclass
+class Outcome:
+    """What a cell that runs `sterna clone` returns."""
+
+    peak_mib: int
+    verified: bool | None  # None if verification is off
+
+    def __str__(self) -> str:
+        return f"{self.peak_mib} MiB" + {True: ", verified", False: ", NOT VERIFIED", None: ""}[self.verified]
+
+
+@dataclasses.dataclass
 class Run:
     """One run of a cell, in seconds. `noise` is the CPU share used by unrelated processes."""
 
@@ -22,6 +33,7 @@ class Run:
     target: float
     noise: float
     size: int = 0  # bytes written to files
+    outcome: Outcome | None = None
 
     @property
     def cpu(self):
@@ -49,18 +61,26 @@ def measure(act, source, target):
     """Calls `act` and returns its measurements."""
     before = (machine(), children(), own(), source.cpu(), target.cpu())
     began = time.monotonic()
-    act()
+    result = act()
     wall = time.monotonic() - began
     after = (machine(), children(), own(), source.cpu(), target.cpu())
     busy, tool, self_, one, two = (b - a for a, b in zip(before, after))
     noise = max(0.0, busy - tool - self_ - one - two) / (wall * CORES)
-    return Run(wall, tool, one, two, noise)
+    return Run(wall, tool, one, two, noise, outcome=result if isinstance(result, Outcome) else None)
 
 
 def quiet(runs):
     """Returns the runs with little background load, or all runs if fewer than two qualify."""
     calm = [run for run in runs if run.noise <= QUIET]
     return calm if len(calm) >= 2 else runs
+
+
+def worst_outcome(runs: list[Run]) -> Outcome | None:
+    """Returns the highest peak memory, and whether every run was verified."""
+    outcomes = [run.outcome for run in runs if run.outcome]
+    if not outcomes:
+        return None
+    return Outcome(max(one.peak_mib for one in outcomes), outcomes[0].verified and all(one.verified for one in outcomes))
 
 
 def median(runs, of):

@@ -19,16 +19,18 @@ import dumps
 import measure
 import servers
 import sets
+import tpch
 from link import Link
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 STUDIES = {**cells.STUDIES, **dumps.STUDIES}
+SETS = [*sets.SETS, "tpch"]
 
 
 def arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--pair", action="append", choices=cells.PAIRS, help="only this pair (may be repeated)")
-    parser.add_argument("--set", action="append", choices=sets.SETS, help="only this data set (may be repeated)")
+    parser.add_argument("--set", action="append", choices=SETS, help="only this data set (may be repeated)")
     parser.add_argument("--cell", action="append", help="only cells whose name matches this regex (may be repeated)")
     parser.add_argument("--study", choices=STUDIES, help="run a study instead: two-phase commit overhead, "
                         "scaling with slots and workers, or backup and restore")
@@ -44,8 +46,19 @@ def arguments():
     return parser.parse_args()
 
 
-def chosen(options, pair):
-    known = STUDIES[options.study].get(pair, []) if options.study else cells.PAIRS[pair]
+def data_sets(options: argparse.Namespace, pair: str) -> list[str]:
+    """Returns the requested data sets that can be generated for the pair."""
+    names = options.set or SETS
+    if "tpch" in names and pair == tpch.PAIR:
+        if shutil.which(tpch.GENERATOR):
+            return names
+        print(f"not measured, {tpch.GENERATOR} is missing: tpch", file=sys.stderr)
+    return [name for name in names if name != "tpch"]
+
+
+def chosen(options, pair, name):
+    copies = cells.TPCH if name == "tpch" else cells.PAIRS[pair]
+    known = STUDIES[options.study].get(pair, []) if options.study else copies
     if options.slow and not options.study:
         known = known + cells.SLOW.get(pair, [])
     wanted = [cell for cell in known if not options.cell or any(re.search(part, cell.name) for part in options.cell)]
@@ -86,30 +99,35 @@ def behind_link(server: servers.Server, latency: float, links: contextlib.ExitSt
 
 
 def run_pair(options, folder, pair, name):
-    """Runs all rounds for one engine pair and data set. Returns the runs by cell name."""
+    """Runs all rounds for one engine pair and data set. Returns the tables, and the runs by cell name."""
     one, two = pair.split("-")
     database = f"{name}_bench"
     source = servers.ENGINES[one](folder / f"{one}-source", True)
     target = servers.ENGINES[two](folder / f"{two}-target", False)
     links = contextlib.ExitStack()
     try:
-        tables = sets.SETS[name](one, options.scale)
-        sets.make(source, database, tables)
+        if name == "tpch":
+            tables = tpch.make(source, database, options.scale)
+        else:
+            tables = sets.SETS[name](one, options.scale)
+            sets.make(source, database, tables)
         bench = cells.Bench(source, target, database, tables, folder, options.sterna)
         distant = dataclasses.replace(bench, source=behind_link(source, options.latency, links),
                                       target=behind_link(target, options.latency, links))
-        runs = {cell.name: [] for cell in chosen(options, pair)}
+        runs = {cell.name: [] for cell in chosen(options, pair, name)}
         for turn in range(options.runs):
-            for cell in chosen(options, pair):
+            for cell in chosen(options, pair, name):
                 cell.prepare(bench)
-                run = measure.measure(lambda c=cell: c.act(distant), source, target)
+                with cell.workload(bench):
+                    run = measure.measure(lambda c=cell: c.act(distant), source, target)
                 run.size = cell.size(bench)
                 runs[cell.name].append(run)
                 print(f"{pair} {name} {turn + 1}/{options.runs} {cell.name}: {run.wall:.2f} s, CPU {run.tool:.1f} + "
-                      f"{run.source:.1f} + {run.target:.1f} s, background load {run.noise:.0%}", file=sys.stderr)
+                      f"{run.source:.1f} + {run.target:.1f} s, background load {run.noise:.0%}"
+                      f"{f', {run.outcome}' if run.outcome else ''}", file=sys.stderr)
                 if cell.whole:
                     check_rows(bench, cell)
-        return runs
+        return tables, runs
     finally:
         links.close()
         source.stop()
@@ -124,7 +142,7 @@ def format_table(pair, name, tables, runs):
     base = min(peers, key=lambda cell: measure.median(runs[cell], lambda run: run.wall), default=next(iter(runs)))
     lines = [f"## {pair}, {name} ({sum(t.rows for t in tables):,} rows)", "",
              f"| cell | wall s, median [min-max] | quiet runs | ratio to `{base}` | CPU: tool | source | target | "
-             "tool's share | MB written |", "|---|---|---|---|---|---|---|---|---|"]
+             "tool's share | MB written | peak memory, verdict |", "|---|---|---|---|---|---|---|---|---|---|"]
     for cell, of in runs.items():
         walls = [run.wall for run in of]
         calm = sum(run.noise <= measure.QUIET for run in of)
@@ -133,7 +151,7 @@ def format_table(pair, name, tables, runs):
         lines.append(f"| {cell} | {measure.median(of, lambda r: r.wall):.2f} [{min(walls):.2f}-{max(walls):.2f}] | "
                      f"{calm} of {len(of)} | {measure.ratio(of, runs[base], lambda r: r.wall):.2f} | "
                      f"{cpu['tool']:.1f} | {cpu['source']:.1f} | {cpu['target']:.1f} | {part:.0%} | "
-                     f"{f'{of[-1].size / 1e6:.1f}' if of[-1].size else ''} |")
+                     f"{f'{of[-1].size / 1e6:.1f}' if of[-1].size else ''} | {measure.worst_outcome(of) or ''} |")
     return "\n".join(lines) + "\n"
 
 
@@ -151,15 +169,20 @@ def main():
     folder.chmod(0o755)
     parts = [f"# {version} compared with other tools: {options.runs} rounds, scale {options.scale}, "
              f"{options.latency:g} ms latency, {measure.CORES} cores, {cells.STREAMS} streams in the baselines\n"]
+    unverified = []
     for pair in options.pair or (cells.STUDIED if options.study else cells.PAIRS):
-        for name in options.set or sets.SETS:
-            runs = run_pair(options, folder, pair, name)
-            parts.append(format_table(pair, name, sets.SETS[name](pair.split("-")[0], options.scale), runs))
+        for name in data_sets(options, pair):
+            tables, runs = run_pair(options, folder, pair, name)
+            parts.append(format_table(pair, name, tables, runs))
+            unverified += [f"{pair} {name} {cell}" for cell, of in runs.items()
+                           if (outcome := measure.worst_outcome(of)) and outcome.verified is False]
             options.report.parent.mkdir(parents=True, exist_ok=True)
             options.report.write_text("\n".join(parts))
             print(parts[-1])
     if temporary:
         temporary.cleanup()
+    if unverified:
+        raise SystemExit(f"not verified: {'; '.join(unverified)}")
 
 
 if __name__ == "__main__":

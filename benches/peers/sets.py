@@ -141,7 +141,8 @@ def keys_after(table, engine, key=False):
         parts += [f"ADD INDEX {column}_i ({column})" for column in table.indexes]
         return [f"ALTER TABLE {table.name} {', '.join(parts)}"] if parts else []
     after = [f"ALTER TABLE {table.name} {part}" for part in parts]
-    return after + [f"CREATE INDEX {table.name}_{column} ON {table.name} ({column})" for column in table.indexes]
+    return after + [f"CREATE INDEX {table.name}_{columns.replace(', ', '_')} ON {table.name} ({columns})"
+                    for columns in table.indexes]
 
 
 def references_after(table, engine):
