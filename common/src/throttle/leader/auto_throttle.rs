@@ -4,9 +4,12 @@
 //! On a busy source the job alternates between measuring a baseline at its minimum speed and
 //! speeding up. When performance falls below the baseline, it measures the baseline again. Only if
 //! performance then recovers was the job the cause, and only then does it continue more slowly.
+//!
+//! The first finding of harm needs stronger evidence than later ones, and expires unless later
+//! experiments repeat it. Otherwise noise alone would keep a harmless job slow.
 
 use super::duty_cycle::FULL_DUTY;
-use super::impact_detection::{Noise, SourcePerformance};
+use super::impact_detection::{Noise, NoiseMargin, SourcePerformance};
 use crate::base::id::Millis;
 use crate::throttle::LatencyProbe;
 
@@ -26,8 +29,12 @@ const INITIAL_DUTY: u32 = 40;
 const SAMPLE_MS: u64 = 1_000;
 /// Number of recent samples that are averaged and compared with the baseline.
 const WINDOW_SAMPLES: usize = 3;
-/// Number of samples after which the baseline is measured again in any case.
-const BASELINE_INTERVAL_SAMPLES: usize = 30;
+/// Number of samples after which the baseline is measured again in any case, normally and after
+/// the job was found to cause harm.
+const LONG_BASELINE_INTERVAL: usize = 60;
+const SHORT_BASELINE_INTERVAL: usize = 30;
+/// Number of consecutive experiments without harm after which an earlier finding expires.
+const HARM_EXPIRY_EXPERIMENTS: u32 = 4;
 /// Growth of the duty cycle per sample, normally and after the job was found to cause harm.
 const FAST_GROWTH_PERCENT: u32 = 40;
 const SLOW_GROWTH_PERCENT: u32 = 10;
@@ -67,6 +74,8 @@ pub struct AutoThrottle {
     with_job: SourcePerformance,
     /// The performance with and without the job in the last experiment that showed harm.
     harm: Option<[SourcePerformance; 2]>,
+    /// The number of experiments since then.
+    harmless_experiments: u32,
 }
 
 impl AutoThrottle {
@@ -190,17 +199,25 @@ impl AutoThrottle {
             return;
         };
         self.with_job = SourcePerformance::mean(window);
-        let is_worse = self.noise.degradation(self.with_job, baseline) > 0;
+        let (margin, interval, growth) = match self.harm {
+            Some(_) => (
+                NoiseMargin::Narrow,
+                SHORT_BASELINE_INTERVAL,
+                SLOW_GROWTH_PERCENT,
+            ),
+            None => (
+                NoiseMargin::Wide,
+                LONG_BASELINE_INTERVAL,
+                FAST_GROWTH_PERCENT,
+            ),
+        };
+        let is_worse = self.noise.degradation(self.with_job, baseline, margin) > 0;
         // A baseline that is much worse than the present would hide the job's impact.
-        let is_outdated = self.noise.degradation(baseline, self.with_job) > 1
-            || self.samples.len() >= BASELINE_INTERVAL_SAMPLES;
+        let is_outdated = self.noise.degradation(baseline, self.with_job, margin) > 1
+            || self.samples.len() >= interval;
         if is_worse || is_outdated {
             return self.enter(Mode::MeasuringBaseline);
         }
-        let growth = match self.harm {
-            Some(_) => SLOW_GROWTH_PERCENT,
-            None => FAST_GROWTH_PERCENT,
-        };
         self.duty = (self.duty * (100 + growth)).div_ceil(100).min(FULL_DUTY);
     }
 
@@ -208,14 +225,21 @@ impl AutoThrottle {
     /// the application's own load shows in only one of the two comparisons.
     fn conclude_experiment(&mut self, after: SourcePerformance) {
         if let Some(before) = self.baseline.replace(after) {
-            let degradation = self
-                .noise
-                .degradation(self.with_job, before.worse_of(after));
-            if degradation > 0 {
-                self.harm = Some([self.with_job, after]);
+            let baseline = before.worse_of(after);
+            let [narrow, wide] = [NoiseMargin::Narrow, NoiseMargin::Wide]
+                .map(|margin| self.noise.degradation(self.with_job, baseline, margin));
+            // Below full speed, a doubtful effect becomes clear as the job speeds up.
+            let is_at_full_speed = self.duty == FULL_DUTY;
+            if wide > 0 || (narrow > 0 && (self.harm.is_some() || is_at_full_speed)) {
+                (self.harm, self.harmless_experiments) = (Some([self.with_job, after]), 0);
+                let divisor = (narrow + 1).min(BACKOFF_MAX) as u32;
+                self.duty = (self.duty / divisor).max(self.floor);
+            } else {
+                self.harmless_experiments += 1;
+                if is_at_full_speed || self.harmless_experiments >= HARM_EXPIRY_EXPERIMENTS {
+                    self.harm = None;
+                }
             }
-            let divisor = (degradation + 1).min(BACKOFF_MAX) as u32;
-            self.duty = (self.duty / divisor).max(self.floor);
         }
         self.enter(Mode::Working);
     }
@@ -320,6 +344,46 @@ mod tests {
                 },
                 750..=FULL_DUTY,
             );
+        }
+    }
+
+    #[test]
+    fn noise_of_a_distant_source_rarely_interrupts_the_first_minute() {
+        for (others, noise_percent, least) in [(100, 10, 95), (100, 25, 70), (500, 50, 85)] {
+            let source = Source {
+                read_us: 25_000,
+                others,
+                noise_percent,
+                ..BUSY
+            };
+            let is_fast =
+                |seed: &u64| mean(&simulate(FLOOR, seed * 7_919, |_| source)[30..60]) == FULL_DUTY;
+            let fast = (1..=100).filter(is_fast).count();
+            assert!(fast >= least, "{fast} of 100 with {noise_percent}% noise");
+        }
+    }
+
+    #[test]
+    fn finding_of_harm_expires() {
+        let duties = simulate(FLOOR, 1, |second| Source {
+            delay_us: if second < 20 { 5_000 } else { 0 },
+            ..BUSY
+        });
+        assert!(mean(&duties[..20]) < 100);
+        assert!(mean(&duties[200..]) > 960, "{}", mean(&duties[200..]));
+    }
+
+    #[test]
+    fn saturated_source_is_protected_from_the_start() {
+        let source = Source {
+            delay_us: 5_000,
+            lost_percent: 70,
+            noise_percent: 10,
+            ..BUSY
+        };
+        for seed in 1..=20 {
+            let duties = simulate(FLOOR, seed * 7_919, |_| source);
+            assert!(duties.iter().all(|duty| *duty < 250), "seed {seed}");
         }
     }
 

@@ -15,6 +15,15 @@ const THROUGHPUT_TOLERANCE_PERCENT: u64 = 3;
 /// Number of recent samples over which noise is averaged.
 const NOISE_SAMPLES: u64 = 16;
 
+/// How far a difference must exceed the noise to count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NoiseMargin {
+    /// Detects small effects, but noise alone exceeds it in about one comparison in ten.
+    Narrow,
+    /// Rarely exceeded by noise, even if it is tested every second.
+    Wide,
+}
+
 /// Read latency and application throughput measured on the source.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourcePerformance {
@@ -75,14 +84,31 @@ impl Noise {
         self.samples = count;
     }
 
+    /// Returns the differences in latency and throughput that noise can explain.
+    fn explained(&self, baseline: SourcePerformance, margin: NoiseMargin) -> (u64, u64) {
+        let (read_us, others) = (self.mean.read_us, self.mean.others * 3 / 2);
+        if margin == NoiseMargin::Narrow {
+            return (read_us, others);
+        }
+        // A few samples can agree by chance, so the factor falls from 4.5 with two to about 2.
+        let widen = |noise: u64| noise * 3 * (self.samples + 4) / (2 * self.samples.max(1));
+        // A count of n independent arrivals has a standard deviation of the square root of n.
+        let counting_error = 2 * baseline.others.isqrt();
+        (widen(read_us), widen(others).max(counting_error))
+    }
+
     /// Returns how much worse `measured` is than `baseline`, in whole multiples of what tolerance
     /// and noise allow. 0 means not notably worse.
-    pub fn degradation(&self, measured: SourcePerformance, baseline: SourcePerformance) -> u64 {
+    pub fn degradation(
+        &self,
+        measured: SourcePerformance,
+        baseline: SourcePerformance,
+        margin: NoiseMargin,
+    ) -> u64 {
+        let (noise_us, noise_drop) = self.explained(baseline, margin);
         let slack_us = (DELAY_BUDGET_US / baseline.others.max(1)).clamp(SLACK_MIN_US, SLACK_MAX_US);
-        let allowed_us =
-            baseline.read_us * LATENCY_TOLERANCE_PERCENT / 100 + slack_us + self.mean.read_us;
-        let allowed_drop =
-            baseline.others * THROUGHPUT_TOLERANCE_PERCENT / 100 + self.mean.others * 3 / 2;
+        let allowed_us = baseline.read_us * LATENCY_TOLERANCE_PERCENT / 100 + slack_us + noise_us;
+        let allowed_drop = baseline.others * THROUGHPUT_TOLERANCE_PERCENT / 100 + noise_drop;
         let by_latency = measured.read_us.saturating_sub(baseline.read_us) / allowed_us;
         let by_throughput = baseline.others.saturating_sub(measured.others) / allowed_drop.max(1);
         by_latency.max(by_throughput)

@@ -300,7 +300,8 @@ async fn run_latency_probes(
         if passed >= count_every {
             let now = probe.others().await?;
             others = now.saturating_sub(count) * 1_000 / (passed.as_millis() as u64).max(1);
-            (counted, count) = (Instant::now(), now);
+            // The round trip belongs to the next interval, or latency would inflate the rate.
+            (counted, count) = (counted + passed, now);
             (window, count_every) = (PROBE_WINDOW, ACTIVITY_INTERVAL);
         }
         measurements.record_probe(probe_sample(spent / reads.max(1), others));
