@@ -6,6 +6,7 @@ Packet loss and TCP slow start are not simulated.
 import contextlib
 import multiprocessing
 import queue
+import random
 import socket
 import threading
 import time
@@ -20,10 +21,11 @@ SLICE_SECONDS = 0.05
 
 
 class Direction:
-    """Forwards one direction of a connection, delivering each read `delay` seconds later."""
+    """Forwards one direction of a connection, delivering each read `delay` plus up to `jitter` seconds later."""
 
-    def __init__(self, sender: socket.socket, receiver: socket.socket, delay: float, rate: float) -> None:
+    def __init__(self, sender: socket.socket, receiver: socket.socket, delay: float, rate: float, jitter: float) -> None:
         self.sender, self.receiver, self.delay, self.rate = sender, receiver, delay, rate
+        self.jitter = jitter
         self.pending: queue.SimpleQueue[tuple[float, bytes]] = queue.SimpleQueue()
         self.in_flight = 0
         self.delivered = threading.Condition()
@@ -37,7 +39,7 @@ class Direction:
                 with self.delivered:
                     self.delivered.wait_for(lambda: self.in_flight < IN_FLIGHT_BYTES)
                     self.in_flight += len(data)
-                self.pending.put((time.monotonic() + self.delay, data))
+                self.pending.put((time.monotonic() + self.delay + random.uniform(0, self.jitter), data))
         self.pending.put((time.monotonic() + self.delay, b""))
 
     def deliver(self) -> None:
@@ -57,13 +59,13 @@ class Direction:
                 self.delivered.notify()
 
 
-def forward(client: socket.socket, port: int, rtt: float, rate: float) -> None:
+def forward(client: socket.socket, port: int, rtt: float, rate: float, jitter: float) -> None:
     time.sleep(rtt)  # the TCP handshake
     with contextlib.suppress(OSError), client, socket.create_connection((HOST, port)) as server:
         threads = []
         for sender, receiver in ((client, server), (server, client)):
             sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            direction = Direction(sender, receiver, rtt / 2, rate)
+            direction = Direction(sender, receiver, rtt / 2, rate, jitter)
             threads += [threading.Thread(target=direction.receive), threading.Thread(target=direction.deliver)]
         for thread in threads:
             thread.start()
@@ -71,22 +73,23 @@ def forward(client: socket.socket, port: int, rtt: float, rate: float) -> None:
             thread.join()
 
 
-def serve(listener: socket.socket, port: int, rtt: float, rate: float) -> None:
+def serve(listener: socket.socket, port: int, rtt: float, rate: float, jitter: float) -> None:
     while True:
         client, _ = listener.accept()
-        threading.Thread(target=forward, args=(client, port, rtt, rate)).start()
+        threading.Thread(target=forward, args=(client, port, rtt, rate, jitter)).start()
 
 
 class Link:
     """A context manager whose `port` leads to `server_port`. The bandwidth limit is per connection."""
 
-    def __init__(self, server_port: int, rtt_ms: float = 0, megabytes_per_second: float = 0) -> None:
+    def __init__(self, server_port: int, rtt_ms: float = 0, megabytes_per_second: float = 0,
+                 jitter_ms: float = 0) -> None:
         self.port = server_port
         self.process: multiprocessing.process.BaseProcess | None = None
         if rtt_ms or megabytes_per_second:
             with socket.create_server((HOST, 0), backlog=512) as listener:
                 self.port = listener.getsockname()[1]
-                arguments = (listener, server_port, rtt_ms / 1e3, megabytes_per_second * 1e6)
+                arguments = (listener, server_port, rtt_ms / 1e3, megabytes_per_second * 1e6, jitter_ms / 1e3)
                 self.process = multiprocessing.get_context("fork").Process(target=serve, args=arguments)
                 self.process.start()
 

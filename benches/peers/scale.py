@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 """Measures how Sterna scales with tables, workers and data size, and how automatic throttling
-behaves beside uneven load. Each study prints a Markdown table. See README.md."""
+behaves beside a light load. Each study prints a Markdown table. See README.md."""
 
 import argparse
 import contextlib
@@ -34,9 +34,10 @@ class Bench:
     source: servers.PostgreSQL | servers.MariaDB
     target: servers.PostgreSQL | servers.MariaDB
 
-    def urls(self, source_port: int | None = None) -> tuple[str, str]:
-        port = self.source.port
-        return self.source.url(DATABASE).replace(f":{port}/", f":{source_port or port}/"), self.target.url(DATABASE)
+    def urls(self, source_port: int | None = None, target_port: int | None = None) -> tuple[str, str]:
+        source, target = (server.url(DATABASE).replace(f":{server.port}/", f":{port or server.port}/")
+                          for server, port in ((self.source, source_port), (self.target, target_port)))
+        return source, target
 
     @contextlib.contextmanager
     def application(self, rate: Callable[[], int], statement: Callable[[], str]) -> Iterator[None]:
@@ -105,24 +106,34 @@ def workers(bench: Bench, counts: list[int]) -> None:
             print_row(count, time.monotonic() - started)
 
 
+def distant_copy_rate(bench: Bench, reads_per_second: tuple[int, int], sections: str, seconds: list[int]) -> int:
+    """Returns the rows per second that a copy loads between two of its seconds, beside point reads."""
+    start, end = seconds or [40, 60]
+    bench.target.renew(DATABASE)
+    reads = bench.application(lambda: random.randint(*reads_per_second),
+                              lambda: f"SELECT k FROM sbtest1 WHERE id = {random.randrange(100_000)}")
+    with (Link(bench.source.port, 20, 1, jitter_ms=4) as source, Link(bench.target.port, 20, 1, jitter_ms=4) as target,
+          reads, Cluster(bench.sterna, bench.folder) as cluster):
+        cluster.add_workers(1, SLOTS)
+        cluster.apply(*bench.urls(source.port, target.port), "Copying", sections)
+        time.sleep(start)
+        before = cluster.rows()
+        time.sleep(end - start)
+        rows = cluster.rows() - before
+        cluster.run("cancel", "-j", JOB)
+        wait_until(lambda: cluster.status()["phase"].lower() == "cancelled")
+    return rows // (end - start)
+
+
 def throttle(bench: Bench, seconds: list[int]) -> None:
-    """Measures copy speed at 20 ms and 1 MB/s per connection, beside 250 to 750 point reads a second."""
-    print_header("Automatic throttling", "Rows per second")
+    """Measures copy speed beside a light load. Both servers are 20 ms away, at 1 MB/s per connection."""
+    print_header("Automatic throttling", "Reads per second", "Rows per second", "Ratio")
     sets.make(bench.source, DATABASE, sets.sbtest(bench.source.engine, 0.4))
-    start, end = seconds or [20, 80]
-    for name, sections in (("on", ""), ("off", NO_GOVERNOR)):
-        bench.target.renew(DATABASE)
-        reads = bench.application(lambda: random.randint(250, 750),
-                                  lambda: f"SELECT k FROM sbtest1 WHERE id = {random.randrange(100_000)}")
-        with Link(bench.source.port, 20, 1) as link, reads, Cluster(bench.sterna, bench.folder) as cluster:
-            cluster.add_workers(1, SLOTS)
-            cluster.apply(*bench.urls(link.port), "Copying", sections)
-            time.sleep(start)
-            before = cluster.rows()
-            time.sleep(end - start)
-            print_row(name, (cluster.rows() - before) // (end - start))
-            cluster.run("cancel", "-j", JOB)
-            wait_until(lambda: cluster.status()["phase"].lower() == "cancelled")
+    unthrottled = distant_copy_rate(bench, (100, 100), NO_GOVERNOR, seconds)
+    print_row("off", 100, unthrottled, "")
+    for name, reads in (("100", (100, 100)), ("250 to 750", (250, 750))):
+        rate = distant_copy_rate(bench, reads, "", seconds)
+        print_row("on", name, rate, f"{rate / unthrottled:.2f}")
 
 
 def random_write(rows: int) -> str:
