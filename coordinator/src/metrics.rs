@@ -122,7 +122,7 @@ metrics! {
     RaftFsyncs = "sterna_raft_fsyncs_total", Counter: "Number of durable writes to the Raft log";
     RaftFsyncSeconds = "sterna_raft_fsync_seconds_total", Counter: "Time spent in durable writes to the Raft log";
     RaftFsyncSecondsMax = "sterna_raft_fsync_seconds_max", Gauge: "Longest durable write to the Raft log since this process started";
-    WorkersDesired = "sterna_workers_desired", Gauge: "Workers that the active jobs can keep busy within their limits; exported by the \
+    WorkersDesired = "sterna_workers_desired", Gauge: "Workers that raise the rate of the active jobs, or are worth trying; exported by the \
          leader only";
     TlsExpiry = "sterna_tls_expiry_timestamp_seconds", Gauge: "Unix time at which this process's certificate or the CA's expires; absent without TLS";
 }

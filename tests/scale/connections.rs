@@ -236,7 +236,7 @@ async fn late_workers_use_the_connections_of_a_large_server() {
     let server = start_postgres(&["max_prepared_transactions=100"]);
     let urls = ["shop", "copy"].map(|name| postgres_url(&server, name));
     let (mut cluster, hold) = start_held_job(urls, 2, "worker-after-begin").await;
-    wait_for_bottleneck(&cluster, "too few workers").await;
+    wait_for_bottleneck(&cluster, "all slots are busy").await;
     assert!(workers_desired(&cluster).await > 1.0);
     cluster.slots = 38;
     cluster.start_worker(

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use super::failure_detector::WorkerHealth;
+use super::scaling::ScalingEstimator;
 use super::shortage::Shortage;
 use crate::base::id::{JobId, Millis, WorkerId};
 use crate::cdc::{ChangeCounts, FollowProgress};
@@ -51,6 +52,7 @@ pub struct JobProgress {
     pub(super) steps: BTreeMap<&'static str, StepBaseline>,
     /// The job's position in the queue, and the reason.
     pub(crate) queued: Option<(u32, Shortage)>,
+    pub(super) scaling: ScalingEstimator,
 }
 
 /// The work, in rows, that a step had finished at one time.

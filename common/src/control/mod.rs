@@ -9,6 +9,7 @@ pub mod parallelism;
 pub mod placement;
 pub mod planning;
 pub mod progress_tracker;
+pub(crate) mod scaling;
 pub mod scheduler;
 pub(crate) mod shortage;
 pub mod step_progress;

@@ -3,6 +3,7 @@
 
 use super::admission::queued_jobs;
 use super::cluster_observations::ClusterView;
+use super::scaling::ScalingEstimator;
 use super::shortage::Shortage;
 use crate::base::id::JobId;
 use crate::state::{Intent, Job, Phase, State};
@@ -31,6 +32,7 @@ pub(crate) struct Parallelism {
     pub running: u32,
     pub possible: u32,
     pub limit: ParallelismLimit,
+    pub scaling: ScalingEstimator,
     /// The running and waiting tasks that are not bulk work.
     other_tasks: u32,
 }
@@ -136,13 +138,18 @@ impl Parallelism {
             running,
             possible,
             limit,
+            scaling: view
+                .progress
+                .get(&id)
+                .map(|it| it.scaling)
+                .unwrap_or_default(),
             other_tasks,
         }
     }
 }
 
-/// Returns the number of workers, of the current average size, that the active jobs can keep busy.
-/// It is 0 only if every job has ended or is paused.
+/// Returns the number of workers, of the current average size, from which the active jobs gain or
+/// may gain. It is 0 only if every job has ended or is paused.
 pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
     let slots_needed = |(id, job): (JobId, &Job)| {
         let parallelism = Parallelism::of_job(state, view, id, job);
@@ -151,7 +158,10 @@ pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
         }
         // More workers cannot speed up a job that throttling slows down.
         let bulk = if view.throttles.reasons(state, id).is_empty() {
-            parallelism.possible.max(parallelism.running)
+            let limit = parallelism
+                .scaling
+                .slot_limit(parallelism.running, state.slots());
+            parallelism.possible.max(parallelism.running).min(limit)
         } else {
             parallelism.running
         };

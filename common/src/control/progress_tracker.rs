@@ -9,14 +9,16 @@ use std::collections::BTreeMap;
 use super::admission::reported_queue;
 use super::cluster_observations::{ClusterView, JobProgress};
 use super::failure_detector::WorkerHealth;
+use super::parallelism::Parallelism;
+use super::scaling::BulkActivity;
 use super::step_progress::observe_steps;
 use crate::base::id::JobId;
 use crate::base::limits::FOLLOW_IN_SYNC_MS;
 use crate::protocol::lease::WorkUnit;
 use crate::protocol::messages::UnitProgress;
 use crate::protocol::task::TaskKind;
-use crate::state::{Intent, Job, State, Task, TaskStage};
-use crate::throttle::{Kind, SchedulingLimits};
+use crate::state::{Intent, Job, Phase, State, Task, TaskStage};
+use crate::throttle::{Kind, SchedulingLimits, ThrottleClass, throttle_class};
 
 /// Minimum interval between observations, because a busy leader ticks for every report.
 const OBSERVATION_INTERVAL_MS: u64 = 200;
@@ -49,6 +51,14 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
     let mut has_progressed = is_idle(state, view, id, job);
     let limits = view.throttles.gate(state, id);
     let mut units = BTreeMap::new();
+    let is_throttled = !limits.is_free() || !view.throttles.reasons(state, id).is_empty();
+    let mut activity = BulkActivity {
+        phase: job.phase,
+        slots: state.slots(),
+        running: 0,
+        measured: 0,
+        bytes: 0,
+    };
     let live = { view.workers.values() }.filter(|worker| worker.health == WorkerHealth::Live);
     let reports = live.flat_map(|worker| worker.progress.values());
     for report in reports.filter(|report| report.lease.job == id) {
@@ -58,8 +68,18 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
             let age_ms = now.since(started_at);
             has_progressed |= is_advancing(job, limits, (previous, report), age_ms);
         }
+        if !is_throttled {
+            add_bulk_unit(&mut activity, job, previous.map(|(_, it)| it), report);
+        }
         units.insert(report.lease, (started_at, report.clone()));
     }
+    // A finished unit is reported beside its successor for a moment.
+    activity.running = activity.running.min(activity.slots);
+    let mut scaling = before.map(|before| before.scaling).unwrap_or_default();
+    scaling.observe(now, activity, || {
+        let parallelism = Parallelism::of_job(state, view, id, job);
+        parallelism.possible > parallelism.running
+    });
     let unchanged = before.filter(|before| before.finished == finished && !has_progressed);
     JobProgress {
         watched_since: before.map_or(now, |before| before.watched_since),
@@ -68,6 +88,32 @@ fn observe_job(state: &State, view: &ClusterView, id: JobId, job: &Job) -> JobPr
         units,
         queued: None,
         steps: observe_steps(id, job, view),
+        scaling,
+    }
+}
+
+/// Adds a work unit's progress between two reports to `activity`, if the unit is bulk work.
+fn add_bulk_unit(
+    activity: &mut BulkActivity,
+    job: &Job,
+    before: Option<&UnitProgress>,
+    after: &UnitProgress,
+) {
+    let has_rate = match after.lease.unit {
+        WorkUnit::Partition(_) => true,
+        WorkUnit::Task(no) => {
+            if job.task(no).map(|task| throttle_class(&task.kind)) != Some(ThrottleClass::AsWork) {
+                return;
+            }
+            // The verification that overlaps a copy has a rate of its own.
+            job.phase != Phase::Copying && after.bytes > 0
+        }
+    };
+    activity.running += 1;
+    if let Some(before) = before.filter(|_| has_rate && after.waits_for.is_none()) {
+        let bytes = after.bytes.saturating_sub(before.bytes);
+        activity.measured += 1;
+        activity.bytes = activity.bytes.saturating_add(bytes);
     }
 }
 

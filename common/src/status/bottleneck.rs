@@ -8,6 +8,7 @@ use crate::base::count_formatting::format_seconds;
 use crate::base::id::JobId;
 use crate::control::cluster_observations::ClusterView;
 use crate::control::parallelism::{Parallelism, ParallelismLimit};
+use crate::control::scaling::ScalingVerdict;
 use crate::control::scheduler::is_waiting_for_slot;
 use crate::protocol::messages::WaitTimes;
 use crate::protocol::task::TaskKind;
@@ -104,8 +105,13 @@ pub fn describe_bottleneck(
             "{side} connection budget (the server is refusing connections or prepared transactions)"
         ));
     }
-    let limit = describe_parallelism(&Parallelism::of_job(state, view, id, job), state.slots());
+    let parallelism = Parallelism::of_job(state, view, id, job);
+    let limit = describe_parallelism(&parallelism, state.slots());
+    // Busy slots are the bottleneck only if the rate is known to depend on their number.
+    let waits_first = parallelism.possible > state.slots()
+        && parallelism.scaling.verdict != ScalingVerdict::Scales;
     match (limit, describe_waits(job, follow, busy)) {
+        (Some(limit), Some(waits)) if waits_first => Some(format!("{waits}; {limit}")),
         (Some(limit), Some(waits)) => Some(format!("{limit}; {waits}")),
         (limit, waits) => limit.or(waits),
     }
@@ -130,7 +136,17 @@ fn describe_parallelism(parallelism: &Parallelism, slots: u32) -> Option<String>
         ..
     } = *parallelism;
     Some(match limit {
-        _ if possible > slots => format!("too few workers ({slots} of {possible} usable slots)"),
+        _ if possible > slots => match parallelism.scaling.verdict {
+            ScalingVerdict::Untested => {
+                format!("all slots are busy ({slots} of {possible} usable)")
+            }
+            ScalingVerdict::Scales => {
+                format!("too few workers ({slots} of {possible} usable slots)")
+            }
+            ScalingVerdict::Saturated { slots, .. } => {
+                format!("the rate levels off at a parallelism of {slots}")
+            }
+        },
         _ if running == 0 => return None,
         ParallelismLimit::Work if possible < slots => {
             format!("too little splittable work ({possible} of {slots} slots)")

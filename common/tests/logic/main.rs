@@ -18,3 +18,4 @@ mod step_progress;
 mod support;
 mod table_reload;
 mod transcript;
+mod worker_demand;

@@ -24,7 +24,8 @@ spec:
         # An average of 1 per pod makes the number of pods equal to the metric.
         target: { type: AverageValue, averageValue: "1" }
   behavior:
-    # The metric dips between the phases of a job.
+    # The metric dips between the phases of a job. Stay below the 15 minutes after which a job
+    # tries more workers again, or the workers of an unsuccessful trial are never removed.
     scaleDown: { stabilizationWindowSeconds: 300 }
 {{- else if eq $scaling.mode "keda" }}
 apiVersion: keda.sh/v1alpha1
