@@ -40,6 +40,7 @@ class Replica:
     database: str
     resume: Callable[[], object]
     stop: Callable[[], object]
+    pid: int | None = None  # Sterna's process
 
 
 def wait_until(what: str, condition: Callable[[], object]) -> None:
@@ -129,7 +130,7 @@ def sterna_replica(sterna: str, home: pathlib.Path, name: str, source: str, targ
 
         control("pause")
         time.sleep(1)  # The worker stops after the command has returned.
-        yield Replica(name, database, lambda: control("resume"), lambda: control("pause"))
+        yield Replica(name, database, lambda: control("resume"), lambda: control("pause"), job.pid)
     finally:
         job.kill()
         job.wait()

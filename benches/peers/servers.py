@@ -61,7 +61,7 @@ class MariaDB(Server):
     engine = "mariadb"
     stop_signal = 15
 
-    def __init__(self, home, source):
+    def __init__(self, home, source, *options):
         super().__init__(home)
         home.mkdir(parents=True, exist_ok=True)
         user = ["--user=mysql"] if ROOT else []
@@ -79,7 +79,7 @@ class MariaDB(Server):
             "--innodb-buffer-pool-size=1G", "--innodb-log-file-size=1G", "--innodb-flush-log-at-trx-commit=1",
             "--innodb-flush-method=O_DIRECT", "--max-allowed-packet=256M", "--character-set-server=utf8mb4",
             "--performance-schema=OFF", "--skip-name-resolve", f"--server-id={1 if source else 2}",
-            *(log if source else ["--skip-log-bin"]), *user,
+            *(log if source else ["--skip-log-bin"]), *user, *options,
         ]
         self.begin(command, self.client("-e", "SELECT 1"))
 
@@ -102,7 +102,7 @@ class PostgreSQL(Server):
     engine = "postgres"
     stop_signal = 2
 
-    def __init__(self, home, _source):
+    def __init__(self, home, _source, *options):
         super().__init__(home)
         home.mkdir(parents=True, exist_ok=True)
         self.bin = sorted(pathlib.Path("/usr/lib/postgresql").glob("*/bin"))[-1]
@@ -117,7 +117,7 @@ class PostgreSQL(Server):
                     "shared_buffers=512MB", "max_wal_size=4GB", "max_replication_slots=10", "max_wal_senders=10"]
         command = [*as_user, self.bin / "postgres", "-D", home / "data", "-p", str(self.port), "-k", home]
         command += [word for setting in settings for word in ("-c", setting)]
-        self.begin(command, self.client("postgres", "-c", "SELECT 1"))
+        self.begin([*command, *options], self.client("postgres", "-c", "SELECT 1"))
 
     def client(self, database, *more):
         return ["psql", "-qAtX", "-h", "127.0.0.1", "-p", str(self.port), "-U", "postgres", "-d", database,
