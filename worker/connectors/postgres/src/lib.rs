@@ -233,6 +233,12 @@ impl Connector for Postgres {
         ))
     }
 
+    async fn read_back(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        let mut reader = reader::PostgresReader::open(&self.host, &request).await?;
+        reader.request_strings_as_text(&request);
+        Ok(Box::new(reader))
+    }
+
     async fn fold(&self, request: ReadRequest) -> Result<Option<Digest>> {
         checksum::compute_checksum(&self.host, &request).await
     }

@@ -145,7 +145,7 @@ async fn compute_digest(
         RangeScan::open(ctx, MonitoredSide::Source, None, Box::pin(opening)).await?
     } else {
         let target = ctx.target()?;
-        let opening = target.read(request);
+        let opening = target.read_back(request);
         RangeScan::open(ctx, MonitoredSide::Target, None, opening).await?
     };
     let filter = row_scope::table_scope(ctx, table)?

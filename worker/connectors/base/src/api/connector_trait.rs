@@ -197,6 +197,12 @@ pub trait Connector: Send + Sync {
     /// Opens a reader that returns each row of `request` once, in no particular order.
     async fn read(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>>;
 
+    /// Like [`Connector::read`], for target rows that are only compared with the digest of their
+    /// copy. A corrupt value may be returned incompletely.
+    async fn read_back(&self, request: ReadRequest) -> Result<Box<dyn SourceReader>> {
+        self.read(request).await
+    }
+
     /// Like [`Connector::read`], for all rows of a view or table. The query may return nothing for as
     /// long as `limit`, and does not outlive both that time and the reader.
     async fn read_view(

@@ -3,8 +3,8 @@
 //! Throttled jobs use this instead of COPY, which runs megabytes ahead into the socket buffers. A
 //! portal limits how much work the server does at once and makes that work measurable.
 //!
-//! Binary reads use it because each column can have its own [`result_format`], which saves up to a
-//! quarter of the server's CPU time.
+//! Binary reads use it because it costs the server less than COPY, and because each column can have
+//! its own [`result_format`].
 
 use common::schema::Column;
 
@@ -13,6 +13,9 @@ use crate::connection::copy_format::text_copy::escape;
 
 /// The Sync message, which ends any current statement. The server always responds to it.
 pub const SYNC: [u8; 5] = [b'S', 0, 0, 0, 4];
+
+/// The protocol's code for the binary format. That of the text format is 0.
+pub const BINARY_FORMAT: u16 = 1;
 
 /// Size of the largest integer field in a DataRow message. With this many bytes available, decoding
 /// always makes progress.

@@ -148,6 +148,11 @@ async fn edge_case_values_round_trip_in_binary_format() {
     read.binary = true;
     assert_eq!(digest(&target, read.clone()).await, loaded.digest);
     assert_eq!(digest(&target, row_by_row(&read)).await, loaded.digest);
+    let mut plain = target.read(read.clone()).await.expect("opened");
+    let mut mixed = target.read_back(read.clone()).await.expect("opened");
+    let plain = plain.next().await.expect("read").expect("rows");
+    let mixed = mixed.next().await.expect("read").expect("rows");
+    assert!(plain.cells().eq(mixed.cells()));
     // A counted read starts with COPY, and fetches its other ranges from a portal.
     for bounds in [&[][..], &["2", "2", "4"]] {
         let mut counted = ReadRequest::source(&plan, vec!["id".into()], split_at(bounds));

@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 
 use super::bulk_read_client::{FillStatus, PgBulkConnection};
 use super::heap_layout::RewriteCheck;
-use super::portal_fetch::result_format;
+use super::portal_fetch::{BINARY_FORMAT, result_format};
 use super::range_condition::range_condition;
 use crate::cdc::standby;
 use crate::connection::copy_format::text_copy::{CopyField, adopt_row, decode_row};
@@ -78,7 +78,7 @@ struct BulkRead {
     /// The status of the current statement.
     status: FillStatus,
     decoder: CopyOutDecoder,
-    /// For a binary read, the format in which a portal returns each column.
+    /// For a binary read, the format in which a portal returns all columns, or each column.
     formats: Option<Vec<u16>>,
     portion: BatchSize,
     /// Average row size of the last batch.
@@ -125,6 +125,16 @@ impl PostgresReader {
         PostgresReader::on_session(Box::new(session), host, request, false).await
     }
 
+    /// Makes a binary read cheaper for the server. Not for rows that are copied: text output ends at
+    /// a NUL byte in a corrupt string, which the target would otherwise reject.
+    pub fn request_strings_as_text(&mut self, request: &ReadRequest) {
+        if let Some(ReadTransport::Bulk(read)) = &mut self.transport
+            && let Some(formats) = &mut read.formats
+        {
+            *formats = request.table.copied_columns().map(result_format).collect();
+        }
+    }
+
     /// Creates a reader on a bulk connection. If `in_transaction` is set, the caller has begun the
     /// transaction and the reader commits it.
     pub async fn on_bulk(
@@ -144,9 +154,7 @@ impl PostgresReader {
         let rows = rows.with_memory_budget(request.room.clone());
         let mut copies = BulkRead::new(rows, lines, selects, request.form == CellForm::Canonical);
         copies.in_transaction = in_transaction || request.pinned || request.counted;
-        copies.formats = request
-            .binary
-            .then(|| request.table.copied_columns().map(result_format).collect());
+        copies.formats = request.binary.then(|| vec![BINARY_FORMAT]);
         copies.portion = request.portion.clone();
         copies.rewrite_check = RewriteCheck::for_request(host, request);
         copies.conn.set_read_deadline(read_deadline_ms(request));
