@@ -268,7 +268,7 @@ fn verification_legend(status: &JobStatus) -> Option<String> {
     let legend = [
         (
             VerificationBasis::Compared,
-            "compared: the target matches a second read of the source",
+            "compared: the target matches a second scan of the source",
         ),
         (
             VerificationBasis::Unchanged,

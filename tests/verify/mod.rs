@@ -4,6 +4,7 @@
 
 pub(crate) mod assertions;
 mod busy_source;
+mod changed_rows;
 mod column_checks;
 mod during_cdc;
 mod memory_limits;

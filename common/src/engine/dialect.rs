@@ -289,6 +289,11 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether a query can tell which transaction wrote each row.
+    fn has_row_versions(&self) -> bool {
+        false
+    }
+
     /// Returns whether the change log normally has the whole old row of an update or a delete.
     fn logs_old_rows(&self) -> bool {
         false

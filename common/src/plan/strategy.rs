@@ -60,6 +60,9 @@ pub struct PlanStrategy {
     /// columns checked against the source.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_columns: bool,
+    /// Whether the comparison after CDC may skip the rows that neither side has changed.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub compares_changed_rows: bool,
     /// Whether write blocks and reverse replication follow the job's scope, and the active side's
     /// triggers are dropped after each cutover attempt.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -115,6 +118,7 @@ impl PlanStrategy {
             plans_automatic_resyncs: true,
             syncs_tables: true,
             checks_columns: true,
+            compares_changed_rows: true,
             snapshot_sessions_max: None,
             retains_log: false,
             reads_back_by_pages: false,

@@ -1,7 +1,7 @@
 //! The job data for workers that `JobContext` cannot hold, because its fields are released. Both
 //! are encoded in one JSON object.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +9,7 @@ use super::table_sync::SyncContext;
 use crate::base::id::{JobUid, TableNo};
 use crate::cdc::lineage::SourceOrigin;
 use crate::plan::PartitionSpec;
+use crate::schema::WriteCounters;
 use crate::schema::inventory::Item;
 use crate::spec::job::{Endpoint, JobSpecExtension};
 
@@ -46,6 +47,10 @@ pub struct JobContextExtension {
     /// Whether the job is running toward its final verification. Workers must not cache it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub awaits_verification: bool,
+    /// The source's and the target's [horizon](crate::verify::changed_rows) of each table that was
+    /// read back before the replay. Workers must not cache them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub row_horizons: BTreeMap<TableNo, (WriteCounters, WriteCounters)>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync: Option<SyncContext>,
     /// The tables that CDC and syncs skip. Workers must not cache them.

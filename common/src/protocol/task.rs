@@ -78,8 +78,8 @@ pub enum TaskKind {
     },
     /// Gather planner statistics for one target table.
     Analyze { table: TableNo },
-    /// Check whether the source's write counters still equal `mark`. If not, the table will be
-    /// compared with the source, and reading it back early would be wasted.
+    /// Check whether the source's write counters still equal `mark`. If not, an early read-back is
+    /// useful only with the target's horizon, which is returned as `Batch([Settled, Noted])`.
     ProbeWrites { table: TableNo, mark: WriteCounters },
     /// Run tasks of one kind, each for a small table, under one lease.
     Batch(Vec<TaskKind>),
@@ -396,7 +396,6 @@ impl TaskKind {
     pub fn connections(&self) -> (u32, u32) {
         match self.first_member() {
             TaskKind::Secure
-            | TaskKind::ProbeWrites { .. }
             | TaskKind::Release
             | TaskKind::Settle { .. }
             | TaskKind::Verify {
@@ -419,6 +418,7 @@ impl TaskKind {
             TaskKind::Join(_) => (2, 2),
             TaskKind::Inspect { .. }
             | TaskKind::Reconcile
+            | TaskKind::ProbeWrites { .. }
             | TaskKind::FailOver(_)
             | TaskKind::Resync(_)
             | TaskKind::Cutover(_)

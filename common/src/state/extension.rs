@@ -160,6 +160,7 @@ impl State {
             },
             has_switched: job.phase == Phase::CutOver,
             awaits_verification: job.awaits_verification(),
+            row_horizons: job.row_horizons(),
             is_adopting: job.spec.adopt && !job.rewrite.has_adopted,
             unrepaired_tables: job.tables.unrepaired().collect(),
         }

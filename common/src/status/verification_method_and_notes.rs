@@ -17,7 +17,8 @@ pub enum VerificationBasis {
     /// The table has not been verified.
     #[default]
     None,
-    /// The target matches a second read of the source table.
+    /// The target matches a second read of the source table, which may skip the values of the rows
+    /// that neither side has written since the copy.
     Compared,
     /// The target matches the copied rows, and write detection shows that the source table has not
     /// changed since.

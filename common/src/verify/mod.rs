@@ -5,6 +5,7 @@
 //! Only the normalization of values is shared with the copy path, so that one bug cannot both
 //! corrupt a row and hide it.
 
+pub mod changed_rows;
 pub mod checksum;
 pub mod column_checks;
 mod compared_columns;

@@ -195,6 +195,29 @@ fn a_busy_source_and_a_live_job_get_no_early_read_back() {
 }
 
 #[test]
+fn a_horizon_counts_only_after_a_matching_and_uninterrupted_read_back() {
+    for (is_equal, is_restarted) in [(true, false), (false, false), (true, true)] {
+        let mut run = Run::new(Some(CdcAvailability::Usable));
+        run.until(Phase::Verifying, |lease, kind| {
+            let result = match kind {
+                TaskKind::ProbeWrites { .. } => TaskResult::Batch(vec![
+                    TaskResult::Settled(WriteDetectionResult::Unknown),
+                    TaskResult::Noted(vec!["horizon".to_owned()]),
+                ]),
+                TaskKind::Verify { .. } if !is_equal => TaskResult::Digested(Default::default()),
+                _ => return None,
+            };
+            Some(Command::RecordTask { lease, result })
+        });
+        if is_restarted {
+            run.model.add_worker("a", 4);
+        }
+        let horizons = run.model.state.context_extension(run.job()).row_horizons;
+        assert_eq!(horizons.contains_key(&LARGE), is_equal && !is_restarted);
+    }
+}
+
+#[test]
 fn an_interruption_discards_early_read_backs() {
     for interruption in ["pause", "failure", "restart"] {
         let mut run = Run::new(None);

@@ -463,6 +463,10 @@ impl Dialect for PostgresDialect {
         !is_created_unlogged(table)
     }
 
+    fn has_row_versions(&self) -> bool {
+        true
+    }
+
     fn scans_page_ranges(&self, version: &str) -> bool {
         major_version(version) >= Some(14)
     }

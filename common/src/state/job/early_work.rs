@@ -13,11 +13,12 @@ use crate::base::id::TableNo;
 use crate::base::limits::BATCH_TABLES_MIN;
 use crate::plan::Plan;
 use crate::protocol::lease::{Lease, WorkUnit};
-use crate::protocol::task::TaskKind;
-use crate::schema::Index;
+use crate::protocol::task::{TaskKind, TaskResult, WriteDetectionResult};
 use crate::schema::table_hierarchy::TableHierarchy;
+use crate::schema::{Index, WriteCounters};
 use crate::spec::job::FollowMode;
 use crate::state::{Job, Phase, State, TaskStage};
+use crate::verify::changed_rows;
 
 /// Kinds of objects that are created after the load and then change rows or lock a table
 /// exclusively.
@@ -32,6 +33,9 @@ pub(crate) struct EarlyWork {
     analyzed: BTreeSet<TableNo>,
     /// The tables whose read-back has started, and whether it has matched the copy.
     read_backs: BTreeMap<TableNo, bool>,
+    /// The target's horizon from before each table's read-back; see [`changed_rows`].
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    horizons: BTreeMap<TableNo, WriteCounters>,
     /// Whether the job was resumed after its replay had started, which may have altered any table.
     replay_started: bool,
     /// Whether the Indexing phase has added its [`TaskKind::Analyze`] tasks.
@@ -46,15 +50,17 @@ impl EarlyWork {
     /// Discards the read-backs, because the target may be modified while a job is interrupted.
     pub(crate) fn forget_read_backs(&mut self) {
         self.read_backs.clear();
+        self.horizons.clear();
     }
 
     /// Discards the results for a table whose rows are copied again.
     pub(crate) fn forget_table(&mut self, table: TableNo) {
         self.analyzed.remove(&table);
         self.read_backs.remove(&table);
+        self.horizons.remove(&table);
     }
 
-    pub(super) fn has_read_back(&self, table: TableNo) -> bool {
+    fn has_read_back(&self, table: TableNo) -> bool {
         self.read_backs.get(&table) == Some(&true)
     }
 }
@@ -184,7 +190,7 @@ impl Job {
         if names.is_empty() {
             self.record_early_indexes(table);
         }
-        if is_concurrent && self.is_finished_early(table) {
+        if is_concurrent && (self.is_finished_early(table) || self.compares_changed_rows(table)) {
             self.request_read_back(&plan, table);
         }
     }
@@ -223,17 +229,11 @@ impl Job {
     }
 
     /// Reads a table back if the result can still count when the job ends. With CDC, that requires
-    /// a source without writes.
+    /// a source without writes, or a comparison of the changed rows.
     fn request_read_back(&mut self, plan: &Plan, table: TableNo) {
-        let dialect = plan.target.engine.dialect();
-        let mut kinds = plan.objects.iter().map(|object| object.kind.as_str());
-        if !self.is_verifiable()
-            || self.shares_table(table)
-            || plan.follow == FollowMode::Live
-            || plan.table(table).target.keeps_storage_engine()
-            || !dialect.allows_early_read_back(&plan.table(table).target)
-            || kinds.any(|kind| INTRUSIVE_OBJECT_KINDS.contains(&kind))
-        {
+        let is_useful =
+            self.allows_final_read_back(plan, table) || self.compares_changed_rows(table);
+        if !self.is_verifiable() || !is_useful {
             return;
         }
         if !self.is_followed() {
@@ -243,7 +243,82 @@ impl Job {
         }
     }
 
-    pub(super) fn add_early_read_back(&mut self, table: TableNo) {
+    fn allows_final_read_back(&self, plan: &Plan, table: TableNo) -> bool {
+        let (target, dialect) = (&plan.table(table).target, plan.target.engine.dialect());
+        let mut kinds = plan.objects.iter().map(|object| object.kind.as_str());
+        !self.shares_table(table)
+            && plan.follow != FollowMode::Live
+            && !target.keeps_storage_engine()
+            && dialect.allows_early_read_back(target)
+            && !kinds.any(|kind| INTRUSIVE_OBJECT_KINDS.contains(&kind))
+    }
+
+    fn compares_changed_rows(&self, table: TableNo) -> bool {
+        self.plan
+            .iter()
+            .any(|plan| changed_rows::is_eligible(plan, &self.spec, plan.table(table)))
+    }
+
+    /// Returns whether later work on the table makes an early read-back count only together with a
+    /// comparison of the changed rows.
+    fn needs_horizon(&self, table: TableNo) -> bool {
+        let is_final = self.is_finished_early(table)
+            && self
+                .plan
+                .iter()
+                .any(|plan| self.allows_final_read_back(plan, table));
+        !is_final && (self.compares_changed_rows(table) || self.early.horizons.contains_key(&table))
+    }
+
+    /// Returns whether an early read-back replaces that of the Verifying phase.
+    pub(super) fn has_final_read_back(&self, table: TableNo) -> bool {
+        self.early.has_read_back(table) && !self.needs_horizon(table)
+    }
+
+    /// Applies the result of [`TaskKind::ProbeWrites`]. Returns false if it is no such result.
+    pub(super) fn record_probe(&mut self, table: TableNo, result: &TaskResult) -> bool {
+        let parts = match result {
+            TaskResult::Batch(parts) => parts.as_slice(),
+            result => std::slice::from_ref(result),
+        };
+        let (found, horizon) = match parts {
+            [TaskResult::Settled(found)] => (found, None),
+            [TaskResult::Settled(found), TaskResult::Noted(horizon)] => (found, horizon.first()),
+            _ => return false,
+        };
+        let is_useful = match found {
+            WriteDetectionResult::Unmoved => !self.needs_horizon(table),
+            WriteDetectionResult::Unknown => horizon.is_some(),
+        };
+        if is_useful {
+            self.early
+                .horizons
+                .extend(horizon.map(|it| (table, WriteCounters(it.clone()))));
+            self.add_early_read_back(table);
+        }
+        true
+    }
+
+    /// Returns the source's and the target's horizon, if the final verification can use them.
+    pub(crate) fn table_horizons(&self, table: TableNo) -> Option<(WriteCounters, WriteCounters)> {
+        let is_valid = self.phase == Phase::Verifying
+            && self.early.has_read_back(table)
+            && self
+                .followed
+                .iter()
+                .any(|it| !it.altered.contains_key(&table));
+        let target = self.early.horizons.get(&table).filter(|_| is_valid)?;
+        Some((self.mark.clone()?, target.clone()))
+    }
+
+    pub(crate) fn row_horizons(&self) -> BTreeMap<TableNo, (WriteCounters, WriteCounters)> {
+        let tables = self.early.horizons.keys();
+        tables
+            .filter_map(|table| Some((*table, self.table_horizons(*table)?)))
+            .collect()
+    }
+
+    fn add_early_read_back(&mut self, table: TableNo) {
         self.early.read_backs.insert(table, false);
         self.add_table_verification(table, false);
     }

@@ -49,7 +49,7 @@ impl Job {
     /// Adds the tasks that read a table again. A large table is split, so that workers share it and
     /// a lost worker costs less.
     pub(crate) fn add_table_verification(&mut self, table: TableNo, at_source: bool) {
-        if !at_source && self.early.has_read_back(table) {
+        if !at_source && self.has_final_read_back(table) {
             self.totals[table.0 as usize].verified = true;
             return;
         }

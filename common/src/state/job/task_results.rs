@@ -42,10 +42,7 @@ impl Job {
                 self.record_early_indexes(*table)
             }
             (TaskKind::Analyze { table }, TaskResult::Done) => self.record_statistics(*table),
-            (TaskKind::ProbeWrites { table, .. }, TaskResult::Settled(found)) => {
-                if found == WriteDetectionResult::Unmoved {
-                    self.add_early_read_back(*table);
-                }
+            (TaskKind::ProbeWrites { table, .. }, result) if self.record_probe(*table, &result) => {
             }
             (TaskKind::Verify { table, .. }, TaskResult::Digested(found))
                 if self.is_optional(kind) =>

@@ -10,6 +10,10 @@ use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
 use crate::state::{CopyConsistency, Intent, Job, Phase};
 use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
 
+/// Size, in partitions, up to which one task finds a table's changed rows. A sequential scan is the
+/// cheapest, and needs no separate count. The task splits the table if it must compare all rows.
+const SINGLE_SCAN_PARTITIONS: u64 = 8;
+
 impl Job {
     /// Starts the final verification with a check of the source's current catalog.
     pub(crate) fn add_final_verification(&mut self) {
@@ -68,8 +72,8 @@ impl Job {
     }
 
     /// Adds tasks that read back every table. After CDC, neither the log nor the copy is trusted:
-    /// all rows are compared with the current source, unless its write counters show that the table
-    /// is unchanged.
+    /// all rows are compared with the current source, unless write counters or row versions show
+    /// that they are unchanged.
     fn add_verification_tasks(&mut self) {
         self.comparison_splits.clear();
         self.unconfirmed.clear();
@@ -120,7 +124,10 @@ impl Job {
             None => (Position::default(), String::new()),
         };
         let at = StartPosition { position, identity };
-        let parts = if self.has_legacy_plan() {
+        let is_single_scan = self.table_horizons(table).is_some()
+            && self.totals[table.0 as usize].bytes / SINGLE_SCAN_PARTITIONS
+                <= self.spec.partition_bytes;
+        let parts = if self.has_legacy_plan() || is_single_scan {
             Vec::new()
         } else {
             self.verification_parts(table, false)

@@ -52,6 +52,7 @@ impl Job {
             if self.is_followed() {
                 if self.is_as_copied(no) {
                     self.unmoved.remove(&no);
+                    self.early.forget_table(no);
                     self.add_table_comparison(no);
                 }
             } else if !(plan.table(no).has_filter()

@@ -56,6 +56,7 @@ use connector_base::shared::connection::scratch_database::{ScratchServer, Scratc
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::privileged_query_result::NotVisible;
 use connector_base::shared::read::null_count::ServerCounts;
+use connector_base::shared::read::row_versions::RowVersionScanner;
 use connector_base::shared::recovery::job_records;
 use connector_base::shared::recovery::{resolve_and_fence_job, table_creation_lock};
 use connector_base::{
@@ -156,6 +157,10 @@ impl Connector for Postgres {
     async fn mark(&self) -> Result<Option<WriteCounters>> {
         let mut session = self.host.open(Role::Source, PgPurpose::Read).await?;
         Ok(source_write_detection::read_write_marker(&mut session).await?)
+    }
+
+    fn row_versions(&self) -> Option<&dyn RowVersionScanner> {
+        Some(&self.host)
     }
 
     async fn row_evaluator(&self) -> Result<Box<dyn RowEvaluator>> {

@@ -5,12 +5,14 @@
 //! A modified source may also have been altered, so its catalog is checked too. Re-reading rows
 //! verifies only the copied columns and would miss an added column or a changed type.
 
+use common::base::id::TableNo;
 use common::protocol::task::{TaskResult, WriteDetectionResult};
 use common::schema::WriteCounters;
 use connector_base::{Result, Role};
 
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::inspect::schema_drift;
+use crate::task::verify::changed_rows;
 use crate::task::verify::schema_check::write_tracked_tables;
 
 pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<TaskResult> {
@@ -33,12 +35,17 @@ pub async fn run(ctx: &TaskContext, before: Option<WriteCounters>) -> Result<Tas
     Ok(TaskResult::Settled(WriteDetectionResult::Unknown))
 }
 
-/// Compares only the write counters.
-pub async fn probe(ctx: &TaskContext, before: WriteCounters) -> Result<TaskResult> {
-    let now = ctx.source()?.mark().await?;
-    Ok(TaskResult::Settled(if now == Some(before) {
-        WriteDetectionResult::Unmoved
-    } else {
+/// Compares only the write counters, and adds the target's horizon for the table's read-back.
+pub async fn probe(ctx: &TaskContext, table: TableNo, before: WriteCounters) -> Result<TaskResult> {
+    let is_busy = ctx.source()?.mark().await?.as_ref() != Some(&before);
+    let horizon = Box::pin(changed_rows::target_horizon(ctx, table, &before, is_busy)).await?;
+    let found = TaskResult::Settled(if is_busy {
         WriteDetectionResult::Unknown
-    }))
+    } else {
+        WriteDetectionResult::Unmoved
+    });
+    Ok(match horizon {
+        Some(horizon) => TaskResult::Batch(vec![found, TaskResult::Noted(vec![horizon.0])]),
+        None => found,
+    })
 }

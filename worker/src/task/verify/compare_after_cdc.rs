@@ -1,13 +1,11 @@
 //! The final verification of a CDC job: compares a table, or a part of it, between source and
-//! target without trusting the copy or the applied changes.
+//! target without trusting the applied changes. Row versions may limit it to the changed rows.
 //!
 //! The source may still receive writes while the target stays at a fixed position. A differing row
 //! counts as in flight if the change log modifies it after that position, and is then checked against
 //! its earlier values. Any other difference is real.
 //!
 //! An append without CDC compares its shared tables in the same way, but has no log to ask.
-
-use std::borrow::Cow;
 
 use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
@@ -18,7 +16,6 @@ use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
 use common::verify::row_diff::{RowMismatch, count_mismatches};
 use common::verify::{DifferenceCounts, DifferenceKind};
-use connector_base::api::change_stream_and_applier::SKIP_ALL_CHANGES;
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
 
@@ -27,7 +24,7 @@ use super::range_comparison::FirstPass;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
 use super::rows_at_position::remove_confirmed;
-use super::{generated_values, replay_snapshot, table_split};
+use super::{changed_rows, generated_values, replay_snapshot, table_split};
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::explain_difference;
 use crate::task::inspect::schema_drift;
@@ -49,15 +46,21 @@ pub async fn run(
         None
     };
     let table = altered.map_or_else(|| ctx.table(no), Ok)?;
+    let is_whole = part.is_none();
+    let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
+    let range = RangeReader::new(ctx, table, columns, ranges, None)?;
+    if !writes_blocked
+        && let Some(compared) = Box::pin(compare_changed_rows(&range, no, &at)).await?
+    {
+        return Ok(TaskResult::Compared(compared));
+    }
     // A cutover verifies only small tables.
-    if part.is_none()
+    if is_whole
         && !writes_blocked
-        && let Some(split) = table_split::split_large_table(ctx, &table).await?
+        && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
     {
         return Ok(TaskResult::Cut(split));
     }
-    let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
-    let range = RangeReader::new(ctx, table, columns, ranges, None)?;
     Box::pin(range.check_placement()).await?;
     let plan = ctx.plan()?;
     if plan.follow == FollowMode::Off && !plan.is_shared(&range.table) {
@@ -77,6 +80,38 @@ pub async fn run(
         return Err(generated_values::difference_error(&range, listed));
     }
     Ok(TaskResult::Compared(compared))
+}
+
+/// Compares the rows that either side has written since the copy. Returns `None` unless all other
+/// rows are known to be equal.
+async fn compare_changed_rows(
+    range: &RangeReader<'_>,
+    no: TableNo,
+    at: &StartPosition,
+) -> Result<Option<CompareResult>> {
+    let Some(changed) = Box::pin(changed_rows::find(range, no, at)).await? else {
+        return Ok(None);
+    };
+    let mut compared = CompareResult::default();
+    if let Some(conditions) = changed.conditions {
+        compared = Box::pin(compare(&range.with_keys(conditions), no, at.clone(), false)).await?;
+    }
+    let (table, rows, unchanged) = (
+        range.table.source.full_name(),
+        compared.at_target.rows,
+        changed.equal_rows,
+    );
+    if rows + unchanged != changed.target_rows {
+        return Ok(None);
+    }
+    tracing::info!(%table, rows, unchanged, "compared only the changed rows");
+    range
+        .ctx
+        .meter
+        .add_rows(unchanged, range.estimate_bytes(unchanged));
+    compared.at_source.rows += unchanged;
+    compared.at_target.rows += unchanged;
+    Ok(Some(compared))
 }
 
 /// Fails if a shard's rows are not those that the source assigns to it. No log can excuse that, because
@@ -110,7 +145,7 @@ async fn first_pass(range: &RangeReader<'_>, no: TableNo, at: &StartPosition) ->
     let is_updated = replay_snapshot::find(&range.ctx.job.uid)
         .upgrade()
         .is_some_and(|held| held.has_updates(no));
-    if (range.is_hash_slice() || is_updated)
+    if (range.is_hash_slice() || is_updated || range.key_conditions.is_some())
         && !range.scope.target.is_unknown()
         && range.ctx.source()?.followable()?.log_end().await?.order > at.position.order
     {
@@ -158,18 +193,16 @@ async fn compare(
         false => Checkpoint::default(),
     };
     let plan = ctx.altered_plan(&checkpoint.altered).await?;
-    let suspended = checkpoint.apart.aside.keys();
-    let applied_state = &AppliedState {
-        at,
-        tables: Cow::Borrowed(&plan.tables),
-        suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
-    };
+    let applied_state = &AppliedState::new(at, &plan.tables, &checkpoint);
     let (mut listed, mut chunks) = (Vec::<RowMismatch>::new(), pass.mismatches.chunks());
     while let Some(mut mismatches) = chunks.next().await? {
         // During a cutover, the CDC task is still running and is using the change log.
         if has_log && !writes_blocked {
             let hashes = widened.is_none().then_some(&pass.target_rows);
-            let checking = remove_confirmed(copied, applied_state, no, hashes, &mut mismatches);
+            let lookup = pass.lookup.as_ref().filter(|_| widened.is_none());
+            let by_key = lookup.map(|it| copied.with_keys(it.conditions.clone()));
+            let rows = by_key.as_deref().unwrap_or(copied);
+            let checking = remove_confirmed(rows, applied_state, no, hashes, &mut mismatches);
             Box::pin(checking).await?;
         }
         compared.counts.merge(&count_mismatches(&mismatches));

@@ -2,7 +2,7 @@
 //! classify their differences as in flight.
 //!
 //! The change log is read once for all tables, incrementally and only as far as needed. Only hashes
-//! of the modified rows' keys and earlier values are kept.
+//! of the modified rows' keys and earlier values are kept, and the first deleted keys.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -13,10 +13,13 @@ use common::base::id::{JobUid, TableNo};
 use common::base::limits::{COMPARE_KEYS_MAX, COMPARE_LOG_DEADLINE_MS};
 use common::cdc::foreign_key_cascade::{Cascades, PendingCascades};
 use common::cdc::net_changes::OwnedRow;
-use common::cdc::{ChangeBatch, ChangeCounts, ChangeOp, LogOrder, Position, StartPosition};
+use common::cdc::{
+    ChangeBatch, ChangeCounts, ChangeOp, Checkpoint, LogOrder, Position, StartPosition,
+};
 use common::plan::TablePlan;
 use common::row::batch::RowBatch;
 use common::verify::DifferenceKind;
+use common::verify::changed_rows::{format_key, is_eligible};
 use common::verify::checksum::{RowChecksummer, RowHashes};
 use common::verify::row_diff::{RowMismatch, count_mismatches};
 use connector_base::api::change_stream_and_applier::{
@@ -27,9 +30,13 @@ use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::range_hashing::RangeReader;
+use super::schema_check::load_checkpoint;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::task::cdc::row_transform::ReplicatedTable;
 use crate::task::cdc::{spool, unfiltered_changes, unlogged_cascades};
+
+/// Memory for the deleted keys of one table.
+const DELETED_KEY_BYTES_MAX: usize = 2 << 20;
 
 /// The process-wide cache of scanned changes. Its lock also serializes scans, because a source may
 /// allow only one reader of a job's change log.
@@ -42,6 +49,17 @@ pub struct AppliedState<'a> {
     pub tables: Cow<'a, [TablePlan]>,
     /// Suspended or dropped tables, whose changes are skipped. See [`StreamRequest::since`].
     pub suspended: BTreeMap<TableNo, LogOrder>,
+}
+
+impl<'a> AppliedState<'a> {
+    pub fn new(at: StartPosition, tables: &'a [TablePlan], checkpoint: &Checkpoint) -> Self {
+        let suspended = checkpoint.apart.aside.keys();
+        AppliedState {
+            at,
+            tables: Cow::Borrowed(tables),
+            suspended: suspended.map(|no| (*no, SKIP_ALL_CHANGES)).collect(),
+        }
+    }
 }
 
 /// The state of an incremental scan of the change log after the target's position.
@@ -68,6 +86,9 @@ struct ModifiedRows {
     table: ReplicatedTable,
     hasher: RowChecksummer,
     keys: HashMap<u128, PriorRow>,
+    /// The result of [`deleted_keys`], and the memory that is left for it.
+    deleted: Vec<String>,
+    free_bytes: usize,
     /// Whether the table was truncated.
     truncated: bool,
 }
@@ -89,13 +110,13 @@ struct KeyLookup {
     no: TableNo,
     /// Hashes of the keys that have not been found in the change log yet.
     remaining: BTreeSet<u128>,
-    /// Whether the table has no key, so that every change of a row counts.
-    is_keyless: bool,
+    /// Whether every change counts, as in a table without a key.
+    needs_all_changes: bool,
 }
 
 impl KeyLookup {
     fn is_done(&self) -> bool {
-        self.remaining.is_empty() && !self.is_keyless
+        self.remaining.is_empty() && !self.needs_all_changes
     }
 }
 
@@ -119,32 +140,18 @@ pub async fn mark_in_flight(
     }
     let mut lookup = KeyLookup {
         no,
-        is_keyless: applied_state.tables[no.0 as usize].change_key().is_empty(),
+        needs_all_changes: applied_state.tables[no.0 as usize].change_key().is_empty(),
         remaining: mismatches.iter().map(|mismatch| mismatch.key).collect(),
     };
     let mut log = LOG_SCAN.lock().await;
-    let known = log
-        .take()
-        .filter(|known| known.is_valid_for(ctx, applied_state));
-    let mut scan = match known {
-        Some(known) => known,
-        None => InFlightScan::new(
-            ctx,
-            applied_state,
-            unlogged_cascades(ctx, &applied_state.tables).await?,
-        ),
-    };
-    let read = loop {
-        let before = scan.scanned_to.order;
-        let reading = scan.scan_to(ctx, applied_state, end, &mut lookup);
-        match reading.await {
-            // Another worker may have taken over the stream. Retry as long as the scan makes
-            // progress.
-            Err(error)
-                if error.class == ErrorClass::Transient && scan.scanned_to.order > before => {}
-            read => break read,
-        }
-    };
+    let (scan, read) = Box::pin(continue_scan(
+        ctx,
+        applied_state,
+        log.take(),
+        end,
+        &mut lookup,
+    ))
+    .await?;
     let truncated = scan.was_truncated(no);
     let undecodable = scan.undecodable.get(&no).cloned();
     // An unlogged cascade may precede the first logged change of a row.
@@ -171,6 +178,70 @@ pub async fn mark_in_flight(
         }
         _ => Ok(prior),
     }
+}
+
+/// Returns the first keys that a table has lost after the target's position, in commit order. The
+/// table must be [eligible](is_eligible).
+pub async fn deleted_keys(
+    ctx: &TaskContext,
+    no: TableNo,
+    at: &StartPosition,
+) -> Result<Vec<String>> {
+    let checkpoint = load_checkpoint(ctx).await?;
+    let plan = ctx.altered_plan(&checkpoint.altered).await?;
+    let applied_state = AppliedState::new(at.clone(), &plan.tables, &checkpoint);
+    let end = ctx.source()?.followable()?.log_end().await?.order;
+    let mut lookup = KeyLookup {
+        no,
+        remaining: BTreeSet::new(),
+        needs_all_changes: true,
+    };
+    let mut log = LOG_SCAN.lock().await;
+    let (scan, read) = Box::pin(continue_scan(
+        ctx,
+        &applied_state,
+        log.take(),
+        end,
+        &mut lookup,
+    ))
+    .await?;
+    let keys = match scan.modified.get(&no) {
+        Some(Ok(touched)) => touched.deleted.clone(),
+        _ => Vec::new(),
+    };
+    *log = Some(scan);
+    read.map(|()| keys)
+}
+
+/// Continues the cached scan, or starts one. Returns it for the cache even if reading fails.
+async fn continue_scan(
+    ctx: &TaskContext,
+    applied_state: &AppliedState<'_>,
+    cached: Option<InFlightScan>,
+    end: LogOrder,
+    lookup: &mut KeyLookup,
+) -> Result<(InFlightScan, Result<()>)> {
+    let known = cached.filter(|known| known.is_valid_for(ctx, applied_state));
+    let mut scan = match known {
+        Some(known) => known,
+        None => InFlightScan::new(
+            ctx,
+            applied_state,
+            unlogged_cascades(ctx, &applied_state.tables).await?,
+        ),
+    };
+    let read = loop {
+        let before = scan.scanned_to.order;
+        let reading = scan.scan_to(ctx, applied_state, end, lookup);
+        match reading.await {
+            // Another worker may have taken over the stream. Retry as long as the scan makes
+            // progress.
+            Err(error)
+                if error.class == ErrorClass::Transient && scan.scanned_to.order > before => {}
+            read => break read,
+        }
+    };
+    Ok((scan, read))
 }
 
 fn unverifiable_error(ctx: &TaskContext, table: &TablePlan, statement: &str) -> Error {
@@ -393,7 +464,14 @@ impl ModifiedRows {
         };
         let plan = tables.get(no.0 as usize).cloned().ok_or_else(missing)?;
         let range = RangeReader::new(ctx, plan.clone(), Vec::new(), Vec::new(), None)?;
+        let lists_deletes = is_eligible(ctx.plan()?, &ctx.job.spec, &plan);
         Ok(ModifiedRows {
+            deleted: Vec::new(),
+            free_bytes: if lists_deletes {
+                DELETED_KEY_BYTES_MAX
+            } else {
+                0
+            },
             hasher: range.hasher(),
             table: ReplicatedTable::new(ctx, plan, no)?,
             keys: HashMap::new(),
@@ -425,6 +503,9 @@ impl ModifiedRows {
             if let Some(old) = image.old.as_ref().filter(|_| !batch.unchecked) {
                 cascades.follow(batch.table, (old, image.new.as_ref()), &mut due);
             }
+            if let Some(old) = image.old.as_ref().filter(|_| keeps) {
+                self.record_deleted_key(old, image.new.as_ref());
+            }
             for (row, gain) in [(image.old, -1), (image.new, 1)] {
                 let Some(row) = row else { continue };
                 let hashes = hash_row(&mut self.hasher, &row);
@@ -439,6 +520,23 @@ impl ModifiedRows {
             }
         }
         Ok(due)
+    }
+
+    /// Records the key of an old row, unless the new row has it too.
+    fn record_deleted_key(&mut self, old: &OwnedRow, new: Option<&OwnedRow>) {
+        let (columns, encoding) = (self.hasher.key_places(), self.hasher.words());
+        if self.free_bytes == 0
+            || new.is_some_and(|new| columns.iter().all(|at| old[*at] == new[*at]))
+        {
+            return;
+        }
+        let cells = columns.iter().filter_map(|at| old[*at].as_deref());
+        let values = cells.map(|cell| String::from_utf8_lossy(&encoding.plain(cell)).into_owned());
+        let key = format_key(values.collect());
+        self.free_bytes = self
+            .free_bytes
+            .saturating_sub(2 * size_of::<String>() + key.len());
+        self.deleted.push(key);
     }
 
     /// Records an old row, whose `gain` is -1, or a new row.

@@ -2,11 +2,13 @@
 //! ledger) and repair differences, and the scan of an assessment.
 
 pub(super) mod assessment;
+pub(super) mod changed_rows;
 pub(super) mod compare_after_cdc;
 pub(super) mod compare_views;
 mod generated_values;
 mod hash_spool;
 mod in_flight_changes;
+mod key_lookup;
 pub(super) mod lost_commits;
 mod mismatch_list;
 pub(super) mod missing_parents;

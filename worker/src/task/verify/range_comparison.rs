@@ -21,6 +21,7 @@ use connector_base::{Error, Result};
 
 use super::assessment::value_scan;
 use super::hash_spool::HashSpool;
+use super::key_lookup::{DifferingKeys, KeySpool};
 use super::mismatch_list::MismatchList;
 use super::range_hashing::RangeReader;
 use super::row_samples::RowSamples;
@@ -64,8 +65,13 @@ pub(super) async fn compare_range(range: &RangeReader<'_>) -> Result<(RangeResul
         && range_coverage::replaces_target_counts(range.ctx, &range.table));
     let first = FirstPass::run(&first_read).await?;
     let mut samples = RowSamples::new(&first.mismatches.first(DIFFERENCES_PER_RANGE).await?);
-    let rechecking =
-        recheck::recheck_rows(range, first.mismatches, first.source_rows, &mut samples);
+    let rechecking = recheck::recheck_rows(
+        range,
+        first.mismatches,
+        first.source_rows,
+        first.lookup,
+        &mut samples,
+    );
     let mismatches = Box::pin(rechecking).await?;
     let mismatches = range.without_foreign_rows(mismatches).await?;
     let listed = mismatches.first(DIFFERENCES_PER_RANGE).await?;
@@ -89,6 +95,8 @@ pub(super) struct FirstPass {
     /// The sorted hashes of the source rows in differing buckets.
     source_rows: HashSpool,
     pub target_rows: HashSpool,
+    /// Set if the mismatches can be read by key.
+    pub lookup: Option<DifferingKeys>,
 }
 
 impl FirstPass {
@@ -105,9 +113,18 @@ impl FirstPass {
     }
 
     pub async fn read_rows(range: &RangeReader<'_>) -> Result<FirstPass> {
+        let [mut source_keys, mut target_keys] = [range; 2].map(|it| Box::new(KeySpool::new(it)));
         let ((source_sums, source_rows), (target_sums, target_rows)) = tokio::try_join!(
-            Box::pin(hash_side(range, MonitoredSide::Source)),
-            Box::pin(hash_side(range, MonitoredSide::Target))
+            Box::pin(hash_rows(
+                range,
+                MonitoredSide::Source,
+                Some(&mut source_keys)
+            )),
+            Box::pin(hash_rows(
+                range,
+                MonitoredSide::Target,
+                Some(&mut target_keys)
+            ))
         )?;
         let mut pass = FirstPass {
             at_source: source_sums.digest(),
@@ -123,6 +140,8 @@ impl FirstPass {
             pass.target_rows = target_rows.into_sorted(differs).await?;
             let found = MismatchList::from_row_hashes(&pass.source_rows, &pass.target_rows).await?;
             pass.mismatches = range.without_foreign_rows(found).await?;
+            let keys = [&*source_keys, &*target_keys];
+            pass.lookup = Box::pin(DifferingKeys::new(range, keys, &pass.mismatches)).await?;
         }
         Ok(pass)
     }
@@ -132,11 +151,22 @@ pub(super) async fn hash_side(
     range: &RangeReader<'_>,
     side: MonitoredSide,
 ) -> Result<(RangeChecksums, HashSpool)> {
+    Box::pin(hash_rows(range, side, None)).await
+}
+
+async fn hash_rows(
+    range: &RangeReader<'_>,
+    side: MonitoredSide,
+    mut keys: Option<&mut KeySpool>,
+) -> Result<(RangeChecksums, HashSpool)> {
     let (mut sums, mut rows) = (
         RangeChecksums::new(BUCKETS_MAX as usize),
         HashSpool::default(),
     );
-    let add = |row: RowHashes, _: &[Option<&[u8]>]| {
+    let add = |row: RowHashes, cells: &[Option<&[u8]>]| {
+        if let Some(keys) = &mut keys {
+            keys.add(row.key, cells);
+        }
         sums.add(row);
         rows.push([row.key, row.row, row.raw]);
     };

@@ -57,6 +57,8 @@ pub(crate) struct RangeReader<'a> {
     columns: Vec<String>,
     ranges: Vec<KeyRange>,
     key: Vec<String>,
+    /// SQL conditions that limit the source and the target to the same keys.
+    pub key_conditions: Option<[String; 2]>,
     /// Rate limit in rows per second, for both sides combined.
     rows_per_second: Option<u64>,
     /// Whether the source is read in a snapshot with a known log position.
@@ -93,6 +95,7 @@ impl<'a> RangeReader<'a> {
             columns,
             ranges,
             key,
+            key_conditions: None,
             rows_per_second,
             pinned: false,
             counts_target: !ctx.job.spec.purpose.is_migration(),
@@ -118,6 +121,14 @@ impl<'a> RangeReader<'a> {
             range.key = copied.map(|column| column.name.clone()).collect();
         }
         Some(range)
+    }
+
+    /// Returns a reader of only the keys that `conditions` select on the source and the target.
+    pub(super) fn with_keys(&self, conditions: [String; 2]) -> Box<RangeReader<'a>> {
+        Box::new(RangeReader {
+            key_conditions: Some(conditions),
+            ..self.clone()
+        })
     }
 
     /// Fails if the source has a row on the wrong shard, which the filter hides from a comparison.
@@ -150,12 +161,12 @@ impl<'a> RangeReader<'a> {
     }
 
     /// Estimates the size of `rows` rows in bytes from the source's statistics.
-    fn estimate_bytes(&self, rows: u64) -> u64 {
+    pub(super) fn estimate_bytes(&self, rows: u64) -> u64 {
         let source = &self.table.source;
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
     }
 
-    fn unfiltered_request(&self, end: MonitoredSide) -> ReadRequest {
+    pub(super) fn unfiltered_request(&self, end: MonitoredSide) -> ReadRequest {
         let mut request = match end {
             MonitoredSide::Source => {
                 ReadRequest::source(&self.table, self.columns.clone(), self.ranges.clone())
@@ -174,9 +185,14 @@ impl<'a> RangeReader<'a> {
     }
 
     fn request(&self, end: MonitoredSide) -> ReadRequest {
-        self.unfiltered_request(end).matching(match end {
+        let scope = match end {
             MonitoredSide::Source => row_scope::source_condition(self.ctx, &self.scope),
             MonitoredSide::Target => row_scope::target_condition(&self.scope),
+        };
+        let keys = self.key_conditions.as_ref().map(|it| &it[end as usize]);
+        self.unfiltered_request(end).matching(match (scope, keys) {
+            (Some(scope), Some(keys)) => Some(format!("({scope}) AND {keys}")),
+            (scope, keys) => scope.or_else(|| keys.cloned()),
         })
     }
 

@@ -20,6 +20,7 @@ use connector_base::Result;
 use tokio::time::{Instant, sleep};
 
 use super::hash_spool::HashSpool;
+use super::key_lookup::DifferingKeys;
 use super::mismatch_list::{MismatchList, rows_with_key};
 use super::range_hashing::RangeReader;
 use super::row_samples::{RowSamples, SideSample};
@@ -33,14 +34,16 @@ struct Recheck {
     /// The key hash of each undecided row, in order, with its fingerprint at the previous read.
     open: HashSpool,
     settled: MismatchList,
+    lookup: Option<DifferingKeys>,
 }
 
 /// Rechecks the rows and returns the confirmed differences and the rows that are still in flight.
 /// `source_rows` are the sorted hashes from the read that found the mismatches.
-pub async fn recheck_rows(
+pub(super) async fn recheck_rows(
     range: &RangeReader<'_>,
     mismatches: MismatchList,
     source_rows: HashSpool,
+    lookup: Option<DifferingKeys>,
     samples: &mut RowSamples,
 ) -> Result<MismatchList> {
     let following = match &range.ctx.job.spec.purpose {
@@ -48,6 +51,7 @@ pub async fn recheck_rows(
         _ => range.ctx.job.extension.options.streaming_job.as_ref(),
     };
     let mut recheck = Recheck::new(mismatches, following.is_some()).await?;
+    recheck.lookup = lookup;
     let delay = Duration::from_millis(RECHECK_DELAY_MS);
     let mut latest_source = following.map(|_| source_rows);
     for round in 0..RECHECK_ROUNDS {
@@ -119,6 +123,11 @@ impl Recheck {
 
     /// Reads one side and returns the sorted hashes of at least the undecided rows.
     async fn read(&self, range: &RangeReader<'_>, side: &mut SideSample) -> Result<HashSpool> {
+        if let Some(lookup) = &self.lookup
+            && let Some(rows) = Box::pin(read_by_key(range, lookup, side)).await?
+        {
+            return Ok(rows);
+        }
         let (filter, mut rows) = (self.open.key_filter().await?, HashSpool::default());
         let keep = |row: RowHashes| {
             if filter.may_contain(row.key) {
@@ -161,6 +170,33 @@ impl Recheck {
         }
         Ok(())
     }
+}
+
+/// Returns the sorted hashes of the differing rows. Returns `None` if a row of the first read is not
+/// found, because only a read of the range tells a deleted row from one that an index hides.
+async fn read_by_key(
+    range: &RangeReader<'_>,
+    lookup: &DifferingKeys,
+    sample: &mut SideSample,
+) -> Result<Option<HashSpool>> {
+    let (mut unseen, mut rows) = (
+        lookup.first_read[sample.side as usize].clone(),
+        HashSpool::default(),
+    );
+    let keep = |row: RowHashes| {
+        unseen
+            .entry(row.key)
+            .and_modify(|it| *it = it.saturating_sub(1));
+        rows.push([row.key, row.row, row.row]);
+    };
+    sample
+        .read(&range.with_keys(lookup.conditions.clone()), keep)
+        .await?;
+    if unseen.values().any(|rows| *rows > 0) {
+        return Ok(None);
+    }
+    tracing::debug!(rows = rows.len(), "rechecked by key");
+    rows.into_sorted(|_| true).await.map(Some)
 }
 
 /// Waits until the target's checkpoint reaches the current end of the source's change log. Returns

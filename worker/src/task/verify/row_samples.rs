@@ -19,7 +19,7 @@ pub struct RowSamples {
 
 /// The rows with certain keys on one side.
 pub struct SideSample {
-    side: MonitoredSide,
+    pub side: MonitoredSide,
     keys: BTreeSet<u128>,
     /// The rows as of the latest read, if any. Of several rows with one key, the first is kept.
     rows: Option<BTreeMap<u128, RowPreview>>,

@@ -43,6 +43,7 @@ use crate::shared::connection::server_instance_pin::InstancePin;
 use crate::shared::preflight::privileged_query_result::NotVisible;
 use crate::shared::read::null_count::ServerCounts;
 use crate::shared::read::row_count::Coverage;
+use crate::shared::read::row_versions::RowVersionScanner;
 
 /// A handle to a database or archive. It is lightweight: each reader and writer opens its own
 /// connection.
@@ -129,6 +130,11 @@ pub trait Connector: Send + Sync {
     /// Returns the current write counters, which show later whether the database was modified.
     /// Returns `None` if they are unavailable.
     async fn mark(&self) -> Result<Option<WriteCounters>>;
+
+    /// Returns the access to row versions, if the engine has them.
+    fn row_versions(&self) -> Option<&dyn RowVersionScanner> {
+        None
+    }
 
     /// Returns the full names of those `tables` that DDL may have replaced, unnoticed by their reads,
     /// since a [`Snapshot::ddl_baseline`].

@@ -8,6 +8,7 @@ pub(crate) mod key_sampling;
 mod portal_fetch;
 pub(crate) mod range_condition;
 pub(crate) mod reader;
+mod row_versions;
 pub(crate) mod snapshot;
 pub(crate) mod source_write_detection;
 mod table_identity;

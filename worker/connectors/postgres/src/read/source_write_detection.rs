@@ -26,7 +26,7 @@ static OWN_TRANSACTIONS: Mutex<BTreeSet<OwnTransaction>> = Mutex::new(BTreeSet::
 
 /// SQL expression that identifies the current run of the server, because transaction IDs can be
 /// reused after a restart.
-const SERVER_RUN: &str = "extract(epoch FROM pg_catalog.pg_postmaster_start_time())::text || ' ' || \
+pub(super) const SERVER_RUN: &str = "extract(epoch FROM pg_catalog.pg_postmaster_start_time())::text || ' ' || \
                    coalesce((SELECT extract(epoch FROM stats_reset)::text FROM \
                    pg_catalog.pg_stat_bgwriter), '')";
 
