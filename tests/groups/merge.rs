@@ -181,13 +181,14 @@ async fn mariadb_shards_merge_and_fail_back() {
 /// the tables in `reloadable` accept that.
 async fn add_and_reload_tables(kind: Kind, sharding: &str, reloadable: &[&str]) {
     let server = Server::start(kind, &[]).await;
-    let schema = ["CREATE TABLE orders (id int PRIMARY KEY)"];
+    // A new table that resembles this filtered one would be refused as a possible rename.
+    let schema = ["CREATE TABLE orders (code text, note text, id int PRIMARY KEY)"];
     let (eu, us) = (
         server.create("eu", &schema).await,
         server.create("us", &schema).await,
     );
-    eu.exec(&["INSERT INTO orders VALUES (2)"]).await;
-    us.exec(&["INSERT INTO orders VALUES (3)"]).await;
+    eu.exec(&["INSERT INTO orders (id) VALUES (2)"]).await;
+    us.exec(&["INSERT INTO orders (id) VALUES (3)"]).await;
     let merged = server.create("merged", &[]).await;
     let job =
         job_file(&server, sharding) + "table = [{ name = 'orders', filter = 'id > 0' }]" + LIVE;
