@@ -286,9 +286,7 @@ async fn dispatch(ctx: &TaskContext, kind: TaskKind) -> Result<TaskResult> {
         TaskKind::Settle { mark } => source_write_check::run(ctx, mark).await,
         TaskKind::Snapshot(task) => hold_and_recheck::run(ctx, *task).boxed().await,
         TaskKind::Create => create_tables::run(ctx).await,
-        TaskKind::ProbeWrites { table, mark } => {
-            source_write_check::probe(ctx, table, mark).boxed().await
-        }
+        TaskKind::ProbeWrites { table, mark } => source_write_check::probe(ctx, table, mark).await,
         TaskKind::Key { .. }
         | TaskKind::Index { .. }
         | TaskKind::EarlyIndexes { .. }

@@ -8,7 +8,6 @@ pub(super) mod compare_views;
 mod generated_values;
 mod hash_spool;
 mod in_flight_changes;
-mod key_lookup;
 pub(super) mod lost_commits;
 mod mismatch_list;
 pub(super) mod missing_parents;

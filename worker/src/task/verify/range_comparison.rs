@@ -21,9 +21,9 @@ use connector_base::{Error, Result};
 
 use super::assessment::value_scan;
 use super::hash_spool::HashSpool;
-use super::key_lookup::{DifferingKeys, KeySpool};
 use super::mismatch_list::MismatchList;
 use super::range_hashing::RangeReader;
+use super::recheck::key_lookup::{DifferingKeys, KeySpool};
 use super::row_samples::RowSamples;
 use super::{range_coverage, recheck, table_split};
 use crate::runtime::work_unit_context::TaskContext;

@@ -8,6 +8,8 @@
 //! matches either source read. It differs only if both source reads agree and two consecutive
 //! rounds give the same result. The difference then holds as of that log position.
 
+pub(super) mod key_lookup;
+
 use std::time::Duration;
 
 use common::base::id::JobUid;
@@ -19,8 +21,8 @@ use common::verify::row_diff::{RowMismatch, classify_key, key_fingerprint};
 use connector_base::Result;
 use tokio::time::{Instant, sleep};
 
+use self::key_lookup::DifferingKeys;
 use super::hash_spool::HashSpool;
-use super::key_lookup::DifferingKeys;
 use super::mismatch_list::{MismatchList, rows_with_key};
 use super::range_hashing::RangeReader;
 use super::row_samples::{RowSamples, SideSample};

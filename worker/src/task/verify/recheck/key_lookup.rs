@@ -8,9 +8,9 @@ use common::throttle::MonitoredSide;
 use common::verify::checksum::CellEncoding;
 use connector_base::Result;
 
-use super::hash_spool::HashSpool;
-use super::mismatch_list::{MismatchList, keys_of};
-use super::range_hashing::RangeReader;
+use crate::task::verify::hash_spool::HashSpool;
+use crate::task::verify::mismatch_list::{MismatchList, keys_of};
+use crate::task::verify::range_hashing::RangeReader;
 
 const KEY_COLUMNS_MAX: usize = 4;
 /// Each key is one level of an expression, of which SQLite allows 1,000.
@@ -19,7 +19,7 @@ const KEYS_MAX: usize = 500;
 const RANGE_ROWS_MIN: usize = 10_000;
 
 /// The key values of one side's rows, by key hash.
-pub(super) struct KeySpool {
+pub struct KeySpool {
     /// The positions of the key columns. Empty if the rows cannot be read by key.
     columns: Vec<usize>,
     /// The tag that precedes the digits of an integer.
@@ -80,7 +80,7 @@ impl KeySpool {
 
 /// The differing rows of a range. The arrays are indexed by side.
 #[derive(Default)]
-pub(super) struct DifferingKeys {
+pub struct DifferingKeys {
     pub conditions: [String; 2],
     /// The number of rows that the first read found with each key hash.
     pub first_read: [BTreeMap<u128, u64>; 2],
