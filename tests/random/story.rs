@@ -113,6 +113,8 @@ pub enum Setup {
     /// The target keeps the storage engine of the deferred table.
     KeepEngine,
     LargeObjects,
+    /// `orders` is large enough for an early read-back and a comparison of only its changed rows.
+    LargeTable,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

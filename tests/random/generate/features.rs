@@ -63,6 +63,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::OwnObjects, 60, "to-postgres !same-engine truncate|append"),
     (Setup::OneSlot, 15, "follow|apply"),
     (Setup::CheckedHook, 40, "cutover"),
+    (Setup::LargeTable, 50, "copy from-postgres same-engine !append !row-filter !rename-rule !mask-rule !small-partitions"),
 ];
 
 /// Like [`SETUPS`], but drawn first, and only by the group seeds.

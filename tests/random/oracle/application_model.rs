@@ -135,6 +135,9 @@ pub fn basket_write(number: usize) -> [String; 3] {
     ]
 }
 
+const OLD_ORDERS: &str = "INSERT INTO orders SELECT -1000000 - n, 9, NULL, n, repeat('x', 20), 'archive' \
+    FROM generate_series(1, 70000) n";
+
 const OFFER_TABLES: [&str; 2] = [
     "CREATE TABLE price (id DECIMAL(6, 1) PRIMARY KEY)",
     "CREATE TABLE offer (id INTEGER PRIMARY KEY, price DECIMAL(6, 1), \
@@ -193,6 +196,7 @@ impl Shop {
             .collect();
         sql.push("UPDATE customer SET city = 'Tromsø', fax = id".to_owned());
         sql.push("UPDATE orders SET note = 'it''s paid', address = 'private'".to_owned());
+        sql.extend(story.has(Setup::LargeTable).then(|| OLD_ORDERS.to_owned()));
         sql.extend(
             shop.visits
                 .iter()
