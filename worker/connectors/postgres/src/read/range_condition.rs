@@ -44,9 +44,10 @@ pub fn range_condition(relation: &str, key: &[String], range: &KeyRange) -> Opti
 }
 
 /// Returns whether the first literals in which the bounds differ are ascending integers. Such a
-/// range needs no row comparison, which adds 7% to the server's CPU time.
+/// range needs no row comparison, which adds 7% to the server's CPU time. Negative numbers are
+/// excluded, because the collation of a text key may ignore the sign.
 fn differ_in_an_integer(from: &[String], until: &[String]) -> bool {
-    let integer = |literal: &str| literal.trim_matches('\'').parse::<i64>().ok();
+    let integer = |literal: &str| literal.trim_matches('\'').parse::<u64>().ok();
     let first = from.iter().zip(until).find(|(a, b)| a != b);
     let integers = first.and_then(|(a, b)| integer(a).zip(integer(b)));
     integers.is_some_and(|(a, b)| a < b)
@@ -124,6 +125,8 @@ mod tests {
             condition(&key, &["1", "2"], &["1.0"]).expect("bounded"),
             "(a > 1 AND a < 1.0 OR a = 1 AND b >= 2) AND ((a, b) >= (1, 2) AND (a) < (1.0)) IS TRUE"
         );
+        let signed = condition(&key, &["'-1'", "2"], &["'1'", "5"]);
+        assert!(signed.expect("bounded").ends_with("IS TRUE"));
     }
 
     #[test]
