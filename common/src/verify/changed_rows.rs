@@ -76,6 +76,13 @@ pub fn is_eligible(plan: &Plan, spec: &JobSpec, table: &TablePlan) -> bool {
         && table.with_generated_values(spec).is_none()
 }
 
+/// Returns whether one task may find all changed rows of a table. A sequential scan is the cheapest
+/// and needs no separate count, but throttling cannot interrupt it.
+pub fn fits_single_scan(spec: &JobSpec, table: &TablePlan) -> bool {
+    const PARTITIONS_MAX: u64 = 8;
+    table.source.bytes_estimate / PARTITIONS_MAX <= spec.partition_bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

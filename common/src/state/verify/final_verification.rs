@@ -8,11 +8,8 @@ use crate::cdc::{Checkpoint, FollowMode, Position, StartPosition};
 use crate::plan::Plan;
 use crate::protocol::task::{CompareResult, SchemaCheckResult, TaskKind};
 use crate::state::{CopyConsistency, Intent, Job, Phase};
+use crate::verify::changed_rows::fits_single_scan;
 use crate::verify::{SchemaDifference, missing_key_constraints, schema_drift_and_failures};
-
-/// Size, in partitions, up to which one task finds a table's changed rows. A sequential scan is the
-/// cheapest, and needs no separate count. The task splits the table if it must compare all rows.
-const SINGLE_SCAN_PARTITIONS: u64 = 8;
 
 impl Job {
     /// Starts the final verification with a check of the source's current catalog.
@@ -125,8 +122,11 @@ impl Job {
         };
         let at = StartPosition { position, identity };
         let is_single_scan = self.table_horizons(table).is_some()
-            && self.totals[table.0 as usize].bytes / SINGLE_SCAN_PARTITIONS
-                <= self.spec.partition_bytes;
+            && self.throttled.iter().all(|it| it.reasons.is_empty())
+            && self
+                .plan
+                .iter()
+                .any(|plan| fits_single_scan(&self.spec, plan.table(table)));
         let parts = if self.has_legacy_plan() || is_single_scan {
             Vec::new()
         } else {

@@ -7,6 +7,8 @@
 //!
 //! An append without CDC compares its shared tables in the same way, but has no log to ask.
 
+use std::time::Duration;
+
 use common::base::error_code::{Code, Failure};
 use common::base::fault_injection::Fault;
 use common::base::id::TableNo;
@@ -14,7 +16,10 @@ use common::base::remedy::{Action, Remedy};
 use common::cdc::{Checkpoint, FollowMode, StartPosition};
 use common::plan::PartitionSpec;
 use common::protocol::task::{CompareResult, TaskResult};
+use common::schema::KeySample;
+use common::verify::changed_rows::fits_single_scan;
 use common::verify::row_diff::{RowMismatch, count_mismatches};
+use common::verify::split::is_hash_split;
 use common::verify::{DifferenceCounts, DifferenceKind};
 use connector_base::shared::fault_injection;
 use connector_base::{Error, Result};
@@ -49,17 +54,11 @@ pub async fn run(
     let is_whole = part.is_none();
     let (columns, ranges) = part.map_or_else(Default::default, |part| (part.columns, part.ranges));
     let range = RangeReader::new(ctx, table, columns, ranges, None)?;
-    if !writes_blocked
-        && let Some(compared) = Box::pin(compare_changed_rows(&range, no, &at)).await?
-    {
-        return Ok(TaskResult::Compared(compared));
-    }
     // A cutover verifies only small tables.
-    if is_whole
-        && !writes_blocked
-        && let Some(split) = table_split::split_large_table(ctx, &range.table).await?
+    if !writes_blocked
+        && let Some(result) = Box::pin(narrow_or_split(&range, no, &at, is_whole)).await?
     {
-        return Ok(TaskResult::Cut(split));
+        return Ok(result);
     }
     Box::pin(range.check_placement()).await?;
     let plan = ctx.plan()?;
@@ -80,6 +79,34 @@ pub async fn run(
         return Err(generated_values::difference_error(&range, listed));
     }
     Ok(TaskResult::Compared(compared))
+}
+
+/// Compares only the changed rows, or else splits a whole table. Returns `None` if neither applies.
+async fn narrow_or_split(
+    range: &RangeReader<'_>,
+    no: TableNo,
+    at: &StartPosition,
+    is_whole: bool,
+) -> Result<Option<TaskResult>> {
+    let (ctx, table) = (range.ctx, &range.table);
+    let mut split: Option<KeySample> = None;
+    let splits_first = is_whole && !fits_single_scan(&ctx.job.spec, table);
+    if splits_first {
+        split = table_split::split_large_table(ctx, table).await?;
+    }
+    // Key ranges keep the scans short, whereas each hash slice would scan the whole table.
+    if split
+        .as_ref()
+        .is_none_or(|it| is_hash_split(table, &it.columns))
+        && !range.is_hash_slice()
+        && let Some(compared) = Box::pin(compare_changed_rows(range, no, at)).await?
+    {
+        return Ok(Some(TaskResult::Compared(compared)));
+    }
+    if is_whole && !splits_first {
+        split = table_split::split_large_table(ctx, table).await?;
+    }
+    Ok(split.map(TaskResult::Cut))
 }
 
 /// Compares the rows that either side has written since the copy. Returns `None` unless all other
@@ -106,9 +133,8 @@ async fn compare_changed_rows(
     }
     tracing::info!(%table, rows, unchanged, "compared only the changed rows");
     range
-        .ctx
-        .meter
-        .add_rows(unchanged, range.estimate_bytes(unchanged));
+        .throttle_server_scan(Duration::ZERO, unchanged, true)
+        .await;
     compared.at_source.rows += unchanged;
     compared.at_target.rows += unchanged;
     Ok(Some(compared))

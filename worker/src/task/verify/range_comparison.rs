@@ -141,7 +141,9 @@ impl FirstPass {
             let found = MismatchList::from_row_hashes(&pass.source_rows, &pass.target_rows).await?;
             pass.mismatches = range.without_foreign_rows(found).await?;
             let keys = [&*source_keys, &*target_keys];
-            pass.lookup = Box::pin(DifferingKeys::new(range, keys, &pass.mismatches)).await?;
+            // If the keys did not fit on the disk, the range is read again.
+            let lookup = Box::pin(DifferingKeys::new(range, keys, &pass.mismatches)).await;
+            pass.lookup = lookup.unwrap_or_default();
         }
         Ok(pass)
     }

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use common::base::error_code::{Code, ErrorClass};
 use common::plan::TablePlan;
@@ -161,7 +162,7 @@ impl<'a> RangeReader<'a> {
     }
 
     /// Estimates the size of `rows` rows in bytes from the source's statistics.
-    pub(super) fn estimate_bytes(&self, rows: u64) -> u64 {
+    fn estimate_bytes(&self, rows: u64) -> u64 {
         let source = &self.table.source;
         rows.saturating_mul(source.bytes_estimate / source.rows_estimate.max(1))
     }
@@ -399,6 +400,36 @@ impl<'a> RangeReader<'a> {
         Err(Error::permanent(Code::Internal, what))
     }
 
+    /// Applies the job's limits to rows that the servers have compared themselves. The wait for a rate
+    /// limit can far exceed the query, so the progress of equal rows is counted during it.
+    pub(super) async fn throttle_server_scan(
+        &self,
+        mut worked: Duration,
+        scanned_rows: u64,
+        is_equal: bool,
+    ) {
+        const PORTIONS: u64 = 50;
+        let mut left = scanned_rows;
+        loop {
+            let rows = left.min(scanned_rows.div_ceil(PORTIONS));
+            let bytes = self.estimate_bytes(rows);
+            self.ctx
+                .wait_for_throttle(
+                    std::mem::take(&mut worked),
+                    &MonitoredSide::ALL,
+                    (rows, bytes),
+                )
+                .await;
+            if is_equal {
+                self.ctx.meter.add_rows(rows, bytes);
+            }
+            left -= rows;
+            if left == 0 {
+                break;
+            }
+        }
+    }
+
     /// Returns the range's checksum if both servers can compute it themselves and their results are
     /// equal.
     pub async fn matching_server_checksum(&self) -> Result<Option<Digest>> {
@@ -422,27 +453,8 @@ impl<'a> RangeReader<'a> {
         let started = Instant::now();
         let checksums = tokio::try_join!(source.fold(request), target.fold(target_request));
         if let Ok((Some(digest), at_target)) = &checksums {
-            // The wait for a rate limit can far exceed the query, so progress is counted during it.
-            const PORTIONS: u64 = 50;
-            let (mut worked, mut left) = (started.elapsed(), digest.rows);
-            loop {
-                let rows = left.min(digest.rows.div_ceil(PORTIONS));
-                let bytes = self.estimate_bytes(rows);
-                self.ctx
-                    .wait_for_throttle(
-                        std::mem::take(&mut worked),
-                        &MonitoredSide::ALL,
-                        (rows, bytes),
-                    )
-                    .await;
-                if *at_target == Some(*digest) {
-                    self.ctx.meter.add_rows(rows, bytes);
-                }
-                left -= rows;
-                if left == 0 {
-                    break;
-                }
-            }
+            self.throttle_server_scan(started.elapsed(), digest.rows, *at_target == Some(*digest))
+                .await;
         }
         match checksums {
             Ok((at_source, at_target)) => Ok(at_source.filter(|digest| at_target == Some(*digest))),

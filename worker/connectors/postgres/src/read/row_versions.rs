@@ -10,12 +10,13 @@ use async_trait::async_trait;
 use common::row::digest::Digest;
 use common::schema::{Column, TableSchema, WriteCounters};
 use common::verify::changed_rows::{LISTED_KEYS_MAX, RowVersions};
-use connector_base::shared::read::row_count::deadline_ms;
+use connector_base::shared::read::row_count::{self, deadline_ms};
 use connector_base::shared::read::row_versions::RowVersionScanner;
 use connector_base::{ReadRequest, Result, Role};
 
 use super::heap_layout::page_sample;
-use super::reader::{BEGIN_SNAPSHOT, TOLERATES_DAMAGE, range_conditions, relation};
+use super::range_condition::range_condition;
+use super::reader::{BEGIN_SNAPSHOT, TOLERATES_DAMAGE, relation};
 use super::source_write_detection::SERVER_RUN;
 use super::table_identity::qualified_name;
 use crate::connection::quote::{ident, idents, quote_literal};
@@ -82,7 +83,7 @@ impl RowVersionScanner for PgEndpoint {
         }
         // The lock precedes the snapshot, so that the snapshot's catalog describes the scanned table.
         let sql = format!(
-            "{BEGIN_SNAPSHOT}; SET LOCAL jit = off; SET LOCAL enable_sort = off; \
+            "{BEGIN_SNAPSHOT}; SET LOCAL enable_sort = off; \
              LOCK TABLE {} IN ACCESS SHARE MODE; {}",
             relation(self, request),
             scan_query(self, &horizon, request)
@@ -245,16 +246,21 @@ fn rows_query(host: &PgEndpoint, horizon: &Horizon<'_>, request: &ReadRequest) -
     // Like the change log, and unlike a cast, `concat` keeps the padding of `char(n)`.
     let key = Vec::from_iter(key_columns(table).map(|it| format!("concat({})", ident(&it.name))));
     let key = format!("to_json(ARRAY[{}])::text COLLATE \"C\"", key.join(", "));
-    let ranges = range_conditions(host, request).into_iter();
-    let ranges = Vec::from_iter(ranges.map(|it| it.unwrap_or_else(|| "true".to_owned())));
-    let condition = ranges.join(") OR (");
+    let from = relation(host, request);
+    let ranges = Vec::from_iter(row_count::ranges(request).iter().map(|range| {
+        range_condition(&from, &request.key, range).unwrap_or_else(|| "true".to_owned())
+    }));
+    // Under OR, a list of keys could not use the index.
+    let (ranges, keys) = (
+        ranges.join(") OR ("),
+        request.row_condition().unwrap_or("true"),
+    );
     let unchanged = request.row_condition().map_or("NULL", |_| key.as_str());
     // OFFSET keeps the planner from sizing the aggregation for one group per row.
     format!(
         "SELECT {first} AS one, {second} AS two, CASE WHEN {} THEN '+' || {key} ELSE {unchanged} END \
-         AS listed FROM {} t WHERE ({condition}) OFFSET 0",
-        horizon.is_changed("t"),
-        relation(host, request)
+         AS listed FROM {from} t WHERE (({ranges})) AND {keys} OFFSET 0",
+        horizon.is_changed("t")
     )
 }
 
@@ -281,8 +287,12 @@ fn scan_query(host: &PgEndpoint, horizon: &Horizon<'_>, request: &ReadRequest) -
     )
 }
 
-/// Returns `None` for a NULL or duplicate key, which only a damaged table has.
+/// Returns `None` for a NULL or duplicate key, which only a damaged table has, and for a key that
+/// was not valid UTF-8, which a read by key would miss.
 fn parse_versions(lines: &str) -> Option<RowVersions> {
+    if lines.contains(char::REPLACEMENT_CHARACTER) {
+        return None;
+    }
     let mut found = RowVersions::default();
     for line in lines.lines() {
         let mut fields = line.splitn(4, ' ');
@@ -322,6 +332,7 @@ mod tests {
             digest("1 -4 -9 [\"a b\"]\n1 5 7 \n1 8 8 +[\"c\"]"),
             Some(sum)
         );
+        assert_eq!(digest("1 8 8 +[\"\u{fffd}\"]"), None);
         assert_eq!(digest("1   +[null]"), None);
         assert_eq!(digest("2 8 8 +[\"c\"]"), None);
     }
