@@ -19,17 +19,29 @@ const DISTANT: Duration = Duration::from_millis(5);
 pub const JOINED_BYTES: usize = limits::BATCHES_IN_FLIGHT * limits::BATCH_BYTES;
 /// A joined batch is also loaded at this many cells, which limits the driver's memory.
 const JOINED_CELLS: usize = 96 << 10;
+/// Rows are not held back if the first full batch takes this long to arrive, and this many round
+/// trips. Joining would save little, and leave the server idle for seconds in each partition.
+const SLOW_BATCH: Duration = Duration::from_millis(750);
+const SLOW_BATCH_ROUND_TRIPS: u32 = 20;
 
 /// The rows of one table that are held back for a larger statement.
 #[derive(Default)]
 pub struct BatchCoalescer {
-    pub batch_size: BatchSize,
+    batch_size: BatchSize,
+    read_started: Option<Instant>,
+    is_read_slow: bool,
     /// `None` until a full batch justifies the measurement.
     is_distant: Option<bool>,
     held: Option<RowBatch>,
 }
 
 impl BatchCoalescer {
+    /// Called when the read of the source starts.
+    pub fn start(&mut self, batch_size: BatchSize) {
+        self.batch_size = batch_size;
+        self.read_started = Some(Instant::now());
+    }
+
     pub fn is_active(&self) -> bool {
         self.is_distant == Some(true) && !self.batch_size.is_small()
     }
@@ -43,11 +55,18 @@ impl BatchCoalescer {
     ) -> Result<Vec<RowBatch>> {
         if self.is_distant.is_none() && batch.is_full() && !self.batch_size.is_small() {
             let has_room = session.info.max_allowed_packet >= 4 * JOINED_BYTES;
-            // One slow response may come from a busy machine.
-            self.is_distant = Some(has_room && is_slow(session).await? && is_slow(session).await?);
+            let waited = self.read_started.map_or(Duration::ZERO, |at| at.elapsed());
+            let mut round_trip = measure_round_trip(session).await?;
+            if round_trip >= DISTANT {
+                // One slow response may come from a busy machine.
+                round_trip = round_trip.min(measure_round_trip(session).await?);
+            }
+            self.is_distant = Some(has_room && round_trip >= DISTANT);
+            self.is_read_slow = is_slow_batch(waited, round_trip);
         }
         // Each invalid ENUM value causes a warning, and the server counts only 65,535 of them.
         let can_join = self.is_active()
+            && !self.is_read_slow
             && batch.bytes() < INSERT_BATCH_BYTES_MAX
             && batch.columns() == loader.fields.len()
             && loader.count_invalid_enums(&batch, 0, batch.rows()) == 0;
@@ -70,8 +89,25 @@ impl BatchCoalescer {
     }
 }
 
-async fn is_slow(session: &mut MysqlSession) -> Result<bool> {
+async fn measure_round_trip(session: &mut MysqlSession) -> Result<Duration> {
     let started = Instant::now();
     session.run("DO 0").await?;
-    Ok(started.elapsed() >= DISTANT)
+    Ok(started.elapsed())
+}
+
+fn is_slow_batch(waited: Duration, round_trip: Duration) -> bool {
+    waited >= SLOW_BATCH.max(round_trip * SLOW_BATCH_ROUND_TRIPS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_is_slow_only_if_round_trips_hardly_matter() {
+        let ms = Duration::from_millis;
+        assert!(is_slow_batch(ms(1_000), ms(20)));
+        assert!(!is_slow_batch(ms(1_000), ms(100)));
+        assert!(!is_slow_batch(ms(300), ms(5)));
+    }
 }

@@ -123,7 +123,7 @@ impl LoadBackend for XaPartitionLoader {
     }
 
     fn set_batch_size(&mut self, batch_size: BatchSize) {
-        self.coalescer.batch_size = batch_size;
+        self.coalescer.start(batch_size);
     }
 
     async fn load(&mut self, session: &mut MysqlSession, batch: RowBatch) -> Result<()> {
