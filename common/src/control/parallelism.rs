@@ -158,9 +158,7 @@ pub fn workers_desired(state: &State, view: &ClusterView) -> u32 {
         }
         // More workers cannot speed up a job that throttling slows down.
         let bulk = if view.throttles.reasons(state, id).is_empty() {
-            let limit = parallelism
-                .scaling
-                .slot_limit(parallelism.running, state.slots());
+            let limit = parallelism.scaling.slot_limit(parallelism.running);
             parallelism.possible.max(parallelism.running).min(limit)
         } else {
             parallelism.running

@@ -88,6 +88,8 @@ pub(crate) struct ScalingEstimator {
     pub verdict: ScalingVerdict,
     /// The slots to ask for unless the job is saturated. `None` until it runs bulk work.
     trial_slots: Option<u32>,
+    /// The cluster's slots when the job first ran bulk work.
+    initial_slots: Option<u32>,
     /// Consecutive trials that ended in saturation.
     saturated_trials: u32,
     previous: Option<(Millis, BulkActivity)>,
@@ -97,13 +99,12 @@ pub(crate) struct ScalingEstimator {
 }
 
 impl ScalingEstimator {
-    /// Returns the most slots that a job with `running` bulk work units should ask for, in a
-    /// cluster of `slots`.
-    pub fn slot_limit(&self, running: u32, slots: u32) -> u32 {
+    /// Returns the most slots that a job with `running` bulk work units should ask for.
+    pub fn slot_limit(&self, running: u32) -> u32 {
         if let ScalingVerdict::Saturated { slots, .. } = self.verdict {
             return slots;
         }
-        let untried = slots.max(1).saturating_mul(TRIAL_FACTOR);
+        let untried = running.max(1).saturating_mul(TRIAL_FACTOR);
         self.trial_slots.unwrap_or(untried).max(running)
     }
 
@@ -117,15 +118,19 @@ impl ScalingEstimator {
         let Some((at, previous)) = self.previous.replace((now, activity)) else {
             return;
         };
-        if activity.running > 0 && self.trial_slots.is_none() {
-            self.trial_slots = Some(activity.slots.max(1).saturating_mul(TRIAL_FACTOR));
+        // Only the job's share of the initial cluster is doubled without a measurement.
+        if activity.running > 0
+            && *self.initial_slots.get_or_insert(activity.slots) == activity.slots
+        {
+            let doubled = activity.running.saturating_mul(TRIAL_FACTOR);
+            self.trial_slots = self.trial_slots.max(Some(doubled));
         }
         let mut window = std::mem::take(&mut self.window);
         if previous.phase != activity.phase {
-            // Rates of different phases are not comparable. The limit stays until the next sample.
+            // Each phase has its own rate and bottleneck.
             (self.reference, self.saturated_trials) = (None, 0);
-            if self.verdict == ScalingVerdict::Scales {
-                self.verdict = ScalingVerdict::Untested;
+            if let ScalingVerdict::Saturated { slots, .. } = std::mem::take(&mut self.verdict) {
+                self.trial_slots = Some(slots.saturating_mul(TRIAL_FACTOR));
             }
             return;
         }
@@ -155,7 +160,7 @@ impl ScalingEstimator {
         let trial_slots = Some(sample.slots().saturating_mul(TRIAL_FACTOR));
         self.trial_slots = self.trial_slots.max(trial_slots);
         match (self.verdict, self.reference) {
-            (ScalingVerdict::Saturated { retry_at, .. }, Some(_)) if now < retry_at => {}
+            (ScalingVerdict::Saturated { retry_at, .. }, _) if now < retry_at => {}
             (ScalingVerdict::Saturated { .. }, _) => {
                 self.verdict = ScalingVerdict::Untested;
                 self.trial_slots = trial_slots;
@@ -221,7 +226,7 @@ mod tests {
         let run_second = |second: u64| {
             let slots = workers * SLOTS;
             estimator.observe(Millis(second * 1_000), activity_at(second, slots), || true);
-            demand.push(estimator.slot_limit(slots, slots).div_ceil(SLOTS));
+            demand.push(estimator.slot_limit(slots).div_ceil(SLOTS));
             if second.is_multiple_of(15) {
                 workers = demand.iter().rev().take(300).copied().max().unwrap_or(1);
             }
@@ -258,8 +263,8 @@ mod tests {
     }
 
     #[test]
-    fn work_without_a_rate_keeps_the_previous_limit() {
-        for (copy_seconds, expected) in [(0, vec![1, 2]), (100, vec![1, 2, 1])] {
+    fn work_without_a_rate_doubles_the_slots_once() {
+        for (copy_seconds, expected) in [(0, vec![1, 2]), (500, vec![1, 2, 1, 2])] {
             let workers = autoscale(3_600, |at, slots| {
                 let mut activity = activity(at, slots, 100);
                 if at > copy_seconds {
@@ -272,6 +277,19 @@ mod tests {
     }
 
     #[test]
+    fn a_job_in_a_shared_cluster_doubles_only_its_share() {
+        let mut estimator = ScalingEstimator::default();
+        for second in 0..3 {
+            let shared = BulkActivity {
+                slots: 16,
+                ..activity(second, 4, 100)
+            };
+            estimator.observe(Millis(second * 1_000), shared, || true);
+            assert_eq!(estimator.slot_limit(4), 8);
+        }
+    }
+
+    #[test]
     fn manual_changes_of_any_size_are_evaluated() {
         let limit_after = |sizes: &[u32], target_mb: u64, has_backlog: bool| {
             let mut estimator = ScalingEstimator::default();
@@ -279,7 +297,7 @@ mod tests {
                 let activity = activity(second, sizes[second as usize / 40], target_mb);
                 estimator.observe(Millis(second * 1_000), activity, || has_backlog);
             }
-            estimator.slot_limit(1, 1)
+            estimator.slot_limit(1)
         };
         assert_eq!(limit_after(&[16, 20, 24], 100, true), 16);
         assert_eq!(limit_after(&[16, 8], 100, true), 8);
