@@ -358,6 +358,8 @@ fn new_table_note(job: &Job, table: &str) -> String {
             "to copy it, make sure that `sharding` gives it a key or lists it in `reference`, \
              and run `{command}` while CDC is running"
         )
+    } else if job.spec.is_merged() {
+        format!("to copy it, run `{command}` while CDC is running")
     } else {
         format!("to copy it, use `--drift apply`, or run `{command}` while CDC is running")
     };

@@ -560,11 +560,13 @@ pub fn blocking_error(checks: &[Check]) -> Option<Error> {
     let mut failure = Failure::new(code, messages.collect::<Vec<_>>().join("; "));
     for check in &failed {
         let fixes = check.fixes.iter().cloned();
-        match check.end {
-            CheckScope::Target => failure
-                .fixes
-                .extend(fixes.map(check_result_builders::label_target_fix)),
-            CheckScope::Source | CheckScope::Both => failure.fixes.extend(fixes),
+        let fixes: Vec<String> = match check.end {
+            CheckScope::Target => fixes.map(check_result_builders::label_target_fix).collect(),
+            CheckScope::Source | CheckScope::Both => fixes.collect(),
+        };
+        // Both sides can fail the same check.
+        if !failure.fixes.ends_with(&fixes) {
+            failure.fixes.extend(fixes);
         }
     }
     // An interrupted check has no result, so the job retries it.

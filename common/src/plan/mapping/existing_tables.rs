@@ -123,12 +123,10 @@ pub fn adopt_existing_table(
                 }
                 column.clone_from(own);
             }
-            Some(own) => {
-                problems.push(format!(
-                    "column {} is not generated, unlike on the source",
-                    own.name
-                ));
-            }
+            Some(own) => problems.push(format!(
+                "column {} is not generated, unlike on the source",
+                own.name
+            )),
             None => problems.push(format!(
                 "column {} is missing (planned type {})",
                 column.name, column.native_type
@@ -136,9 +134,8 @@ pub fn adopt_existing_table(
         }
     }
     if !problems.is_empty() {
-        mapping
-            .differing
-            .push(format!("target table {name}: {}", problems.join(", ")));
+        let difference = format!("target table {name}: {}", problems.join(", "));
+        mapping.differing.push(difference);
         mapping.fixes.insert(format!(
             "alter {name} on the target, omit the columns with a `drop` rule, or exclude the \
              table with -x"
