@@ -2,14 +2,16 @@
 #   docker build -f deploy/Dockerfile -t sterna .
 # Mount a TLS directory that user 10001 can read and name it in STERNA_TLS_DIR, as compose.yaml does.
 FROM rust:1.95-slim-bookworm AS build
-# SQLite and the TLS library need a C compiler. protoc is not required.
+# SQLite and the TLS library need a C compiler, and the license notices need Python.
+# protoc is not required.
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends build-essential \
+    && apt-get install -y --no-install-recommends build-essential python3 \
     && rm -rf /var/lib/apt/lists/*
 WORKDIR /project
 COPY . .
 RUN cargo build --locked --profile dist --bin sterna \
     && install -D target/dist/sterna /out/sterna \
+    && scripts/third_party_notices.py > /out/THIRD-PARTY-NOTICES \
     && install -d -m 0750 /out/var
 
 FROM debian:bookworm-slim
@@ -21,6 +23,7 @@ RUN apt-get update \
 RUN groupadd --gid 10001 sterna \
     && useradd --uid 10001 --gid 10001 --no-create-home --shell /usr/sbin/nologin sterna
 COPY --from=build /out/sterna /usr/local/bin/sterna
+COPY --from=build /project/LICENSE /out/THIRD-PARTY-NOTICES /usr/share/doc/sterna/
 COPY deploy/switch/pgbouncer deploy/switch/haproxy /usr/local/lib/sterna/
 COPY --from=build --chown=10001:10001 /out/var /var/lib/sterna
 # Numeric, so that Kubernetes can verify runAsNonRoot. The Helm chart uses the same IDs.

@@ -73,10 +73,12 @@ async fn assert_installed(dir: &TestDir, root: &str, prefix: &str) {
         ("share/man/man1/sterna.1.gz", 0o644),
         ("share/man/man1/sterna-worker.1.gz", 0o644),
         ("share/doc/sterna/LICENSE", 0o644),
+        ("share/doc/sterna/THIRD-PARTY-NOTICES", 0o644),
     ] {
         assert_eq!(permissions(Path::new(&installed(path))), mode, "{path}");
     }
     let read = |path: &str| fs::read_to_string(installed(path)).expect("readable");
+    assert_notices(&read("share/doc/sterna/THIRD-PARTY-NOTICES"));
     for name in UNITS {
         let unit = read(&format!("lib/systemd/system/{name}"));
         let start = format!("\nExecStart={prefix}/bin/sterna ");
@@ -91,6 +93,29 @@ async fn assert_installed(dir: &TestDir, root: &str, prefix: &str) {
     let clone = ["clone", &source, &target, "--state-dir", &state, "-o=json"];
     let copied = program(dir, &installed("bin/sterna"), &clone).ok().await;
     assert_eq!(copied.json()["report"]["rows"], 100, "{copied}");
+}
+
+/// Checks that the notices cover the code in the binary, and no test or build dependency.
+fn assert_notices(notices: &str) {
+    let is_listed = |name: &str| notices.contains(&format!("\n{name} "));
+    // The crate `openraft` has no license file.
+    for name in ["tokio", "ring", "openraft", "SQLite", "Zstandard", "uPlot"] {
+        assert!(is_listed(name), "{name} is missing");
+    }
+    for name in ["criterion", "protox", "sterna-common"] {
+        assert!(!is_listed(name), "{name} is listed");
+    }
+    // The texts of Parquet, SQLite, Zstandard and uPlot.
+    for text in [
+        "developed at\nThe Apache Software Foundation",
+        "The author disclaims copyright",
+        "For Zstandard software",
+        "Leon Sorokin",
+    ] {
+        assert!(notices.contains(text), "{text} is missing");
+    }
+    // Many crates share this notice.
+    assert_eq!(notices.matches("This project is dual-licensed").count(), 1);
 }
 
 async fn assert_upgrade_and_purge_keep_the_users_files(dir: &TestDir, deb: &str) {
