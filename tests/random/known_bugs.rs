@@ -28,20 +28,12 @@ impl KnownBug {
     }
 }
 
-pub const KNOWN_BUGS: &[KnownBug] = &[
-    KnownBug {
-        summary: "a rule gives a serial column a second sequence",
-        trigger: "from-postgres same-engine serial-key rename-rule|mask-rule",
-        example: "postgres postgres copy rename-rule serial-key",
-        symptoms: "definitions",
-    },
-    KnownBug {
-        summary: "a rule changes the types and constraint names of a SQLite table",
-        trigger: "from-sqlite same-engine rename-rule|mask-rule",
-        example: "sqlite sqlite copy rename-rule mask-rule",
-        symptoms: "definitions",
-    },
-];
+pub const KNOWN_BUGS: &[KnownBug] = &[KnownBug {
+    summary: "a rule changes the types and constraint names of a SQLite table",
+    trigger: "from-sqlite same-engine rename-rule|mask-rule",
+    example: "sqlite sqlite copy rename-rule mask-rule",
+    symptoms: "definitions",
+}];
 
 #[test]
 fn every_example_is_supported_and_has_its_trigger() {

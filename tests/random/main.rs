@@ -342,6 +342,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow source-publication cutover reload",
         "postgres postgres follow append row-filter target-rows",
         "postgres postgres follow rename-rule add-index",
+        "postgres postgres copy rename-rule serial-key",
         "mariadb postgres apply truncate add-column",
         "postgres postgres follow truncate add-column",
     ];

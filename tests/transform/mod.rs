@@ -3,3 +3,4 @@
 mod case_insensitive;
 mod rules;
 mod scope;
+mod sequences;

@@ -312,6 +312,12 @@ pub trait Dialect: Sync {
         let _ = table;
     }
 
+    /// Extends the range of the sequence among `objects` from which `column` draws its values, for
+    /// a cast of the column to an integer of `bits`.
+    fn widen_sequence(&self, column: &Column, bits: u8, objects: &mut [SchemaObject]) {
+        let _ = (column, bits, objects);
+    }
+
     /// Returns the offset of the partitioning clause in a table's options, if there is one.
     fn partitions_in(&self, options: &str) -> Option<usize> {
         let _ = options;

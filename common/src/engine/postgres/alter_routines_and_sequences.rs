@@ -1,6 +1,6 @@
 //! Generates the statements that alter PostgreSQL routines, views and sequences in place.
 
-use crate::schema::SchemaObject;
+use crate::schema::{Column, ColumnDefault, SchemaObject};
 use crate::sql::lexer::Syntax;
 
 /// Returns the statements that alter an object from `before` to `now`, or `None` if it
@@ -51,6 +51,38 @@ fn added_columns(before: &SchemaObject, now: &SchemaObject) -> Option<Vec<String
 fn is_immutable(routine: &SchemaObject) -> bool {
     let create = routine.statements.first();
     create.is_some_and(|create| create.contains("\n IMMUTABLE"))
+}
+
+/// Implements `Dialect::widen_sequence`. A maximum below that of the former type is kept.
+pub fn widen_sequence(column: &Column, bits: u8, objects: &mut [SchemaObject]) {
+    const TYPES: [(u8, &str, i64); 3] = [
+        (16, "smallint", i16::MAX as i64),
+        (32, "integer", i32::MAX as i64),
+        (64, "bigint", i64::MAX),
+    ];
+    let Some(ColumnDefault::Expression(call)) = &column.default else {
+        return;
+    };
+    let Some((_, wide_type, wide_max)) = TYPES.iter().find(|wide| wide.0 == bits) else {
+        return;
+    };
+    let is_called = |object: &&mut SchemaObject| {
+        let name = object.name.replace('\'', "''");
+        object.kind == "sequence" && call.starts_with(&format!("nextval('{name}'"))
+    };
+    let sequence = objects.iter_mut().find(is_called);
+    let Some(create) = sequence.and_then(|it| it.statements.first_mut()) else {
+        return;
+    };
+    for (_, narrow_type, narrow_max) in TYPES.iter().filter(|narrow| narrow.0 < bits) {
+        if let Some((head, options)) = create.rsplit_once(&format!(" AS {narrow_type} START ")) {
+            let options = options.replace(
+                &format!(" MAXVALUE {narrow_max} "),
+                &format!(" MAXVALUE {wide_max} "),
+            );
+            *create = format!("{head} AS {wide_type} START {options}");
+        }
+    }
 }
 
 /// Returns the minimum and maximum value of a sequence.

@@ -391,6 +391,10 @@ impl Dialect for PostgresDialect {
         schema_rename::rename_default_schema(object, moves)
     }
 
+    fn widen_sequence(&self, column: &Column, bits: u8, objects: &mut [SchemaObject]) {
+        alter_routines_and_sequences::widen_sequence(column, bits, objects);
+    }
+
     fn respell(&self, version: &str, tables: Vec<&mut TableSchema>, objects: &mut [SchemaObject]) {
         if major_version(version) < Some(16) {
             return;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::engine::{RenameOutcome, type_name_parser};
+use crate::plan::mapping::find_source_cast;
 use crate::plan::naming;
 use crate::schema::inventory::{Consequence, Item, Notes, Reason};
 use crate::schema::policies::{restricted_table, revealed_table};
-use crate::schema::{SchemaObject, TableSchema, object_dependencies};
+use crate::schema::{CanonicalType, SchemaObject, TableSchema, object_dependencies};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, TableRule};
 
@@ -32,6 +33,10 @@ pub(crate) fn apply_to_objects(
 ) -> Vec<SchemaObject> {
     object_dependencies::resolve_table_dependencies(&mut objects, tables.iter().copied());
     let rules = spec.rules_by_table();
+    for table in tables {
+        let rule = rules.get(table.full_name().as_str()).copied();
+        widen_cast_sequences(table, rule, spec, &mut objects);
+    }
     let changed: Vec<&TableSchema> = tables
         .iter()
         .copied()
@@ -81,6 +86,25 @@ pub(crate) fn apply_to_objects(
         )));
     }
     rename_schemas(retained, spec, notes)
+}
+
+/// Lets the sequence of a column that is cast to a wider integer use the new range.
+fn widen_cast_sequences(
+    table: &TableSchema,
+    rule: Option<&TableRule>,
+    spec: &JobSpec,
+    objects: &mut [SchemaObject],
+) {
+    let Some(engine) = spec.target.engine() else {
+        return;
+    };
+    for column in table.columns.iter().filter(|column| column.auto_increment) {
+        let cast = find_source_cast(spec, rule, &column.name, column);
+        let cast = cast.and_then(|cast| type_name_parser::parse_canonical_type(engine, cast));
+        if let Some(CanonicalType::Int { bits, .. }) = cast {
+            engine.dialect().widen_sequence(column, bits, objects);
+        }
+    }
 }
 
 /// Returns whether an object's definition references the table. Text matches in types and sequences

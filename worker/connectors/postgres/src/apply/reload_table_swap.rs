@@ -25,6 +25,7 @@ use crate::catalog::objects::CREATE_POLICY;
 use crate::catalog::table_queries::{is_chunk, options_sql};
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
+use crate::ddl::column_sequences::ownership_statements;
 use crate::ddl::foreign_keys::recreate_key_sql;
 use crate::ddl::reload_staging_tables::{
     BOUNDS_CONSTRAINT, attach_statement, inheritance_parents, sequence_ownership_statements,
@@ -393,11 +394,14 @@ async fn detach_dependents(
     );
     // Attach the sequences before the table's owner is restored, so that they change owner with the
     // table.
-    if sql_builder::uses_native_ddl(&swap.table) {
-        post_swap
-            .dependents
-            .extend(sequence_ownership_statements(&swap.table));
-    }
+    post_swap
+        .dependents
+        .extend(if sql_builder::uses_native_ddl(&swap.table) {
+            sequence_ownership_statements(&swap.table)
+        } else {
+            let release = ["OWNED BY NONE", "OWNER TO CURRENT_USER"];
+            ownership_statements(&swap.table, &name, &release)
+        });
     let Some(old) = relation_oid(&mut ddl.session, &name).await? else {
         return Ok(());
     };

@@ -7,6 +7,7 @@
 
 pub(crate) mod alter_enum;
 pub(crate) mod citext;
+pub(crate) mod column_sequences;
 pub(crate) mod create_objects;
 pub(crate) mod drop_existing;
 pub(crate) mod dry_run;

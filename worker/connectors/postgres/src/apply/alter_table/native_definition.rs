@@ -4,15 +4,11 @@
 use common::engine::top_level_words;
 use common::plan::TablePlan;
 use common::schema::{CheckConstraint, Column};
-use common::sql::lexer::Syntax;
 
 use crate::connection::quote::{ident, idents};
+pub use crate::ddl::column_sequences::{OwnedSequence, SYNTAX};
+use crate::ddl::column_sequences::{planned_sequence, serial_default};
 use crate::ddl::sql_builder;
-
-pub const SYNTAX: Syntax = Syntax {
-    escape_strings: true,
-    ..Syntax::STANDARD
-};
 
 /// A table's native DDL, split into words.
 pub struct NativeDefinition<'a> {
@@ -20,34 +16,6 @@ pub struct NativeDefinition<'a> {
     statements: Vec<Vec<&'a str>>,
     /// The columns and constraints of CREATE TABLE.
     items: Vec<Vec<&'a str>>,
-}
-
-/// The sequence of an identity or serial column.
-pub struct OwnedSequence {
-    /// The name as written in SQL.
-    pub name: String,
-    /// `ALWAYS` or `BY DEFAULT` for an identity column.
-    pub identity: Option<&'static str>,
-    /// The contents of the parentheses after `AS IDENTITY`.
-    pub options: String,
-}
-
-impl OwnedSequence {
-    pub fn unqualified_name(&self) -> String {
-        SYNTAX
-            .tokens(&self.name)
-            .last()
-            .map(|name| name.value())
-            .unwrap_or_default()
-    }
-
-    pub fn identity_clause(&self) -> Option<String> {
-        let clause = format!("GENERATED {} AS IDENTITY", self.identity?);
-        Some(match self.options.as_str() {
-            "" => clause,
-            options => format!("{clause} ({options})"),
-        })
-    }
 }
 
 pub fn inside_parentheses(sql: &str) -> &str {
@@ -125,10 +93,9 @@ impl<'a> NativeDefinition<'a> {
     }
 
     pub fn default_expression(&self, column: &Column) -> Option<String> {
-        let default = column
-            .default
-            .as_ref()
-            .filter(|_| self.is_native() || !column.auto_increment)?;
+        let default = column.default.as_ref().filter(|_| {
+            self.is_native() || !column.auto_increment || serial_default(column).is_some()
+        })?;
         let Some(words) = self.column_clause(&column.name, &["DEFAULT"]) else {
             return Some(sql_builder::default_expression(default, &column.canonical));
         };
@@ -155,10 +122,7 @@ impl<'a> NativeDefinition<'a> {
             options: options.to_owned(),
         };
         if !self.is_native() {
-            let name = ident(&format!("{}_{}_seq", self.plan.target.name, column.name));
-            return column
-                .auto_increment
-                .then(|| sequence(&name, Some("BY DEFAULT"), ""));
+            return planned_sequence(self.plan, column);
         }
         if let Some([options, ..]) = self.column_clause(&column.name, &["AS", "IDENTITY"]) {
             let options = inside_parentheses(options);

@@ -58,7 +58,10 @@ pub fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Co
             if former.is_some_and(|former| former.unqualified_name() == *current) {
                 script.rename_relation(table, current, &planned.unqualified_name());
             }
-            if table.after.is_native() && (is_changed || table.change.is_retyped(&column.name)) {
+            let is_serial = planned.identity.is_none() && !existing.is_identity;
+            if (table.after.is_native() || is_serial)
+                && (is_changed || table.change.is_retyped(&column.name))
+            {
                 redefine(script, table, &name, planned);
             }
             return;
