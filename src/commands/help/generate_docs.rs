@@ -100,12 +100,22 @@ mod tests {
     }
 
     #[test]
-    fn the_single_page_has_the_help_of_every_command() {
+    fn the_command_pages_describe_every_option_and_a_shared_one_once() {
+        let pages: String = render_command_pages()
+            .into_iter()
+            .map(|(_, page)| page)
+            .collect();
         let single = render_single_page();
-        for (name, page) in render_command_pages() {
-            for block in page.split("```").skip(1).step_by(2) {
-                assert!(single.contains(block), "{name}: {block}");
-            }
+        // clap indents the description of an option by ten spaces.
+        let descriptions = single.lines().filter(|line| line.starts_with("          "));
+        for line in descriptions.filter(|line| !line.starts_with("           ")) {
+            assert!(
+                pages.contains(line) || line.contains("Print help"),
+                "{line}"
+            );
+        }
+        for option in ["--tls-dir <DIR>\n", "--map-schema <FROM=TO>\n"] {
+            assert_eq!(pages.matches(option).count(), 1, "{option}");
         }
     }
 
