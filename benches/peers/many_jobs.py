@@ -10,7 +10,6 @@ import argparse
 import contextlib
 import dataclasses
 import hashlib
-import json
 import pathlib
 import signal
 import subprocess
@@ -18,58 +17,21 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
+from collections.abc import Iterator
 
 import servers
+from accounts import (
+    Server,
+    application_client,
+    create_accounts,
+    create_database,
+    migrator_url,
+    session,
+)
+from raft_cluster import Cluster, wait_for
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 DELAY_MAX_SECONDS = 15
-Server = servers.PostgreSQL | servers.MariaDB
-
-
-def wait_for(what: str, condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 600
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"timed out waiting for {what}")
-        time.sleep(1)
-
-
-def application_client(server: Server, database: str) -> list[str]:
-    """Returns the client command of an account that cannot use the administrators' connections."""
-    if isinstance(server, servers.PostgreSQL):
-        return [*server.client(database), "-U", "app"]
-    return [*server.client(), "-uapp", "--batch", "--skip-column-names", "--unbuffered", database]
-
-
-def create_accounts(server: Server) -> None:
-    if server.engine == "postgres":
-        server.sql("CREATE ROLE app LOGIN; CREATE ROLE migrator LOGIN REPLICATION IN ROLE app;"
-                   "GRANT SET ON PARAMETER session_replication_role TO migrator")
-    else:
-        server.sql("CREATE USER app, migrator; GRANT ALL ON `job%`.* TO app, migrator;"
-                   "GRANT ALL ON `sterna%`.* TO migrator; GRANT SELECT ON mysql.proc TO migrator;"
-                   "GRANT REPLICATION CLIENT, REPLICATION SLAVE, PROCESS, RELOAD ON *.* TO migrator")
-    create_database(server, "job_login")
-
-
-def create_database(server: Server, name: str) -> None:
-    server.sql(f"CREATE DATABASE {name}" + (" OWNER app" if server.engine == "postgres" else ""))
-    if server.engine == "postgres":
-        server.sql("ALTER DEFAULT PRIVILEGES FOR ROLE migrator GRANT SELECT ON TABLES TO app", name)
-
-
-@contextlib.contextmanager
-def session(server: Server, database: str) -> Iterator[Callable[[str], str]]:
-    """Yields a function that runs SQL on one application connection, and returns one line."""
-    command = application_client(server, database)
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as client:
-        def query(sql: str) -> str:
-            assert client.stdin and client.stdout
-            print(sql + ";", file=client.stdin, flush=True)
-            return client.stdout.readline()
-        yield query
 
 
 @dataclasses.dataclass
@@ -92,6 +54,9 @@ class Job:
                   f"INSERT INTO t SELECT seq, 0, repeat(md5(concat(seq)), 6) FROM {numbers}; SELECT 1")
         self.source.sql("ANALYZE t" if self.source.engine == "postgres" else "ANALYZE TABLE t", self.name)
 
+    def submit(self, cluster: Cluster, options: str) -> None:
+        cluster.submit(self.name, migrator_url(self.source, self.name), migrator_url(self.target, self.name), options)
+
     def write(self) -> None:
         """Commits one transaction per second, and reads the latest one back from the target."""
         with contextlib.ExitStack() as sessions:
@@ -113,71 +78,6 @@ class Job:
         def digest(server: Server) -> bytes:
             return hashlib.sha256(server.sql("SELECT * FROM t ORDER BY id", self.name).encode()).digest()
         return digest(self.source) == digest(self.target)
-
-
-class Cluster:
-    """Three coordinators and a varying number of workers."""
-
-    def __init__(self, sterna: pathlib.Path, folder: pathlib.Path, slots: int) -> None:
-        self.sterna, self.folder, self.slots = sterna, folder, slots
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.coordinators = {name: f"127.0.0.1:{servers.free_port()}" for name in ("c1", "c2", "c3")}
-        for name in self.coordinators:
-            self.start_coordinator(name, expected=3)
-
-    def addresses(self) -> str:
-        return ",".join(self.coordinators.values())
-
-    def start(self, name: str, *arguments: str) -> None:
-        with open(self.folder / f"{name}.log", "ab") as log:
-            command = [str(self.sterna), *arguments, "--name", name, "--join", self.addresses()]
-            self.processes[name] = subprocess.Popen(command, stdout=log, stderr=log)
-
-    def start_coordinator(self, name: str, expected: int) -> None:
-        self.start(name, "coordinator", "--listen", self.coordinators[name], "--bootstrap-expect", str(expected),
-                   "--data-dir", str(self.folder / name))
-        wait_for(name, lambda: "listening" in (self.folder / f"{name}.log").read_text())
-
-    def start_workers(self, *numbers: int) -> None:
-        for number in numbers:
-            self.start(f"w{number}", "worker", "--slots", str(self.slots))
-
-    def stop(self, how: signal.Signals, *names: str) -> None:
-        for name in names:
-            self.processes[name].send_signal(how)
-        for name in names:
-            self.processes.pop(name).wait()
-
-    def replace_coordinator(self, old: str, new: str) -> None:
-        self.coordinators[new] = f"127.0.0.1:{servers.free_port()}"
-        self.start_coordinator(new, expected=0)
-        self.run("operator", "raft", "add-peer", new, self.coordinators[new])
-        self.run("operator", "raft", "remove-peer", old)
-        del self.coordinators[old]
-        self.stop(signal.SIGTERM, old)
-
-    def run(self, *arguments: str) -> str:
-        command = [str(self.sterna), "-C", self.addresses(), *arguments]
-        done = subprocess.run(command, capture_output=True, text=True, check=False)
-        if done.returncode != 0:
-            raise SystemExit(f"sterna {' '.join(arguments)} failed:\n{done.stdout}{done.stderr}")
-        return done.stdout
-
-    def submit(self, job: Job, options: str) -> None:
-        scheme = "postgres" if job.source.engine == "postgres" else "mysql"
-        source, target = (f"{scheme}://migrator@127.0.0.1:{side.port}/{job.name}" for side in (job.source, job.target))
-        file = self.folder / f"{job.name}.toml"
-        file.write_text(f'name = "{job.name}"\nsource.url = "{source}"\ntarget.url = "{target}"\n{options}\n')
-        self.run("apply", "-f", str(file))
-
-    def status(self, job: Job) -> dict[str, Any]:
-        status: dict[str, Any] = json.loads(self.run("status", "-j", job.name, "-o", "json"))
-        if status["phase"] == "Failed":
-            raise SystemExit(self.run("status", "-j", job.name))
-        return status
-
-    def wait_phase(self, job: Job, phase: str) -> None:
-        wait_for(f"{job.name} to be {phase}", lambda: self.status(job)["phase"] == phase)
 
 
 class Application:
@@ -234,7 +134,7 @@ class Application:
 def wait_for_admission(cluster: Cluster, jobs: list[Job]) -> None:
     """Waits until every job either replicates or is queued."""
     def is_settled(job: Job) -> bool:
-        status = cluster.status(job)
+        status = cluster.status(job.name)
         job.is_streaming = status["phase"] == "Following"
         return job.is_streaming or "queued" in status
     wait_for("admission", lambda: all(job.is_streaming or is_settled(job) for job in jobs))
@@ -249,8 +149,7 @@ def change_cluster(cluster: Cluster, application: Application) -> None:
         with application.step(f"replace coordinator {number}"):
             cluster.replace_coordinator(f"c{number}", f"c{number + 3}")
     with application.step("kill the leader"):
-        peers = json.loads(cluster.run("operator", "raft", "list-peers", "-o", "json"))["peers"]
-        cluster.stop(signal.SIGKILL, *(peer["name"] for peer in peers if peer["state"] == "leader"))
+        cluster.stop(signal.SIGKILL, cluster.leader())
     with application.step("kill a worker"):
         cluster.stop(signal.SIGKILL, "w1")
     with application.step("7 to 2 workers"):
@@ -260,28 +159,28 @@ def change_cluster(cluster: Cluster, application: Application) -> None:
 def migrate(cluster: Cluster, application: Application, copy: Job, rows: int) -> None:
     cluster.start_workers(1, 2)
     # The rate limit makes the copy outlast all changes to the cluster.
-    cluster.submit(copy, f'throttle.max_rate.rows = "{rows // 900}/s"')
-    cluster.wait_phase(copy, "Copying")
+    copy.submit(cluster, f'throttle.max_rate.rows = "{rows // 900}/s"')
+    cluster.wait_phase(copy.name, "Copying")
     for job in application.jobs:
-        cluster.submit(job, 'follow.mode = "live"')
+        job.submit(cluster, 'follow.mode = "live"')
     for _ in range(2):
         wait_for_admission(cluster, application.jobs)
         application.wait_replicated()
     print(f"{len(application.streams())} of {len(application.jobs)} CDC jobs admitted", flush=True)
     change_cluster(cluster, application)
-    if cluster.status(copy)["phase"] != "Copying":
+    if cluster.status(copy.name)["phase"] != "Copying":
         raise SystemExit("the copy ended before the changes to the cluster")
     cluster.run("set", "-j", copy.name, "--unset", "throttle.max_rate")
     with application.step("finish the copy at full speed"):
-        cluster.wait_phase(copy, "Completed")
+        cluster.wait_phase(copy.name, "Completed")
     # Completing the admitted jobs lets the queued ones start.
     for job in sorted(application.jobs, key=lambda job: not job.is_streaming):
-        cluster.wait_phase(job, "Following")
+        cluster.wait_phase(job.name, "Following")
         job.stop.set()
         application.writers[job.name].join()
         cluster.run("complete", "-j", job.name, "--yes")
     for job in (copy, *application.jobs):
-        cluster.wait_phase(job, "Completed")
+        cluster.wait_phase(job.name, "Completed")
         if not job.is_equal():
             application.errors.append(f"{job.name}: the source and the target differ")
 
@@ -315,6 +214,7 @@ def main() -> None:
         copy.create(options.rows)
         cluster = Cluster(options.sterna, folder, options.slots)
         cleanup.callback(lambda: cluster.stop(signal.SIGKILL, *cluster.processes))
+        cluster.bootstrap()
         application = Application(hosts, jobs)
         try:
             migrate(cluster, application, copy, options.rows)
