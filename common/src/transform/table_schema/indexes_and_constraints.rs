@@ -54,6 +54,13 @@ pub fn adjust_indexes(
                 )));
                 return false;
             }
+            if followed.is_none() && native.contains(" ADD CONSTRAINT ") {
+                notes.push(format!(
+                    "{full_name}: constraint {} becomes a unique index, which ON CONFLICT ON CONSTRAINT \
+                     cannot name",
+                    index.name
+                ));
+            }
             index.native = followed;
         }
         for column in &mut index.columns {

@@ -4,7 +4,7 @@
 
 use common::engine::top_level_words;
 use common::plan::TablePlan;
-use common::schema::{Column, ColumnDefault};
+use common::schema::{CanonicalType, Column, ColumnDefault};
 use common::sql::lexer::Syntax;
 
 use crate::connection::quote::{ident, qualified, quote_literal};
@@ -27,6 +27,11 @@ pub struct OwnedSequence {
 impl OwnedSequence {
     pub fn unqualified_name(&self) -> String {
         unqualified(&self.name)
+    }
+
+    /// Returns whether the sequence stands for another engine's counter, which has no options.
+    pub fn is_other_engine(&self) -> bool {
+        self.identity.is_some() && self.options.is_empty()
     }
 
     pub fn identity_clause(&self) -> Option<String> {
@@ -73,41 +78,40 @@ pub fn planned_sequence(plan: &TablePlan, column: &Column) -> Option<OwnedSequen
     };
     // A column can own one sequence and draw from another, such as one that all tables share.
     let called = called_sequence(call)?;
-    let is_called =
-        |source: &&Column| serial_default(source).and_then(called_sequence) == Some(called.clone());
-    let owned = source
-        .filter(is_called)
-        .and_then(|source| source_serial(plan, source));
+    let source_call = source.and_then(serial_default).and_then(called_sequence);
+    let owned = source.and_then(|source| source_serial(plan, source));
+    let other = owned.filter(|owned| source_call.as_deref() != Some(*owned));
     Some(OwnedSequence {
-        name: in_target_schema(plan, &owned.unwrap_or(called)),
+        name: other.map_or(called, str::to_owned),
         identity: None,
         options: String::new(),
     })
 }
 
-/// Returns the unqualified name of the sequence in a `nextval` call.
+/// Returns the name of the sequence in a `nextval` call, as the plan's objects spell it.
 fn called_sequence(call: &str) -> Option<String> {
     let (name, _) = call.strip_prefix("nextval('")?.split_once("'::")?;
-    Some(unqualified(&name.replace("''", "'")))
+    Some(name.replace("''", "'"))
 }
 
 /// An owned sequence is always in its table's schema.
 fn in_target_schema(plan: &TablePlan, name: &str) -> String {
+    let name = unqualified(name);
     match &plan.target.schema {
-        Some(schema) => qualified(schema, name),
-        None => ident(name),
+        Some(schema) => qualified(schema, &name),
+        None => ident(&name),
     }
 }
 
-/// Returns the unqualified name of the sequence that a source column owns.
-fn source_serial(plan: &TablePlan, source: &Column) -> Option<String> {
+/// Returns the name of the sequence that a source column owns.
+fn source_serial<'a>(plan: &'a TablePlan, source: &Column) -> Option<&'a str> {
     let suffix = format!(".{}", ident(&source.name));
     let statements = SYNTAX.split(plan.source.native_ddl.as_deref()?, ";\n");
     statements
         .into_iter()
         .find_map(|sql| match top_level_words(SYNTAX, sql)[..] {
             ["ALTER", "SEQUENCE", name, "OWNED", "BY", owner] if owner.ends_with(&suffix) => {
-                Some(unqualified(name))
+                Some(name)
             }
             _ => None,
         })
@@ -125,11 +129,10 @@ fn source_identity(plan: &TablePlan, source: &Column, target: &Column) -> Option
     let ["SEQUENCE", "NAME", name, listed @ ..] = &listed[..] else {
         return None;
     };
-    let name = in_target_schema(plan, &unqualified(name));
+    let name = in_target_schema(plan, name);
     // A renamed table may be one of several whose sequences have the same name on their sources.
     let is_named = plan.source.name == plan.target.name;
     let mut options = Vec::from_iter(is_named.then(|| format!("SEQUENCE NAME {name}")));
-    let is_retyped = source.canonical != target.canonical;
     for (option, last_word) in [
         ("START WITH", "WITH"),
         ("INCREMENT BY", "BY"),
@@ -138,13 +141,14 @@ fn source_identity(plan: &TablePlan, source: &Column, target: &Column) -> Option
         ("CACHE", "CACHE"),
     ] {
         let pair = listed.windows(2).find(|pair| pair[0] == last_word)?;
-        let value: i64 = pair[1].parse().ok()?;
-        // The limit of the former type gives way to that of the new one.
-        let mut limits = [15, 31, 63].into_iter().map(|bits| 1i128 << bits);
-        let is_type_limit = limits.any(|limit| [limit - 1, -limit].contains(&value.into()));
-        if !(is_retyped && is_type_limit) {
-            options.push(format!("{option} {value}"));
-        }
+        let value: i128 = pair[1].parse().ok()?;
+        // After a cast, the limit of the new type replaces that of the former.
+        let value = match (option, integer_max(source)?, integer_max(target)?) {
+            ("MAXVALUE", former, new) if value == former => new,
+            ("MINVALUE", former, new) if value == -former - 1 => -new - 1,
+            _ => value,
+        };
+        options.push(format!("{option} {value}"));
     }
     options.extend(listed.contains(&"CYCLE").then(|| "CYCLE".to_owned()));
     let is_always = words[..keyword].contains(&"ALWAYS");
@@ -155,6 +159,13 @@ fn source_identity(plan: &TablePlan, source: &Column, target: &Column) -> Option
     })
 }
 
+fn integer_max(column: &Column) -> Option<i128> {
+    match column.canonical {
+        CanonicalType::Int { bits, .. } => Some((1 << (bits - 1)) - 1),
+        _ => None,
+    }
+}
+
 /// Returns the statements that make the serial columns of `table`, an SQL name, own their sequences,
 /// after the `first` actions on each sequence. They skip a staging table, whose schema lacks them.
 pub fn ownership_statements(plan: &TablePlan, table: &str, first: &[&str]) -> Vec<String> {
@@ -163,7 +174,7 @@ pub fn ownership_statements(plan: &TablePlan, table: &str, first: &[&str]) -> Ve
         let Some(serial) = planned_sequence(plan, column).filter(|it| it.identity.is_none()) else {
             continue;
         };
-        let (sequence, column) = (serial.name, ident(&column.name));
+        let (sequence, column) = (in_target_schema(plan, &serial.name), ident(&column.name));
         let owned = format!("OWNED BY {table}.{column}");
         let actions = first.iter().copied().chain([owned.as_str()]);
         let alter = actions.map(|action| format!("ALTER SEQUENCE IF EXISTS {sequence} {action}"));

@@ -27,6 +27,8 @@ struct TargetSequence {
     is_own: Option<bool>,
     /// True if a column default of a job table uses the sequence.
     is_asked: bool,
+    /// True if a column default of a table outside the job uses the sequence.
+    serves_others: bool,
     step: i64,
 }
 
@@ -65,8 +67,10 @@ pub async fn with_safe_sequence_values(
             continue;
         };
         let mode = forward_move(&sequence.name, &columns, &shared);
-        let is_forward_only =
-            appends || mode == SequenceMove::Shared || !sequence.is_own.unwrap_or(is_alone);
+        let is_forward_only = appends
+            || mode == SequenceMove::Shared
+            || sequence.serves_others
+            || !sequence.is_own.unwrap_or(is_alone);
         // A shard's part of a cycle may begin after the value, which a plain `setval` would refuse.
         let (mode, kept) = match work.spec.fills_shard() {
             true if is_forward_only => (SequenceMove::Shared, 0),
@@ -125,7 +129,9 @@ async fn read_target_sequences(
          q.seqrelid::regclass::text AS name, CASE WHEN d.refobjid IS NOT NULL THEN d.refobjid IN (TABLE own) END AS \
          is_own, EXISTS (SELECT FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
          'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = q.seqrelid AND a.adrelid IN \
-         (TABLE own)) AS is_asked, q.seqincrement AS step FROM pg_sequence q LEFT JOIN pg_depend d ON d.classid = \
+         (TABLE own)) AS is_asked, EXISTS (SELECT FROM pg_depend u JOIN pg_attrdef a ON a.oid = u.objid WHERE u.classid = \
+         'pg_attrdef'::regclass AND u.refclassid = 'pg_class'::regclass AND u.refobjid = q.seqrelid AND a.adrelid NOT IN \
+         (TABLE own)) AS serves_others, q.seqincrement AS step FROM pg_sequence q LEFT JOIN pg_depend d ON d.classid = \
          'pg_class'::regclass AND d.objid = q.seqrelid AND d.refclassid = 'pg_class'::regclass AND d.refobjsubid > 0 \
          AND d.deptype IN ('a', 'i')"
     );

@@ -13,7 +13,7 @@ use common::schema::{
 
 use super::citext;
 use super::column_sequences::{
-    OwnedSequence, ownership_statements, planned_sequence, serial_default,
+    OwnedSequence, SYNTAX, ownership_statements, planned_sequence, serial_default,
 };
 use crate::catalog::hypertables;
 use crate::catalog::tables::ATTACH_SEPARATOR;
@@ -181,7 +181,19 @@ pub fn restore_primary_key_sql(table: &TableSchema, default_schema: &str) -> Str
 
 fn primary_key_clause(table: &TableSchema) -> String {
     let columns = table.primary_key.iter().map(String::as_str);
-    format!("PRIMARY KEY ({})", idents(columns))
+    let native = table
+        .native_key
+        .as_deref()
+        .and_then(|sql| SYNTAX.split(sql, ";\n").first().copied());
+    let timings = [" DEFERRABLE", " DEFERRABLE INITIALLY DEFERRED"];
+    let timing = timings
+        .into_iter()
+        .find(|it| native.is_some_and(|sql| sql.ends_with(it)));
+    format!(
+        "PRIMARY KEY ({}){}",
+        idents(columns),
+        timing.unwrap_or_default()
+    )
 }
 
 /// Returns the CREATE TABLE script, without a primary key that [`add_primary_key_sql`] adds later.

@@ -12,7 +12,7 @@ use common::cdc::net_changes::OwnedRow;
 use common::plan::definition_policy::patched_definition;
 use common::plan::{self, Plan, TablePlan};
 use common::schema::difference::{
-    Backfill, ColumnOrigin, ColumnOrigins, TableDifference, origins_by_name,
+    Backfill, ColumnOrigin, ColumnOrigins, TableChange, TableDifference, origins_by_name,
     with_renamed_references,
 };
 use common::schema::history::{SchemaTrace, TableTrace};
@@ -156,11 +156,15 @@ impl<'a> Planner<'a> {
                 (plan.source.engine, &sources),
                 (plan.target.engine, &targets),
             ];
-            let [source, target] = sides.map(|(engine, tables)| {
+            let [source, mut target] = sides.map(|(engine, tables)| {
                 let (before, after, origins) = tables[at];
                 let before = with_renamed_references(engine, before, tables);
                 TableDifference::between(engine, &before, after, origins)
             });
+            if plan.source.engine == plan.target.engine && plan.has_created(&self.ctx.job.spec, *no)
+            {
+                add_counter_changes(&source, after, &mut target);
+            }
             changes.insert(
                 *no,
                 Ok(PlannedChange {
@@ -279,6 +283,21 @@ impl<'a> Planner<'a> {
             return Err(Error::permanent(Code::Internal, "planning omitted a table"));
         }
         Ok(built)
+    }
+}
+
+/// Adds the changed options of sequences, which the target's definition does not show if the table is
+/// created from its column list.
+fn add_counter_changes(source: &TableDifference, after: &TablePlan, target: &mut TableDifference) {
+    for change in &source.changes {
+        if let TableChange::AutoIncrement(name) = change
+            && let Some(column) = after.target_column(name).filter(|it| it.auto_increment)
+        {
+            let change = TableChange::AutoIncrement(column.name.clone());
+            if !target.changes.contains(&change) {
+                target.changes.push(change);
+            }
+        }
     }
 }
 

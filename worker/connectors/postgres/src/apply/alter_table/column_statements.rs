@@ -214,6 +214,7 @@ fn conversion(table: &AlteredTable<'_>, column: &Column, placeholder: Option<&st
     let convert = format!("ALTER COLUMN {name} TYPE {}{using}", type_clause(column));
     // USING does not apply to the default.
     match table.before.default_expression(old) {
+        _ if table.keeps_identity(column) => convert,
         Some(_) if table.change.changes(TableChange::ChangeType, &column.name) => {
             format!("ALTER COLUMN {name} DROP DEFAULT, {convert}")
         }
@@ -404,6 +405,7 @@ fn set_attributes(
         is_reset && !has_default && !table.change.changes(TableChange::WidenType, &column.name);
     let mut actions = Vec::new();
     match table.after.default_expression(column) {
+        _ if table.keeps_identity(column) => {}
         Some(default) if lacks_default || has_other_default => {
             actions.push(format!("SET DEFAULT {default}"))
         }

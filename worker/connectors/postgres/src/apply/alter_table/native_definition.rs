@@ -6,8 +6,7 @@ use common::plan::TablePlan;
 use common::schema::{CheckConstraint, Column};
 
 use crate::connection::quote::{ident, idents};
-pub use crate::ddl::column_sequences::{OwnedSequence, SYNTAX};
-use crate::ddl::column_sequences::{planned_sequence, serial_default};
+use crate::ddl::column_sequences::{OwnedSequence, SYNTAX, planned_sequence, serial_default};
 use crate::ddl::sql_builder;
 
 /// A table's native DDL, split into words.

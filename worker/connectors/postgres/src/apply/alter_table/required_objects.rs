@@ -9,10 +9,11 @@ use common::sql::lexer::{Syntax, TokenKind};
 use connector_base::Result;
 use connector_base::api::table_alteration::{SchemaAlteration, TableAlteration};
 
-use super::native_definition::{NativeDefinition, SYNTAX};
+use super::native_definition::NativeDefinition;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::PgSession;
 use crate::ddl::alter_enum::alter_enum_statements;
+use crate::ddl::column_sequences::SYNTAX;
 use crate::ddl::create_objects::{ExistingObjects, object_key, read_existing_objects};
 use crate::ddl::query_first_column;
 use crate::ddl::rename_replaced_types::OUTDATED_PREFIX;

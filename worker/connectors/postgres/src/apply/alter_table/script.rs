@@ -14,6 +14,7 @@ use crate::catalog::hypertables::adapt_statement;
 use crate::connection::quote::qualified;
 use crate::connection::session::PgEndpoint;
 use crate::connection::version::ServerVersion;
+use crate::ddl::column_sequences::serial_default;
 
 /// Each phase covers all tables, parents first, before the next one starts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -129,6 +130,15 @@ impl AlteredTable<'_> {
     pub fn existing_column(&self, column: &Column) -> Option<&ExistingColumn> {
         self.existing
             .column(self.pending.current_name(&column.name)?)
+    }
+
+    /// Returns whether a serial column is an identity on the target, and stays one. Version 0.1.0
+    /// created such columns, and so does a table whose sequence another table has taken.
+    pub fn keeps_identity(&self, column: &Column) -> bool {
+        let old = self.change.old_column(&column.name);
+        let is_serial = old.and_then(serial_default).is_some() && serial_default(column).is_some();
+        let existing = self.existing_column(column);
+        is_serial && !self.after.is_native() && existing.is_some_and(|it| it.is_identity)
     }
 
     /// Returns whether the statement of an ancestor makes this change.

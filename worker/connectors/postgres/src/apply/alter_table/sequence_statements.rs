@@ -5,9 +5,10 @@ use common::schema::Column;
 use common::schema::difference::TableChange;
 
 use super::existing_table::ExistingColumn;
-use super::native_definition::{OwnedSequence, SYNTAX};
 use super::script::{AlteredTable, Phase, Script};
 use crate::connection::quote::ident;
+use crate::ddl::column_sequences::{OwnedSequence, SYNTAX};
+use crate::ddl::sql_builder::object_script;
 
 /// Returns whether the source still has the sequence that a serial column owned.
 fn is_still_planned(table: &AlteredTable<'_>, old: Option<&Column>) -> bool {
@@ -48,7 +49,8 @@ pub fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Co
         && let Some(current) = &existing.sequence
     {
         let is_same = |planned: &&OwnedSequence| {
-            !table.after.is_native()
+            planned.is_other_engine()
+                || table.keeps_identity(column)
                 || (planned.identity.is_some() == existing.is_identity
                     && (planned.unqualified_name() == *current || !is_still_planned(table, old)))
         };
@@ -58,11 +60,9 @@ pub fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Co
             if former.is_some_and(|former| former.unqualified_name() == *current) {
                 script.rename_relation(table, current, &planned.unqualified_name());
             }
-            let is_serial = planned.identity.is_none() && !existing.is_identity;
-            if (table.after.is_native() || is_serial)
-                && (is_changed || table.change.is_retyped(&column.name))
-            {
-                redefine(script, table, &name, planned);
+            let is_defined = !planned.is_other_engine() && !table.keeps_identity(column);
+            if is_defined && (is_changed || table.change.is_retyped(&column.name)) {
+                redefine(script, table, (&name, current), planned);
             }
             return;
         }
@@ -72,6 +72,15 @@ pub fn alter_sequence(script: &mut Script, table: &AlteredTable<'_>, column: &Co
                 table,
                 &format!("ALTER COLUMN {name} DROP IDENTITY"),
             );
+            // A serial sequence can take the identity's name only now.
+            let namesake = planned
+                .as_ref()
+                .filter(|it| it.unqualified_name() == *current);
+            if let Some(object) = namesake.and_then(|it| table.planned_object("sequence", &it.name))
+            {
+                script.kept_sequences.push(object.name.clone());
+                script.push(Phase::DropColumns, object_script(object));
+            }
         } else if is_changed && !is_still_planned(table, old) {
             script.alter(
                 Phase::DropColumns,
@@ -125,20 +134,30 @@ fn add_sequence(
     }
 }
 
-/// Sets the type, range and other options of an existing sequence.
-fn redefine(script: &mut Script, table: &AlteredTable<'_>, column: &str, sequence: &OwnedSequence) {
+/// Sets the type, range and other options of a column's existing sequence, which is named `current`.
+fn redefine(
+    script: &mut Script,
+    table: &AlteredTable<'_>,
+    (column, current): (&str, &str),
+    sequence: &OwnedSequence,
+) {
     let definition = if let Some(when) = sequence.identity {
         script.alter(
             Phase::Attributes,
             table,
             &format!("ALTER COLUMN {column} SET GENERATED {when}"),
         );
-        sequence.options.strip_prefix("SEQUENCE NAME ")
+        Some(match sequence.options.strip_prefix("SEQUENCE NAME ") {
+            Some(named) => named.to_owned(),
+            None => format!("{} {}", table.qualify(current), sequence.options),
+        })
     } else {
         let create = table
             .planned_object("sequence", &sequence.name)
             .and_then(|it| it.statements.first());
-        create.and_then(|create| SYNTAX.split(create, "SEQUENCE ").pop())
+        create
+            .and_then(|create| SYNTAX.split(create, "SEQUENCE ").pop())
+            .map(str::to_owned)
     };
     if let Some(definition) = definition {
         let cycle = if definition.ends_with(" CYCLE") {

@@ -8,9 +8,10 @@ use connector_base::shared::pending_changes::{
     added_check, matching_checks, pending_indexes, with_suffix,
 };
 
-use super::native_definition::{SYNTAX, inside_parentheses};
+use super::native_definition::inside_parentheses;
 use super::script::{AlteredTable, Phase, Script};
 use crate::connection::quote::{ident, quote_literal};
+use crate::ddl::column_sequences::SYNTAX;
 use crate::ddl::sql_builder;
 
 pub fn alter_table(script: &mut Script, table: &AlteredTable<'_>) -> Result<()> {
