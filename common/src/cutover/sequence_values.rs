@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 
 use super::block_scope::table_on_side;
 use super::{SequenceValue, Side, reverse_replication_plan};
+use crate::base::error_code::{Code, Failure};
 use crate::base::id::TableNo;
 use crate::plan::{Plan, TablePlan};
-use crate::schema::ColumnDefault;
+use crate::schema::{CanonicalType, ColumnDefault};
 
 /// Translates the old side's next sequence values to the tables and columns of side `to`.
 pub fn map_sequence_values(
@@ -56,6 +57,46 @@ pub fn map_sequence_values(
         }
     }
     mapped
+}
+
+/// Fails if a counter of the old side has outgrown its column on side `to`, where every insert would
+/// then be rejected.
+pub fn require_values_fit(
+    plan: &Plan,
+    to: Side,
+    sequences: &[SequenceValue],
+) -> Result<(), Failure> {
+    for sequence in sequences {
+        let Some(table) = sequence.table.and_then(|no| plan.tables.get(no.0 as usize)) else {
+            continue;
+        };
+        let name = column_name_on_side(table, to, &sequence.name);
+        let fits = |side: Side, name: &str| {
+            let engine = if side.is_source() {
+                plan.source.engine
+            } else {
+                plan.target.engine
+            };
+            let column = table_on_side(table, side).column(name);
+            match column.map(|it| engine.dialect().held(&it.canonical)) {
+                Some(CanonicalType::Int { bits, unsigned }) => {
+                    u128::from(sequence.next) < 1 << (bits - u8::from(!unsigned))
+                }
+                _ => true,
+            }
+        };
+        if fits(to.other(), &sequence.name) && !fits(to, &name) {
+            let table = table_on_side(table, to).full_name();
+            let what = format!(
+                "the next generated value of {table}.{name} is {}, which its type on the new side cannot hold",
+                sequence.next
+            );
+            return Err(Failure::new(Code::TargetDiffers, what).fix(
+                "on the active side, restart the sequence at a lower value that no row uses",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the name on side `to` of the column that is called `name` on the other side.

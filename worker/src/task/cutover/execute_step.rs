@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::base::error_code::{Code, ErrorClass};
 use common::base::fault_injection::Fault;
 use common::cdc::Position;
-use common::cutover::sequence_values::map_sequence_values;
+use common::cutover::sequence_values::{map_sequence_values, require_values_fit};
 use common::cutover::translated_schema::can_translate_schema;
 use common::cutover::{
     CutoverOperation, CutoverTask, HookKind, InstalledBlocks, Side, reverse_replication_plan,
@@ -286,6 +286,7 @@ async fn sync_sequences(
         &plan_without_dropped(ctx, step)?,
         new.connector.guardable()?,
     );
+    require_values_fit(plan, new.side, &numbers).map_err(Error::refused)?;
     let numbers = map_sequence_values(plan, new.side, numbers);
     let raising = if plan.source.engine != plan.target.engine {
         guard.raise(&new.work, &numbers)

@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use common::cdc::FollowMode;
 use common::plan::naming::is_shadow_in_job;
 use common::plan::preflight_result::Check;
-use common::schema::TableSchema;
 use common::schema::inventory::reconcile::{Reconciliation, reconcile};
 use common::schema::inventory::{Consequence, Disposition, Inventory, Item, Reason};
+use common::schema::{SchemaObject, TableSchema};
 use common::spec::job::JobSpec;
+use common::transform::table_schema::transform_objects;
 use connector_base::{Connector, Inspection, Result};
 
 use super::foreign_keys::omitted_keys;
@@ -54,9 +55,38 @@ pub async fn check_active_side(ctx: &TaskContext) -> Result<Option<Check>> {
             }
         )
     });
+    if spec.source.engine() == spec.target.engine() {
+        inventory.extend(objects_of_renamed_tables(&seen, spec));
+    }
     Ok(inventory.check(spec).map(|mut check| {
         check.name = LATE_CHECK.to_owned();
         check.means("the new side lacks what these items have gained since the last switch")
+    }))
+}
+
+/// Returns the objects that a failback leaves behind, because the names in their definitions differ
+/// on the other side.
+fn objects_of_renamed_tables(seen: &Inspection, spec: &JobSpec) -> Vec<Item> {
+    let tables = Vec::from_iter(seen.tables.iter().filter(|it| spec.rule_of(it).is_some()));
+    let is_omitted = |object: &&SchemaObject| {
+        !tables.is_empty()
+            && spec.selects_object(object)
+            && transform_objects(
+                vec![SchemaObject::clone(object)],
+                &tables,
+                spec,
+                &mut Vec::new(),
+            )
+            .is_empty()
+    };
+    let omitted = seen.objects.iter().filter(is_omitted);
+    Vec::from_iter(omitted.map(|it| {
+        Item::omitted(
+            &it.kind,
+            &it.name,
+            Reason::MissingDependency,
+            Consequence::Behavior,
+        )
     }))
 }
 
