@@ -229,6 +229,11 @@ async fn survives_three_switchovers(kind: Kind) {
     let cutover = ["cutover", "-j", JOB, "--yes", "--wait"];
     cluster.sterna(&cutover).ok().await;
     assert_nothing_was_copied_twice(&cluster).await;
+    // Replication after a failback starts at a position of the job's fourth source server.
+    let reverse = ["reverse", "-j", JOB, "--yes", "--wait"];
+    cluster.sterna(&reverse).ok().await;
+    insert_rows(&servers.pair.primary, 6..7).await;
+    cluster.sterna(&cutover).ok().await;
     servers.complete(&cluster, &["--yes", "--lift"]).await;
 }
 

@@ -62,12 +62,14 @@ impl ServerPins {
             Role::Target => (&spec.target, &self.target),
         };
         let mut connector = connector::open(endpoint, secrets)?;
-        if let Some(pin) = pin {
-            let generation = match role {
-                Role::Source => spec.source_failovers,
-                Role::Target => 0,
-            };
-            connector.pin_instance(pin.clone().with_generation(generation));
+        let generation = match role {
+            Role::Source => spec.source_failovers,
+            Role::Target => 0,
+        };
+        // After a cutover any server is accepted, but its log positions still need their generation.
+        let any_server = || (generation > 0).then(|| InstancePin::new(role, None));
+        if let Some(pin) = pin.clone().or_else(any_server) {
+            connector.pin_instance(pin.with_generation(generation));
         }
         Ok(connector)
     }
