@@ -3,6 +3,7 @@
 mod dumps;
 mod new_settings;
 mod scheduled_jobs;
+mod schemas;
 
 use serde_json::Value;
 use test_support::accounts::use_superuser;

@@ -3,6 +3,7 @@
 
 pub(crate) mod capacity;
 pub mod copy_format;
+pub(crate) mod extension_operators;
 pub(crate) mod index_progress;
 pub(crate) mod load_probe;
 pub(crate) mod lock_holders;

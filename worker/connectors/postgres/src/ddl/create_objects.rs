@@ -571,6 +571,20 @@ async fn create_object(
         script.insert_str(0, "SET LOCAL row_security = on; ");
     }
     let outcome = try_create(ddl, script, Created::Object(object)).await;
+    if object.kind == "schema"
+        && outcome
+            .as_ref()
+            .is_err_and(|error| error.failure.code == Code::Privileges)
+    {
+        // Only the owner of an existing schema, such as an extension's, can set its comment.
+        let sql = format!(
+            "SELECT to_regnamespace({})::text",
+            quote_literal(&object.name)
+        );
+        if ddl.session.scalar(&sql).await?.is_some() {
+            return Ok(CreateOutcome::Done);
+        }
+    }
     let named = |mut error: Error| {
         let what = &mut error.failure.what;
         *what = format!("{} {}: {what}", object.kind, object.name);

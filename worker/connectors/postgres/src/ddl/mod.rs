@@ -51,6 +51,7 @@ use self::truncate::TruncateItem;
 use crate::catalog::occupancy::table_state;
 use crate::catalog::tables;
 use crate::catalog::tables::catalog_rows::ColumnRow;
+use crate::connection::extension_operators::with_extension_operators;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session::{PgEndpoint, PgPurpose, PgSession};
 use crate::connection::version::Feature;
@@ -199,7 +200,8 @@ impl DdlSession {
             error,
         })?;
         let deadline_ms = limits::DDL_DEADLINE_MS;
-        self.session.run_within(sql, deadline_ms).await.map(drop)
+        let sql = with_extension_operators(sql);
+        self.session.run_within(&sql, deadline_ms).await.map(drop)
     }
 
     /// Runs statements with few round trips, up to the first error. Each has its own transaction,
@@ -210,6 +212,8 @@ impl DdlSession {
         statements: &[String],
     ) -> std::result::Result<(), PgError> {
         for statements in statements.chunks(limits::BATCH_TABLES_MAX) {
+            let statements =
+                Vec::from_iter(statements.iter().map(|sql| with_extension_operators(sql)));
             let script = format!("BEGIN; {};\nCOMMIT", statements.join(";\nCOMMIT; BEGIN; "));
             if let Err(failed) = self.execute(&script).await {
                 // This fails only if the connection is lost, which the first error reports.

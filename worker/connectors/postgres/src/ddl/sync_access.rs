@@ -123,6 +123,9 @@ impl AccessSync {
         let mut pending = pending_changes(&self.wanted, &existing, &self.own_role);
         for rule in &mut pending {
             rule.grant = rule.grant.replacen(THIS_DATABASE, &self.database, 1);
+            // Sterna's role keeps the objects whose owner it could not set. A failback must not
+            // insist on taking the originals from that owner.
+            rule.optional |= rule.kind == AccessKind::Owner && rule.account == self.own_role;
         }
         Ok(pending)
     }

@@ -43,6 +43,9 @@ pub async fn check_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
         };
     let refused = try_create_objects(checker, &existing).await?;
     let Some((_, code, _)) = refused.first() else {
+        if let Some(warning) = check_extension_schemas(checker, &existing) {
+            return Ok(warning);
+        }
         return Ok(checker.passed(
             name,
             "the target has the prerequisites of the source's schema objects (tested and \
@@ -63,6 +66,44 @@ pub async fn check_objects(checker: &mut PostgresChecker<'_>) -> Result<Check> {
             .iter()
             .map(|(object, code, _)| remedy_for(object, *code, &checker.host.database)),
     ))
+}
+
+/// Warns about extensions that the target has in another schema than the plan's definitions expect.
+fn check_extension_schemas(
+    checker: &PostgresChecker<'_>,
+    existing: &ExistingObjects,
+) -> Option<Check> {
+    let schema = |statements: &[String]| {
+        let named = statements.first()?.split_once(" WITH SCHEMA ");
+        named.map(|(_, schema)| schema.to_owned())
+    };
+    let (mut names, mut fixes) = (Vec::new(), Vec::new());
+    for object in checker
+        .request
+        .objects
+        .iter()
+        .filter(|it| it.kind == "extension")
+    {
+        let planned = schema(&object.statements);
+        if existing
+            .get(&object_key(object))
+            .is_some_and(|found| schema(found) != planned)
+        {
+            names.push(object.name.clone());
+            fixes.push(format!(
+                "ALTER EXTENSION {} SET SCHEMA {}; -- as the extension's owner",
+                ident(&object.name),
+                planned.unwrap_or_else(|| ident(&checker.host.schema))
+            ));
+        }
+    }
+    let found = format!(
+        "extensions are in other schemas than on the source: {}",
+        format_name_list(&names)
+    );
+    let check = checker.warning("objects", Code::CheckFound, found);
+    let check = check.means("a table or view that uses their types or functions cannot be created");
+    (!names.is_empty()).then(|| with_fixes(check, fixes))
 }
 
 /// Creates the missing objects in a transaction that is rolled back. Returns the objects that the
