@@ -129,6 +129,27 @@ async fn an_incremental_backup_has_the_current_jobs() {
         target.sql(DATABASE, "SELECT count(*) FROM cron.job_run_details"),
         "5000"
     );
+
+    // The job that was scheduled after the recovery point must not run.
+    let now = "SELECT to_char(now() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS.US\"Z\"')";
+    source.sql(DATABASE, "INSERT INTO visit VALUES (2)");
+    let time = source.sql(DATABASE, now);
+    source.sql(
+        DATABASE,
+        "SELECT cron.schedule('purge', '0 0 30 2 *', 'DELETE FROM visit'); DELETE FROM visit",
+    );
+    backup("--since=latest").ok().await;
+    let recovered = PgServer::start_with_extensions(&[]).expect("available");
+    let restore = [
+        "restore",
+        &archive,
+        &recovered.url(DATABASE),
+        "--to-time",
+        &time,
+    ];
+    Sterna::new(dir.path(), &restore).ok().await;
+    assert_eq!(recovered.sql(DATABASE, "SELECT count(*) FROM visit"), "2");
+    assert_eq!(running(&recovered), "");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,6 +15,7 @@ use connector_base::api::extension_data::OBJECT_KIND;
 use connector_base::{Connector, Error, Result};
 
 use super::create_foreign_keys::CONSTRAINT_COMMENT;
+use super::extension_data::inspection::has_undated_jobs;
 use super::{extension_data, mirror_objects, port_objects, rejected_objects, restricted_ddl};
 use crate::preflight::access_control::AccessMigration;
 use crate::runtime::progress_meter::WaitOn;
@@ -123,6 +124,10 @@ pub async fn start_scheduled_jobs(ctx: &TaskContext) -> Result<()> {
     }
     let plan = ctx.whole_plan().await?;
     if !may_have_scheduled_jobs(&plan) {
+        return Ok(());
+    }
+    let spec = &ctx.job.spec;
+    if spec.has_recovery_target() && Box::pin(has_undated_jobs(&*ctx.source()?, spec)).await? {
         return Ok(());
     }
     let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);

@@ -103,6 +103,7 @@ pub async fn list_tables(
                 .map(foreign_jobs),
         );
         items.extend(tried.iter().filter_map(undated_rows));
+        items.extend(tried.iter().filter_map(undated_jobs));
         items.extend(try_merges(&mut *reader, target, spec, objects, &tried).await?);
     }
     // An earlier omission of the same table takes precedence.
@@ -150,6 +151,31 @@ fn undated_rows(table: &ExtensionTable) -> Option<Item> {
         Consequence::Behavior,
     );
     (table.is_undated && is_stable(table)).then(|| item.with_note(note))
+}
+
+/// A job that was scheduled or changed after the recovery point may be the accident's cause.
+fn undated_jobs(table: &ExtensionTable) -> Option<Item> {
+    let note = format!(
+        "scheduled jobs stay paused, because those of {} may be newer than the recovery point; \
+         review and start them as docs/guides/extensions.md describes",
+        table.extension
+    );
+    let item = Item::omitted(
+        "start of the scheduled jobs of",
+        &table.extension,
+        Reason::ChangedLater,
+        Consequence::Behavior,
+    );
+    (table.is_undated && table.contents == Contents::Jobs).then(|| item.with_note(note))
+}
+
+/// Returns whether a restore must not start the scheduled jobs that it has copied from `archive`.
+pub async fn has_undated_jobs(archive: &dyn Connector, spec: &JobSpec) -> Result<bool> {
+    let tables = open_reader(archive, Role::Source).await?.tables();
+    let mut carried = tables
+        .iter()
+        .filter(|it| it.has_rows != Some(false) && !is_excluded(spec, it));
+    Ok(carried.any(|it| undated_jobs(it).is_some()))
 }
 
 /// A job for selected tables does not ask for the rows, although its tables may need them.
