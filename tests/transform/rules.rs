@@ -490,3 +490,27 @@ async fn partitions_of_mariadb_stay_unless_their_column_is_renamed_or_masked() {
         assert_eq!(target.query_bool(&has).await, Ok(true));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebuilt_sqlite_table_keeps_its_collations_and_conflict_clauses() {
+    const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY ON CONFLICT REPLACE AUTOINCREMENT, \
+        mail TEXT COLLATE NOCASE UNIQUE ON CONFLICT IGNORE, n INT NOT NULL ON CONFLICT REPLACE DEFAULT 7, \
+        code TEXT, CONSTRAINT padded UNIQUE (code COLLATE RTRIM) ON CONFLICT IGNORE); \
+        INSERT INTO t VALUES (1, 'A@x', 1, 'a'), (2, 'b@x', 2, 'b'), (3, NULL, 3, NULL); DELETE FROM t WHERE id = 3";
+    const WRITES: &str = "INSERT INTO t VALUES (2, 'c@x', NULL, 'c'), (8, 'a@X', 0, 'd'), (9, 'e@x', 0, 'a  '); \
+        INSERT INTO t VALUES (NULL, 'f@x', 4, 'f')";
+    let dir = TestDir::new();
+    let paths = [dir.file("source.db"), dir.file("target.db")];
+    dataset::sqlite_exec(&paths[0], TABLE).await;
+    let [source, target] = paths.each_ref().map(|path| format!("sqlite:{path}"));
+    let rules = "[[table]]\nname = 't'\ncolumn = [{ name = 'mail', rename = 'email' }, { name = 'n', cast = 'bigint' }]";
+    let job = write_job_file(&dir, &source, &target, rules);
+    clone(&dir, &job, "state").ok().await;
+    let mut rows = Vec::new();
+    for path in &paths {
+        dataset::sqlite_exec(path, WRITES).await;
+        rows.push(sqlite_rows(path, "SELECT * FROM t ORDER BY id").await);
+    }
+    assert_eq!(rows[0].len(), 3);
+    assert_eq!(rows[1], rows[0]);
+}

@@ -16,7 +16,8 @@ use connector_base::shared::fault_injection;
 use connector_base::shared::missing_columns::refuse_missing_columns;
 use connector_base::{DdlRequest, Error, Result};
 
-use super::column_and_key_clauses::{column_clause, foreign_key_clause, quoted_list};
+use super::column_and_key_clauses::{column_clause, foreign_key_clause};
+use super::source_clauses::SourceClauses;
 use crate::catalog::inspection::{AUTO_INDEX_PREFIX, read_create_statements, read_indexes};
 use crate::catalog::rowid::is_hidden_rowid;
 use crate::catalog::schema_objects;
@@ -293,6 +294,10 @@ fn table_statements(
             );
             Err(Error::permanent(Code::NotBuilt, what))
         }
+        None if same_engine => {
+            let source = SourceClauses::read(plan);
+            Ok((create_table_with(&plan.target, &source), Vec::new()))
+        }
         None => Ok((create_table_sql(&plan.target), Vec::new())),
     }
 }
@@ -421,6 +426,10 @@ async fn check_existing_table(session: &mut SqliteSession, table: &TableSchema) 
 /// Generates `CREATE TABLE` from a table definition, for use when no original SQLite statement
 /// applies.
 pub fn create_table_sql(table: &TableSchema) -> String {
+    create_table_with(table, &SourceClauses::default())
+}
+
+fn create_table_with(table: &TableSchema, source: &SourceClauses) -> String {
     let mut clauses = Vec::new();
     let rowid_key = match table.primary_key.as_slice() {
         [key] => table
@@ -428,12 +437,18 @@ pub fn create_table_sql(table: &TableSchema) -> String {
             .filter(|column| column.native_type.eq_ignore_ascii_case("INTEGER")),
         _ => None,
     };
+    let inline_key = rowid_key.filter(|_| !source.has_conflict_clause(&table.primary_key));
     for column in &table.columns {
-        let is_key = rowid_key.is_some_and(|key| key.name == column.name);
-        clauses.push(column_clause(column, is_key));
+        let is_key = inline_key.is_some_and(|key| key.name == column.name);
+        clauses.push(column_clause(column, is_key) + source.column_suffix(column));
     }
-    if rowid_key.is_none() && !table.primary_key.is_empty() {
-        clauses.push(format!("PRIMARY KEY ({})", quoted_list(&table.primary_key)));
+    if inline_key.is_none() && !table.primary_key.is_empty() {
+        let counts = rowid_key.is_some_and(|key| key.auto_increment);
+        let option = if counts { " AUTOINCREMENT" } else { "" };
+        clauses.push(format!(
+            "PRIMARY KEY {}",
+            source.key_clause(&table.primary_key, option)
+        ));
     }
     // Automatic indexes correspond to `UNIQUE` constraints.
     let unique = table
@@ -444,7 +459,7 @@ pub fn create_table_sql(table: &TableSchema) -> String {
         let columns: Vec<String> = { index.columns.iter() }
             .map(|column| column.name.clone())
             .collect();
-        format!("UNIQUE ({})", quoted_list(&columns))
+        format!("UNIQUE {}", source.key_clause(&columns, ""))
     }));
     clauses.extend(table.foreign_keys.iter().map(foreign_key_clause));
     clauses.extend(table.checks.iter().map(|check| check.clause(quote)));
