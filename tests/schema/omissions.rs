@@ -132,3 +132,39 @@ async fn row_security_that_is_enabled_during_cdc_prevents_the_cutover() {
     assert_ne!(refused.code, 0, "{refused}");
     assert!(refused.to_string().contains(ACCEPT[1]), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn omitted_unique_and_exclusion_constraints_affect_integrity() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, u int CONSTRAINT late UNIQUE DEFERRABLE, \
+        r int4range, CONSTRAINT apart EXCLUDE USING gist (r WITH &&))";
+    source.script(table).await;
+    let target = format!("sqlite:{}", env.dir.file("copy.db"));
+    let plan = Sterna::new(
+        env.dir.path(),
+        &["plan", &source.url, &target, "-o", "json"],
+    );
+    let planned = plan.ok().await.json();
+    for name in ["late on t", "apart on t"] {
+        assert_eq!(reason(&planned, name, "integrity"), "no_equivalent");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn conflict_clauses_of_sqlite_are_listed_for_another_engine() {
+    let env = TestEnv::new(&[Kind::Sqlite, Kind::Postgres])
+        .await
+        .expect("available");
+    let source = env.database(Kind::Sqlite, "src").await;
+    let target = env.database(Kind::Postgres, "dst").await;
+    source
+        .exec(&["CREATE TABLE kv (k text PRIMARY KEY ON CONFLICT REPLACE)"])
+        .await;
+    let plan = Sterna::new(
+        env.dir.path(),
+        &["plan", &source.url, &target.url, "-o", "json"],
+    );
+    let planned = plan.ok().await.json();
+    assert_eq!(reason(&planned, "kv", "behavior"), "no_equivalent");
+}

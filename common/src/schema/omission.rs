@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::inventory::{Consequence, Item, Reason};
 use super::{CheckConstraint, ForeignKey, Index, IndexColumn, TableSchema};
+use crate::sql::lexer::Syntax;
 
 /// A definition that is not migrated, for the user to port manually.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,10 +31,10 @@ impl Omission {
 
     /// Returns the entry of the inventory.
     pub fn to_item(&self) -> Item {
-        let is_unique = ["UNIQUE ", "CREATE UNIQUE "]
-            .iter()
-            .any(|it| self.definition.starts_with(it));
-        let consequence = if is_unique {
+        let mut tokens = Syntax::STANDARD.tokens(&self.definition);
+        let is_constraint = self.kind == "index"
+            && tokens.any(|token| token.is_keyword("UNIQUE") || token.is_keyword("EXCLUDE"));
+        let consequence = if is_constraint || self.definition.starts_with("UNIQUE ") {
             Consequence::Integrity
         } else {
             Consequence::of_kind(&self.kind)

@@ -23,12 +23,23 @@ use crate::plan::data_loss::Loss;
 use crate::row::cell_encoding::CellEncoding;
 use crate::schema::log_gap::LogGap;
 use crate::schema::{CanonicalType, Column, Index, Omission, TableSchema};
+use crate::sql::lexer::TokenKind;
 
 /// The comment that marks the synthetic column for a rowid without an alias. SQLite has no column
 /// comments, so it cannot collide with a user's comment.
 pub const HIDDEN_ROWID: &str = "the row's own number";
 
 pub struct SqliteDialect;
+
+/// Returns whether a constraint of the table has `ON CONFLICT IGNORE` or `ON CONFLICT REPLACE`.
+fn resolves_conflicts(ddl: &str) -> bool {
+    let tokens = crate::schema::Engine::Sqlite.syntax().tokens(ddl);
+    let words = Vec::from_iter(tokens.filter(|it| it.kind == TokenKind::Word));
+    words.windows(2).any(|pair| {
+        pair[0].is_keyword("conflict")
+            && (pair[1].is_keyword("ignore") || pair[1].is_keyword("replace"))
+    })
+}
 
 const FACTS: EngineFacts = EngineFacts {
     title: "SQLite",
@@ -301,6 +312,15 @@ impl Dialect for SqliteDialect {
             let name = &table.name;
             let note = format!("virtual table {name}: its rows are copied to an ordinary table");
             mapping.omit(Omission::new("module of virtual table", name, ddl, note));
+        } else if let Some(ddl) = &table.native_ddl
+            && resolves_conflicts(ddl)
+        {
+            let name = &table.name;
+            let note = format!(
+                "{name}: ON CONFLICT clauses are not migrated, so a write that they ignored or \
+                 turned into a replacement fails on the target"
+            );
+            mapping.omit(Omission::new("conflict clauses of", name, ddl, note));
         }
     }
 
