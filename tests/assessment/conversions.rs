@@ -283,3 +283,19 @@ fn has_postgis() -> bool {
     }
     is_installed
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_unit_is_offered_for_times_that_go_into_an_existing_integer() {
+    let source = "CREATE TABLE t (k varchar(9) PRIMARY KEY, took interval, at timestamptz);
+        INSERT INTO t VALUES ('a', '5 s', '1970-01-01 00:01Z')";
+    let target = "CREATE TABLE t (k varchar(9) NOT NULL PRIMARY KEY, took bigint, at bigint)";
+    for to in [Sqlite, Mariadb] {
+        let job = Migration::new((Postgres, source), (to, target)).await;
+        let findings = summarize(&job.assess(&TRUNCATE).await).join(", ");
+        assert!(!findings.contains("rowid"), "{findings}");
+        assert_ne!(job.run_job("clone", &[]).await.code, 0, "{findings}");
+        job.enable_choices();
+        job.run_job("clone", &[]).await.expect_ok();
+        assert_true(&job.target, &["took = 5 AND at = 60 FROM t"]).await;
+    }
+}

@@ -13,7 +13,9 @@ use crate::plan::data_loss::{ColumnVerdict, Fidelity, Loss};
 use crate::plan::naming::ParentTableIndex;
 use crate::plan::{Plan, TablePlan, mapping};
 use crate::row::conversion::is_all_zero_date;
-use crate::schema::{CanonicalType as T, Catalog, Column, ColumnDefault, StoredForm, TableSchema};
+use crate::schema::{
+    CanonicalType as T, Catalog, Column, ColumnDefault, Engine, StoredForm, TableSchema,
+};
 use crate::spec::job::JobSpec;
 use crate::verify::TableVerdict;
 
@@ -251,16 +253,14 @@ impl AssessedColumn<'_> {
     }
 
     fn needs_unit(&self) -> bool {
-        let special = self
-            .plan
-            .target
-            .engine
-            .dialect()
-            .values()
-            .special_type(self.target);
         let is_number =
-            self.source.canonical == T::Numeric || self.source.canonical.rounds_to(&T::Numeric);
-        is_number && (self.target.canonical.is_dated() || special == Some(SpecialType::Duration))
+            |it: &Column| it.canonical == T::Numeric || it.canonical.rounds_to(&T::Numeric);
+        let is_temporal = |engine: Engine, it: &Column| {
+            let special = engine.dialect().values().special_type(it);
+            it.canonical.is_dated() || special == Some(SpecialType::Duration)
+        };
+        (is_number(self.source) && is_temporal(self.plan.target.engine, self.target))
+            || (is_temporal(self.plan.source.engine, self.source) && is_number(self.target))
     }
 
     /// Returns a warning for a new column whose values fit, but which applications could not use as

@@ -58,6 +58,25 @@ fn adopt_inexact_decimals(table: &mut TableSchema, found: &TableSchema, engine: 
     }
 }
 
+/// On a dynamically typed target, adopts an existing integer type for values that would be written as
+/// text, which that column would store although the application cannot read it.
+fn adopt_integers(table: &mut TableSchema, found: &TableSchema, engine: Engine) {
+    let is_text =
+        |it: &Column| matches!(it.canonical, CanonicalType::Text { .. }) || it.canonical.is_dated();
+    for column in table.columns.iter_mut().filter(|it| is_text(it)) {
+        let mut existing = found.columns.iter();
+        let Some(own) = existing.find(|own| engine.facts().names.alike(&own.name, &column.name))
+        else {
+            continue;
+        };
+        let declared = type_name_parser::parse_canonical_type(engine, &own.native_type);
+        if let Some(declared @ CanonicalType::Int { .. }) = declared {
+            column.native_type.clone_from(&own.native_type);
+            column.canonical = declared;
+        }
+    }
+}
+
 /// Returns whether two columns of one engine have the same type, ignoring notation such as
 /// `int(11)` and `int`.
 pub fn is_same_type(left: &Column, right: &Column, engine: Engine) -> bool {
@@ -110,6 +129,9 @@ pub fn adopt_existing_table(
     if facts.takes_any_value {
         adopt_uuid_formats(table, found, names);
         adopt_inexact_decimals(table, found, target.engine);
+        if spec.reverse.is_none() && spec.source.engine() != Some(target.engine) {
+            adopt_integers(table, found, target.engine);
+        }
         return false;
     }
     let (mut problems, mut strict) = (Vec::new(), Vec::new());
