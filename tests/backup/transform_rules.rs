@@ -196,3 +196,26 @@ async fn cross_engine_copy_rejects_column_generated_from_masked_one() {
         assert_eq!(copy.query_bool(hidden).await, Ok(true));
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_filtered_backup_warns_of_toast_values_that_would_end_its_chain() {
+    let env = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let source = env.database(Kind::Postgres, "src").await;
+    let table = "CREATE TABLE t (id int PRIMARY KEY, tenant int, body text)";
+    source.script(table).await;
+    for (identity, is_warned) in [("DEFAULT", true), ("FULL", false)] {
+        let alter = format!("ALTER TABLE t REPLICA IDENTITY {identity}");
+        source.script(&alter).await;
+        let job = format!(
+            "name = 'b'\nsource.url = '{}'\ntarget.url = 'file://{}'\n\
+             table = [{{ name = 't', filter = 'tenant == 1' }}]",
+            source.url,
+            env.dir.file(identity)
+        );
+        let file = env.dir.file("job.toml");
+        std::fs::write(&file, job).expect("written");
+        let backup = Sterna::new(env.dir.path(), &["backup", "create", "-f", &file]);
+        let output = backup.ok().await.to_string();
+        assert_eq!(output.contains("filtered-values"), is_warned, "{output}");
+    }
+}

@@ -84,6 +84,11 @@ async fn conflicts_are_found_before_the_sources_are_copied() {
         assert_eq!(failed_checks(&dir, &job).await, [check]);
         us.exec(&[undo]).await;
     }
+    us.exec(&["ALTER TABLE orders ADD CONSTRAINT named CHECK (code <> '')"])
+        .await;
+    let warned = with_job_file(&dir, &job, &["check"]).ok().await;
+    assert!(warned.stdout.contains("CHECK named of"), "{warned}");
+    us.exec(&["ALTER TABLE orders DROP CONSTRAINT named"]).await;
     // The codes are equal only in the target's collation.
     us.exec(&["INSERT INTO orders (id, code) VALUES (10, 'A')"])
         .await;

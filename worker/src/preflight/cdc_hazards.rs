@@ -24,8 +24,10 @@ pub fn is_required(spec: &JobSpec) -> bool {
     spec.purpose.is_migration()
         && spec.staging().is_none()
         && spec.reverse.is_none()
-        && !spec.target.is_archive()
-        && (spec.shares_tables() || is_exposed)
+        && match spec.target.is_archive() {
+            true => spec.has_filters(),
+            false => spec.shares_tables() || is_exposed,
+        }
 }
 
 /// Within one engine, reverse replication applies DDL without `--drift apply`, unless an option
@@ -52,6 +54,9 @@ pub async fn check(
         Some(plan) if plan.follow != FollowMode::Off => plan,
         _ => return Vec::new(),
     };
+    if spec.target.is_archive() {
+        return Vec::from_iter(check_filtered_values(source, &plan).await);
+    }
     let mut checks = Vec::new();
     checks.extend(check_filtered_cascades(source, spec, &plan).await);
     if plan.follow == FollowMode::Live {
@@ -135,7 +140,8 @@ async fn check_filtered_cascades(
     )
 }
 
-fn filter_reads_long_values(table: &TablePlan) -> bool {
+/// An archive needs every value of a filtered row, which may have entered the filter just now.
+fn filter_needs_long_values(table: &TablePlan, is_archived: bool) -> bool {
     let Some(filter) = table.rule.as_ref().and_then(|rule| rule.filter.as_ref()) else {
         return false;
     };
@@ -150,15 +156,20 @@ fn filter_reads_long_values(table: &TablePlan) -> bool {
             )
         })
     };
+    if is_archived {
+        return (0..table.source.columns.len()).any(may_be_long);
+    }
     !table.filters_by_key()
         && Expression::compile(filter, &table.source)
             .is_ok_and(|filter| filter.uses().any(may_be_long))
 }
 
 async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Check> {
-    let (names, mut tables) = (list_tables(plan, filter_reads_long_values)?, Vec::new());
+    let is_archived = plan.target.archive.is_some();
+    let applies = |table: &TablePlan| filter_needs_long_values(table, is_archived);
+    let (names, mut tables) = (list_tables(plan, applies)?, Vec::new());
     for table in &plan.tables {
-        if filter_reads_long_values(table) {
+        if applies(table) {
             tables.push(table.source.clone());
         }
     }
@@ -168,14 +179,19 @@ async fn check_filtered_values(source: &dyn Connector, plan: &Plan) -> Option<Ch
         .full_row_logging_sql(&tables)
         .await
         .ok()?;
-    let found = format!("the filter reads a column that can hold TOAST values in {names}");
+    let found = format!("the filter needs a column that can hold TOAST values in {names}");
     let check = Check::warning(
         "filtered-values",
         CheckScope::Source,
         Code::LogUnusable,
         found,
     );
-    let impact = "an update that leaves such a value unchanged does not log it, and stops the job";
+    let impact = match is_archived {
+        true => {
+            "an update that leaves such a value unchanged does not log it, and ends the backup chain"
+        }
+        false => "an update that leaves such a value unchanged does not log it, and stops the job",
+    };
     (!fixes.is_empty()).then(|| with_fixes(check.means(impact), fixes))
 }
 

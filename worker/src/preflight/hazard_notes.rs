@@ -14,6 +14,7 @@ const HAZARDS: &[&str] = &[
     "extension-privileges",
     "filtered-values",
     "lock-waits",
+    "merge-definitions",
     "outside-parents",
     "owner-privileges",
     "row-security-lost",

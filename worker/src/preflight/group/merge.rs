@@ -13,7 +13,7 @@ use common::spec::group::{GroupMember, ShardMap};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
 use connector_base::shared::preflight::check_result_builders::format_name_list;
-use connector_base::{Connector, Error, ReadRequest, Result, TargetTableState};
+use connector_base::{Connector, Error, ReadRequest, Result, Role, TargetTableState};
 
 use crate::connector;
 
@@ -72,6 +72,7 @@ impl MergedSource<'_> {
         if differences.is_empty() {
             let tables = Vec::from_iter(own.values());
             checks.extend(self.check_reference_tables(&tables).await?);
+            checks.extend(Box::pin(self.check_definitions(&own)).await?);
         } else {
             let found = format!(
                 "{} differs {}",
@@ -87,6 +88,55 @@ impl MergedSource<'_> {
             );
         }
         Ok(checks)
+    }
+
+    /// Warns of the definitions that differ from the primary's without affecting the copied rows.
+    async fn check_definitions(
+        &self,
+        own: &BTreeMap<String, TableSchema>,
+    ) -> Result<Option<Check>> {
+        if self.member.is_primary() {
+            return Ok(None);
+        }
+        let (primary, source) = (self.open(0)?, self.open(self.member.index)?);
+        let mut names = BTreeSet::new();
+        for (name, other) in selected_tables(&*primary, self.spec).await? {
+            if let Some(table) = own.get(&name) {
+                let (one, other) = (rules_for_writes(table), rules_for_writes(&other));
+                names.extend(
+                    one.symmetric_difference(&other)
+                        .map(|(it, _)| format!("{it} of {name}")),
+                );
+            }
+        }
+        let objects = primary.inspect(Role::Source, self.spec).await?.objects;
+        let objects =
+            BTreeMap::from_iter(objects.into_iter().map(|it| (it.title(), it.statements)));
+        for object in source.inspect(Role::Source, self.spec).await?.objects {
+            // The sources must have different sequences, or their keys would overlap.
+            let is_compared = !object.is_state()
+                && object.kind != "sequence"
+                && self.spec.selects_object(&object);
+            let differs = objects
+                .get(&object.title())
+                .is_some_and(|it| *it != object.statements);
+            names.extend((is_compared && differs).then(|| object.title()));
+        }
+        let (label, names) = (self.member.label(), Vec::from_iter(names));
+        let found = format!(
+            "{label} differs from {} in {}",
+            self.member.members[0],
+            format_name_list(&names)
+        );
+        let check = Check::warning(
+            "merge-definitions",
+            CheckScope::Source,
+            Code::TargetDiffers,
+            found,
+        )
+        .means("the target gets the definition of only one source, or the job stops")
+        .fix("-- make them equal, or exclude the objects and define them on the target");
+        Ok((!names.is_empty()).then_some(check))
     }
 
     /// Every member appends, so its own checks accept the rows of an earlier run.
@@ -194,6 +244,34 @@ pub(crate) async fn digest_rows(
         batch.digest_into(&columns, &mut RowHasher::default(), &mut digest);
     }
     Ok(digest)
+}
+
+/// Returns the name and definition of each default, CHECK constraint and foreign key.
+fn rules_for_writes(table: &TableSchema) -> BTreeSet<(String, String)> {
+    let defaults = table.columns.iter().filter(|it| !it.auto_increment);
+    let defaults = defaults.map(|it| {
+        (
+            format!("the default of {}", it.name),
+            format!("{:?}", it.default),
+        )
+    });
+    let checks = table
+        .checks
+        .iter()
+        .map(|it| (format!("CHECK {}", it.name), it.expression.clone()));
+    let keys = table.foreign_keys.iter().map(|it| {
+        let definition = (
+            &it.columns,
+            &it.references_table,
+            &it.on_delete,
+            &it.on_update,
+        );
+        (
+            format!("the foreign key on {}", it.columns.join(", ")),
+            format!("{definition:?}"),
+        )
+    });
+    defaults.chain(checks).chain(keys).collect()
 }
 
 /// Names the first column or key that the two tables do not share. The order of columns may differ.

@@ -58,10 +58,12 @@ pub async fn run(ctx: &TaskContext, slots: u32) -> Result<TaskResult> {
         return upload(ctx, catalog).await;
     }
     let mut checks = Box::pin(group::require_checks(ctx)).await?;
+    let group_hazards = hazard_notes::from_checks(&checks);
     Box::pin(create_missing_database(ctx, &*source)).await?;
     let mut catalog =
         Box::pin(inspect_and_check(ctx, (source, target), slots, &mut checks)).await?;
     preflight::catalog_visibility::record(&checks, &mut catalog);
+    catalog.notes.extend(group_hazards);
     catalog.notes.extend(preflight::warning_notes(&checks));
     Box::pin(group::record_unrelated_databases(ctx, &mut catalog)).await?;
     upload(ctx, catalog).await
