@@ -52,6 +52,25 @@ async fn definitions_keep_the_implicit_operators_of_extensions() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_view_does_not_read_a_namesake_beside_an_extension() {
+    let (server, dir) = (start_server(), TestDir::new());
+    server.sql(
+        "source",
+        "SET ROLE mover; CREATE TABLE t (id int PRIMARY KEY); CREATE VIEW a AS SELECT 0 AS id;
+        CREATE VIEW b AS SELECT 1 AS id; CREATE OR REPLACE VIEW a AS SELECT DISTINCT id FROM b",
+    );
+    server.sql(
+        "target",
+        "SET ROLE mover; CREATE EXTENSION citext; CREATE VIEW b AS SELECT 2 AS id",
+    );
+    let [source, target] = urls(&server);
+    clone(&dir, &source, &format!("{target}?schema=tenant"))
+        .ok()
+        .await;
+    assert_eq!(server.sql("target", "TABLE tenant.a"), "1");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn check_names_an_extension_that_the_target_has_in_another_schema() {
     let (server, dir) = (start_server(), TestDir::new());
     let provided = "CREATE SCHEMA extensions; COMMENT ON SCHEMA extensions IS 'provided';";

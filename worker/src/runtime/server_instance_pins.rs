@@ -15,6 +15,8 @@ use crate::connector;
 pub struct ServerPins {
     source: Option<InstancePin>,
     target: Option<InstancePin>,
+    /// Whether the work unit takes a position in the source's change log although it has no pin.
+    takes_position: bool,
 }
 
 impl ServerPins {
@@ -22,6 +24,7 @@ impl ServerPins {
         ServerPins {
             source: Some(InstancePin::new(Role::Source, servers.source)),
             target: Some(InstancePin::new(Role::Target, servers.target)),
+            takes_position: false,
         }
     }
 
@@ -46,6 +49,10 @@ impl ServerPins {
                 ..self
             },
             TaskKind::Cutover(step) if step.act.lets_go() => ServerPins::default(),
+            TaskKind::Cutover(_) => ServerPins {
+                takes_position: true,
+                ..self
+            },
             _ => self,
         }
     }
@@ -66,9 +73,10 @@ impl ServerPins {
             Role::Source => spec.source_failovers,
             Role::Target => 0,
         };
-        // After a cutover any server is accepted, but its log positions still need their generation.
-        let any_server = || (generation > 0).then(|| InstancePin::new(role, None));
-        if let Some(pin) = pin.clone().or_else(any_server) {
+        // After a cutover no server is pinned, but log positions still need their generation.
+        let first_server =
+            || (self.takes_position && generation > 0).then(|| InstancePin::new(role, None));
+        if let Some(pin) = pin.clone().or_else(first_server) {
             connector.pin_instance(pin.with_generation(generation));
         }
         Ok(connector)

@@ -72,7 +72,16 @@ impl MergedSource<'_> {
         if differences.is_empty() {
             let tables = Vec::from_iter(own.values());
             checks.extend(self.check_reference_tables(&tables).await?);
-            checks.extend(Box::pin(self.check_definitions(&own)).await?);
+            let compared = Box::pin(self.check_definitions(&own)).await;
+            checks.extend(compared.unwrap_or_else(|Error { failure, .. }| {
+                let found = format!("not checked: {}", failure.what);
+                Some(Check::warning(
+                    "merge-definitions",
+                    end,
+                    failure.code,
+                    found,
+                ))
+            }));
         } else {
             let found = format!(
                 "{} differs {}",

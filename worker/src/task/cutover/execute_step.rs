@@ -225,6 +225,9 @@ async fn install_blocks(ctx: &TaskContext, step: &CutoverTask) -> Result<Install
         tracing::info!(lease = %ctx.lease, %error, "cannot synchronize sequence values in advance; this will be done while writes are blocked");
         // No check can tell whether every server allows this, and a refusal must not cost a write stop.
         let plan = plan_without_dropped(ctx, step)?;
+        if let Ok(numbers) = old.connector.guardable()?.numbers(&old.work).await {
+            require_values_fit(&plan, step.to, &numbers).map_err(Error::refused)?;
+        }
         Box::pin(named_sequences::advance(ctx, &plan, step.to)).await?;
         Box::pin(shard_sequences::interleave(ctx, &plan, step.to)).await?;
     }

@@ -194,14 +194,17 @@ pub struct DdlSession {
 impl DdlSession {
     /// Runs a DDL statement after confirming that this worker still holds the task's lease.
     pub async fn execute(&mut self, sql: &str) -> std::result::Result<(), PgError> {
+        self.run_under_lease(&with_extension_operators(sql)).await
+    }
+
+    async fn run_under_lease(&mut self, sql: &str) -> std::result::Result<(), PgError> {
         let confirmed = self.lease.still_ours().await;
         confirmed.map_err(|error| PgError {
             sqlstate: String::new(),
             error,
         })?;
         let deadline_ms = limits::DDL_DEADLINE_MS;
-        let sql = with_extension_operators(sql);
-        self.session.run_within(&sql, deadline_ms).await.map(drop)
+        self.session.run_within(sql, deadline_ms).await.map(drop)
     }
 
     /// Runs statements with few round trips, up to the first error. Each has its own transaction,
@@ -215,7 +218,7 @@ impl DdlSession {
             let statements =
                 Vec::from_iter(statements.iter().map(|sql| with_extension_operators(sql)));
             let script = format!("BEGIN; {};\nCOMMIT", statements.join(";\nCOMMIT; BEGIN; "));
-            if let Err(failed) = self.execute(&script).await {
+            if let Err(failed) = self.run_under_lease(&script).await {
                 // This fails only if the connection is lost, which the first error reports.
                 let _ = self.session.run("ROLLBACK").await;
                 return Err(failed);

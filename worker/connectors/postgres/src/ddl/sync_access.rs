@@ -121,11 +121,17 @@ impl AccessSync {
             existing.extend(read_database_properties(session).await?);
         }
         let mut pending = pending_changes(&self.wanted, &existing, &self.own_role);
+        let unsettable = existing
+            .iter()
+            .filter(|it| it.kind == AccessKind::Owner && it.optional);
+        let unsettable = BTreeSet::from_iter(unsettable.map(|it| &it.object));
         for rule in &mut pending {
             rule.grant = rule.grant.replacen(THIS_DATABASE, &self.database, 1);
-            // Sterna's role keeps the objects whose owner it could not set. A failback must not
-            // insist on taking the originals from that owner.
-            rule.optional |= rule.kind == AccessKind::Owner && rule.account == self.own_role;
+            // Sterna's role keeps the objects whose owner it could not set, such as a superuser's. A
+            // failback must not insist on taking the originals from that owner.
+            rule.optional |= rule.kind == AccessKind::Owner
+                && rule.account == self.own_role
+                && unsettable.contains(&rule.object);
         }
         Ok(pending)
     }

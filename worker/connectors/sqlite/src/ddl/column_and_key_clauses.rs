@@ -94,7 +94,7 @@ pub fn foreign_key_clause(key: &ForeignKey) -> String {
     clause
 }
 
-fn quoted_list(names: &[String]) -> String {
+pub fn quoted_list(names: &[String]) -> String {
     let quoted: Vec<String> = names.iter().map(|name| quote(name)).collect();
     quoted.join(", ")
 }

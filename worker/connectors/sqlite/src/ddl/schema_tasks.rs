@@ -17,7 +17,7 @@ use connector_base::shared::missing_columns::refuse_missing_columns;
 use connector_base::{DdlRequest, Error, Result};
 
 use super::column_and_key_clauses::{column_clause, foreign_key_clause};
-use super::source_clauses::SourceClauses;
+use super::source_clauses::{KeyKind, SourceClauses};
 use crate::catalog::inspection::{AUTO_INDEX_PREFIX, read_create_statements, read_indexes};
 use crate::catalog::rowid::is_hidden_rowid;
 use crate::catalog::schema_objects;
@@ -447,7 +447,7 @@ fn create_table_with(table: &TableSchema, source: &SourceClauses) -> String {
         let option = if counts { " AUTOINCREMENT" } else { "" };
         clauses.push(format!(
             "PRIMARY KEY {}",
-            source.key_clause(&table.primary_key, option)
+            source.key_clause(KeyKind::Primary, &table.primary_key, option)
         ));
     }
     // Automatic indexes correspond to `UNIQUE` constraints.
@@ -459,7 +459,10 @@ fn create_table_with(table: &TableSchema, source: &SourceClauses) -> String {
         let columns: Vec<String> = { index.columns.iter() }
             .map(|column| column.name.clone())
             .collect();
-        format!("UNIQUE {}", source.key_clause(&columns, ""))
+        format!(
+            "UNIQUE {}",
+            source.key_clause(KeyKind::Unique, &columns, "")
+        )
     }));
     clauses.extend(table.foreign_keys.iter().map(foreign_key_clause));
     clauses.extend(table.checks.iter().map(|check| check.clause(quote)));

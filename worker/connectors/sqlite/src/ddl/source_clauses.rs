@@ -7,6 +7,7 @@ use common::plan::TablePlan;
 use common::schema::{Column, Engine};
 use common::sql::lexer::{Token, TokenKind};
 
+use super::column_and_key_clauses::quoted_list;
 use crate::connection::session::quote;
 
 const CONFLICT_ACTIONS: [&str; 5] = ["ROLLBACK", "ABORT", "FAIL", "IGNORE", "REPLACE"];
@@ -16,8 +17,14 @@ const TABLE_CONSTRAINTS: [&str; 5] = ["CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK"
 #[derive(Default)]
 pub struct SourceClauses {
     columns: BTreeMap<String, String>,
-    /// For a primary or unique key, its column list and its conflict clause.
-    keys: BTreeMap<Vec<String>, (String, String)>,
+    /// The column list and the conflict clause of each key.
+    keys: BTreeMap<(KeyKind, Vec<String>), (String, String)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum KeyKind {
+    Primary,
+    Unique,
 }
 
 fn conflict_clause(words: &[Token<'_>]) -> Option<String> {
@@ -76,7 +83,11 @@ impl SourceClauses {
             };
             if !words[at - 1].is_keyword("NULL") {
                 let key = (quote(&column.name), conflict);
-                self.keys.insert(vec![column.name.clone()], key);
+                let kind = match words[at - 1].is_keyword("UNIQUE") {
+                    true => KeyKind::Unique,
+                    false => KeyKind::Primary,
+                };
+                self.keys.insert((kind, vec![column.name.clone()]), key);
             } else if !column.nullable {
                 suffix += &format!(" NOT NULL{conflict}");
             }
@@ -87,8 +98,10 @@ impl SourceClauses {
 
     fn read_key(&mut self, plan: &TablePlan, item: &[Token<'_>]) -> Option<()> {
         let open = item.iter().position(|it| it.is_symbol('('))?;
-        let is_key = |it: &Token<'_>| it.is_keyword("PRIMARY") || it.is_keyword("UNIQUE");
-        item[..open].iter().find(|it| is_key(it))?;
+        let kind = item[..open].iter().find_map(|it| match it {
+            _ if it.is_keyword("PRIMARY") => Some(KeyKind::Primary),
+            _ => it.is_keyword("UNIQUE").then_some(KeyKind::Unique),
+        })?;
         let close = open + 1 + item[open + 1..].iter().position(|it| it.depth == 1)?;
         let (mut names, mut list) = (Vec::new(), Vec::new());
         for part in item[open + 1..close].split(|it| it.is_symbol(',')) {
@@ -97,7 +110,7 @@ impl SourceClauses {
             names.push(name.clone());
         }
         let conflict = conflict_clause(&item[close + 1..]).unwrap_or_default();
-        self.keys.insert(names, (list.join(", "), conflict));
+        self.keys.insert((kind, names), (list.join(", "), conflict));
         Some(())
     }
 
@@ -106,20 +119,16 @@ impl SourceClauses {
         self.columns.get(&column.name).map_or("", String::as_str)
     }
 
-    pub fn has_conflict_clause(&self, key: &[String]) -> bool {
-        self.keys
-            .get(key)
-            .is_some_and(|(_, conflict)| !conflict.is_empty())
+    pub fn has_conflict_clause(&self, primary_key: &[String]) -> bool {
+        let key = self.keys.get(&(KeyKind::Primary, primary_key.to_vec()));
+        key.is_some_and(|(_, conflict)| !conflict.is_empty())
     }
 
     /// Returns what follows `PRIMARY KEY` or `UNIQUE`. `option` follows the last column.
-    pub fn key_clause(&self, key: &[String], option: &str) -> String {
-        match self.keys.get(key) {
+    pub fn key_clause(&self, kind: KeyKind, key: &[String], option: &str) -> String {
+        match self.keys.get(&(kind, key.to_vec())) {
             Some((list, conflict)) => format!("({list}{option}){conflict}"),
-            None => {
-                let list = Vec::from_iter(key.iter().map(|name| quote(name)));
-                format!("({}{option})", list.join(", "))
-            }
+            None => format!("({}{option})", quoted_list(key)),
         }
     }
 }

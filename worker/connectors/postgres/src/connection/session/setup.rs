@@ -9,7 +9,6 @@ use connector_base::shared::lock_yield::SessionWatch;
 
 use super::instance_identity::{self, RUNTIME_ID_QUERY};
 use super::{PgEndpoint, PgPurpose, PgServerInfo, PgSession, TextRow};
-use crate::connection::extension_operators::EXTENSION_SCHEMAS;
 use crate::connection::quote::{ident, quote_literal};
 use crate::connection::session_settings::{
     HAS_SQL_FUNCTIONS, RESET_SESSION, RESTORE_SEARCH_PATH, bypass_cutover_read_only,
@@ -21,6 +20,10 @@ use crate::error::PgError;
 /// Not every platform supports this setting. Without it, the server detects a lost client on its
 /// next write.
 const CHECK_CLIENT: &str = "SET client_connection_check_interval = 5000";
+
+/// The schemas of extensions, which contain the operators of their types, as a `search_path` suffix.
+const EXTENSION_SCHEMAS: &str = "coalesce((SELECT string_agg(', ' || quote_ident(nspname), '' ORDER BY nspname) \
+    FROM pg_namespace WHERE nspname <> 'pg_catalog' AND oid IN (SELECT extnamespace FROM pg_extension)), '')";
 
 const HAS_EVENT_TRIGGERS: &str = "EXISTS (SELECT FROM pg_catalog.pg_event_trigger t WHERE evtenabled = 'O' AND \
     NOT EXISTS (SELECT FROM pg_catalog.pg_depend WHERE classid = t.tableoid AND objid = t.oid AND deptype = 'e'))";
