@@ -19,6 +19,20 @@ pub fn find_existing_table<'a>(
     })
 }
 
+/// On a dynamically typed target, adopts the existing column types that decide how values are stored.
+fn adopt_declared_types(
+    table: &mut TableSchema,
+    found: &TableSchema,
+    engine: Engine,
+    spec: &JobSpec,
+) {
+    adopt_uuid_formats(table, found, &engine.facts().names);
+    adopt_inexact_decimals(table, found, engine);
+    if spec.reverse.is_none() && spec.source.engine() != Some(engine) {
+        adopt_integers(table, found, engine);
+    }
+}
+
 /// On a dynamically typed target, adopts only those existing column types that imply UUIDs without
 /// hyphens.
 fn adopt_uuid_formats(table: &mut TableSchema, found: &TableSchema, names: &IdentifierRules) {
@@ -127,11 +141,7 @@ pub fn adopt_existing_table(
     let facts = target.engine.facts();
     let names = &facts.names;
     if facts.takes_any_value {
-        adopt_uuid_formats(table, found, names);
-        adopt_inexact_decimals(table, found, target.engine);
-        if spec.reverse.is_none() && spec.source.engine() != Some(target.engine) {
-            adopt_integers(table, found, target.engine);
-        }
+        adopt_declared_types(table, found, target.engine, spec);
         return false;
     }
     let (mut problems, mut strict) = (Vec::new(), Vec::new());
