@@ -357,12 +357,24 @@ fn classify_sqlstate(sqlstate: &str, message: &str, role: Role) -> (ErrorClass, 
         "XX000" if message.contains("cache lookup failed") || message.contains("with OID") => {
             (Transient, generic_code(role))
         }
+        // `regclass` prints the OID of a relation that was dropped meanwhile, in place of its name.
+        "42601" if !target && quotes_an_oid(message) => (Transient, generic_code(role)),
         _ if sqlstate.starts_with("08") => (Transient, Code::Unreachable),
         _ if sqlstate.starts_with("28") => (Permanent, Code::AccessDenied),
         // Data exception: the column's type cannot represent the value.
         _ if sqlstate.starts_with("22") && target => (Permanent, Code::NotRepresentable),
         _ => (Permanent, generic_code(role)),
     }
+}
+
+/// Returns whether the text that a syntax error quotes is the OID of a user's object.
+fn quotes_an_oid(message: &str) -> bool {
+    const FIRST_USER_OID: u32 = 16_384;
+    let quoted = message
+        .split('"')
+        .nth(1)
+        .and_then(|it| it.parse::<u32>().ok());
+    quoted.is_some_and(|oid| oid >= FIRST_USER_OID)
 }
 
 /// Returns the remedy for an operation that only an object's owner may perform. Both role names
@@ -377,6 +389,19 @@ pub fn ownership_remedy(owner: &str, user: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_oid_of_a_dropped_relation_is_a_transient_error_on_the_source() {
+        for (near, role, class) in [
+            ("17045", Role::Source, ErrorClass::Transient),
+            ("17045", Role::Target, ErrorClass::Permanent),
+            ("7", Role::Source, ErrorClass::Permanent),
+            ("FROM", Role::Source, ErrorClass::Permanent),
+        ] {
+            let message = format!("syntax error at or near \"{near}\"");
+            assert_eq!(classify_sqlstate("42601", &message, role).0, class);
+        }
+    }
 
     #[test]
     fn enum_and_peer_errors_have_specific_remedies() {
