@@ -149,6 +149,21 @@ async fn sqlite_conversions_are_reversed_after_a_cutover() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn text_goes_into_a_json_column_of_mariadb_and_back() {
+    let source = r#"PRAGMA journal_mode = WAL;
+        CREATE TABLE t (id INTEGER PRIMARY KEY, doc TEXT NOT NULL);
+        INSERT INTO t VALUES (1, '{"a":  1}')"#;
+    let target = "CREATE TABLE t (id bigint PRIMARY KEY, doc json NOT NULL)";
+    let job = Migration::new((Sqlite, source), (Mariadb, target)).await;
+    let live = job.follow("", &TRUNCATE).await;
+    live.switch("cutover").await;
+    assert_true(&job.target, &[r#"doc = '{"a":  1}' FROM t"#]).await;
+    job.target.exec(&["UPDATE t SET doc = '[2,  3]'"]).await;
+    until_true(&job.source, "doc = '[2,  3]' FROM t").await;
+    live.complete().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn casts_convert_values_and_defaults_in_new_tables() {
     if !has_postgis() {
         return;

@@ -404,6 +404,10 @@ fn assess_column(
 
 /// Returns the canonical type of a target column, or `None` if Sterna does not know the type.
 fn known_target_type(context: &MappingContext<'_>, target: &Column) -> Option<CanonicalType> {
+    // The catalog of MariaDB names a JSON column's type `longtext`.
+    if context.onto && target.canonical == CanonicalType::Json {
+        return Some(CanonicalType::Json);
+    }
     let known = type_name_parser::parse_canonical_type(context.to, &target.native_type);
     // For an existing enum or domain, trust the canonical type from the target's catalog, unless it
     // is text, which could stand for any type.
