@@ -29,7 +29,7 @@ impl KnownBug {
 }
 
 pub const KNOWN_BUGS: &[KnownBug] = &[KnownBug {
-    summary: "a rule changes the types and constraint names of a SQLite table",
+    summary: "a rebuilt SQLite table loses its constraint names, and its types are respelled",
     trigger: "from-sqlite same-engine rename-rule|mask-rule",
     example: "sqlite sqlite copy rename-rule mask-rule",
     symptoms: "definitions",

@@ -343,6 +343,7 @@ fn fixed_bugs_stay_fixed() {
         "postgres postgres follow append row-filter target-rows",
         "postgres postgres follow rename-rule add-index",
         "postgres postgres copy rename-rule serial-key",
+        "postgres postgres follow extension-operators reload cutover",
         "mariadb postgres apply truncate add-column",
         "postgres postgres follow truncate add-column",
     ];

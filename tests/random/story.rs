@@ -115,6 +115,8 @@ pub enum Setup {
     LargeObjects,
     /// `orders` is large enough for an early read-back and a comparison of only its changed rows.
     LargeTable,
+    /// A constraint, an index and a view compare a `citext` column with its own operators.
+    ExtensionOperators,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.

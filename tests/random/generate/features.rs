@@ -64,6 +64,7 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::OneSlot, 15, "follow|apply"),
     (Setup::CheckedHook, 40, "cutover"),
     (Setup::LargeTable, 50, "copy from-postgres same-engine !append !row-filter !rename-rule !mask-rule !small-partitions"),
+    (Setup::ExtensionOperators, 35, "from-postgres same-engine !append !truncate !stock-source !standby-source"),
 ];
 
 /// Like [`SETUPS`], but drawn first, and only by the group seeds.

@@ -155,7 +155,17 @@ pub fn offer_write(number: usize) -> [String; 3] {
 
 /// Returns the statements that create the source's views, policies and privileges.
 pub fn objects(story: &Story) -> Vec<&'static str> {
-    let all: [(Setup, &[&str]); 4] = [
+    let all: [(Setup, &[&str]); 5] = [
+        (
+            Setup::ExtensionOperators,
+            &[
+                "CREATE EXTENSION citext",
+                "CREATE TABLE alias (id int PRIMARY KEY, name citext CHECK (name <> 'root'))",
+                "CREATE UNIQUE INDEX one_admin ON alias (name) WHERE name = 'admin'",
+                "CREATE VIEW admin AS SELECT id FROM alias WHERE name = 'admin'",
+                "INSERT INTO alias VALUES (1, 'Admin')",
+            ],
+        ),
         (
             Setup::LargeObjects,
             &["DO $$ BEGIN PERFORM lo_from_bytea(7000, 'a file'); END $$"],
