@@ -41,6 +41,9 @@ pub struct JobContextExtension {
     /// Whether a cutover has reached its commit point. Workers must not cache it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_switched: bool,
+    /// For reverse replication, the job whose write block must be enabled on the target.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blocking_job: Option<JobUid>,
     /// Whether the job has yet to adopt its target.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_adopting: bool,

@@ -144,6 +144,11 @@ impl State {
             },
             starting_members: self.starting_members(job),
             first_shard: self.first_shard(job),
+            blocking_job: job.spec.reverse.as_ref().and_then(|reverse| {
+                let main = self.job(reverse.of)?;
+                main.has_own_write_block(reverse.feeds)
+                    .then(|| main.uid.clone())
+            }),
             sync: job.sync_context(),
             suspended_tables: job.skipped_tables().collect(),
             protected_partitions: job.protected_partitions(),

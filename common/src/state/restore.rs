@@ -22,6 +22,9 @@ use crate::protocol::task::TaskKind;
 /// never reached a database.
 const SAFETY_GAP: u32 = 64;
 
+/// Number of jobs that a lost cluster is assumed to have started at most. It bounds the uids that a worker derives.
+const LOST_JOBS_MAX: u64 = 50_000;
+
 impl State {
     /// Replaces the jobs and history of a cluster that has no jobs with those of `saved`. Saved tokens are dropped,
     /// because they may have been revoked since.
@@ -55,9 +58,32 @@ impl State {
             .map(|(id, job)| (id, self.obstacle(job)))
             .collect();
         for (id, obstacle) in unfinished {
+            self.abandon_children(id, saved.next_job);
             self.hold_restored_job(id, obstacle);
         }
         Ok(Applied::Done)
+    }
+
+    /// Records the numbers of the job's children that will not continue, so that workers remove their remains: its
+    /// unfinished reloads, and any child that began after the snapshot, whose last job had the number `last_saved`.
+    fn abandon_children(&mut self, id: JobId, last_saved: u64) {
+        if self.jobs[&id].spec.follow != FollowMode::Live || self.jobs[&id].spec.target.is_archive()
+        {
+            return;
+        }
+        let reloads = self.jobs().filter(|(_, job)| {
+            job.spec.reload.as_ref().is_some_and(|it| it.of == id)
+                && !matches!(job.phase, Phase::Completed | Phase::Cancelled)
+        });
+        let mut numbers = Vec::from_iter(reloads.map(|(reload, _)| reload.0..reload.0 + 1));
+        let (first, end) = (last_saved + 1, self.next_job + 1);
+        numbers.push(first..end.min(first + LOST_JOBS_MAX));
+        // An earlier restore of the same snapshot numbered its jobs by the clock.
+        numbers.push(first.max(end.saturating_sub(LOST_JOBS_MAX))..end);
+        self.existing_job(id)
+            .extension
+            .abandoned_children
+            .extend(numbers);
     }
 
     /// Returns why a restored job cannot continue, whatever the databases record.
@@ -244,13 +270,14 @@ impl Job {
             return records.write_blocks.is_empty();
         }
         let inactive = self.authority.other();
-        let is_blocked_externally = (inactive == Side::Source
-            && !self.spec.cutover.stop.is_triggers())
-            || self
-                .group()
-                .is_some_and(|it| it.leaves_to_primary(inactive));
         records.is_blocked(self.authority) != Some(true)
-            && (is_blocked_externally || records.is_blocked(inactive) == Some(true))
+            && (!self.has_own_write_block(inactive) || records.is_blocked(inactive) == Some(true))
+    }
+
+    /// Returns whether a write block of this job stops the writes to `side` while it is inactive.
+    pub(super) fn has_own_write_block(&self, side: Side) -> bool {
+        (side == Side::Target || self.spec.cutover.stop.is_triggers())
+            && !self.group().is_some_and(|it| it.leaves_to_primary(side))
     }
 
     /// Returns whether `ledger` has every partition that the job recorded as committed.

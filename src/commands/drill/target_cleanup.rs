@@ -13,16 +13,15 @@ use common::base::id::{JobUid, TableNo, TaskNo};
 use common::plan::objects::port_objects;
 use common::plan::{Plan, TablePlan};
 use common::protocol::lease::{Epoch, TxnId};
-use common::protocol::task::{ResolveUnit, TaskKind};
+use common::protocol::task::TaskKind;
 use common::schema::ported_object::TargetObject;
 use common::schema::{ObjectStage, SchemaObject};
 use common::spec::job::JobSpec;
-use connector_base::{Connector, DdlRequest, LeaseCheck, ResolveRequest, Result, Role};
+use connector_base::{Connector, DdlRequest, LeaseCheck, Result, Role};
+use worker::task::{BEYOND_JOB, remove_job};
 
 use super::databases::{Databases, file_path};
 
-/// An epoch and a task number above any that a job reaches.
-pub const BEYOND_JOB: u32 = 1 << 30;
 pub const ATTEMPTS: u32 = 3;
 pub const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The suffixes of a database file and of its journals.
@@ -246,29 +245,4 @@ impl TargetCleanup {
         self.last_task += 1;
         TaskNo(self.last_task)
     }
-}
-
-/// Rolls back the job's prepared transactions, and removes its fence and ledger rows.
-pub async fn remove_job(
-    target: &dyn Connector,
-    job: &JobUid,
-    task: TaskNo,
-    prepared: &[TxnId],
-) -> Result<()> {
-    let own = prepared.iter().filter(|txn| txn.job == *job);
-    let units = own.map(|txn| ResolveUnit {
-        partition: txn.partition,
-        fence: Epoch(BEYOND_JOB),
-        decided: None,
-    });
-    let request = ResolveRequest {
-        job: job.clone(),
-        task,
-        epoch: Epoch(1),
-        units: units.collect(),
-        drop_bookkeeping: true,
-        completes: false,
-        partitions: 0,
-    };
-    target.writable()?.resolve(request).await.map(drop)
 }

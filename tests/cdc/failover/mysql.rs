@@ -458,6 +458,46 @@ async fn reverse_replication_does_not_resync_from_a_replica_that_missed_the_cuto
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_inactive_side_that_lost_its_write_block_is_reported_and_can_be_adopted() {
+    let pair = ReplicaPair::start(Kind::Mariadb, &[])
+        .await
+        .expect("available");
+    let item = "CREATE TABLE shop.item (id INT PRIMARY KEY)";
+    pair.primary.exec(&["CREATE DATABASE shop", item]).await;
+    let (new, address) = (
+        mariadb::MariadbServer::start(&["--server-id=9"]).await,
+        Proxy::to(pair.primary.port()).await,
+    );
+    let target = new.create(SHOP).await;
+    let cluster = Cluster::start(1, 1).await;
+    accounts::use_superuser(cluster.dir.path(), "the source is reached through a proxy");
+    let source = format!("mysql://root@127.0.0.1:{}/{SHOP}", address.port);
+    cluster.apply(JOB, &source, &target, LIVE).await.expect_ok();
+    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    cluster.wait_status(JOB, "CDC", short_wait(), in_sync).await;
+    pair.detach_replica().await;
+    let cutover = ["cutover", "-j", JOB, "--yes", "--wait"];
+    cluster.sterna(&cutover).ok().await;
+
+    address.switch_to(pair.replica.port());
+    address.disconnect_all();
+    new.exec(SHOP, &["INSERT INTO item VALUES (1)"]).await;
+    let has_failed = |status: &Value| status["cutover"]["reverse"]["phase"] == "Failed";
+    let status = cluster
+        .wait_status(JOB, "the failure", short_wait(), has_failed)
+        .await;
+    let report = "the inactive side accepts writes";
+    assert!(status.to_string().contains(report), "{status:#}");
+
+    cluster.complete(JOB).await;
+    let adopt = ["clone", &target, &source, "--resync"];
+    Sterna::new(cluster.dir.path(), &adopt).ok().await;
+    Sterna::new(cluster.dir.path(), &["verify", &target, &source])
+        .ok()
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_new_target_regains_an_index_but_must_have_the_last_sync() {
     let Some(mut pair) = ReplicaPair::start(Kind::Mariadb, &[]).await else {
         return;

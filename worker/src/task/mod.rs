@@ -36,10 +36,11 @@ use futures::future::BoxFuture;
 use self::cdc::spool::retain_log;
 pub(crate) use self::cdc::{DisplacingApplier, may_take_place};
 use self::cdc::{resync, source_failover, start_position, table_swap};
-use self::cleanup::{reconcile, release_cdc_resources, resolve_transactions};
+pub use self::cleanup::abandoned_jobs::{BEYOND_JOB, remove_job};
+use self::cleanup::{abandoned_jobs, reconcile, release_cdc_resources, resolve_transactions};
 use self::copy::snapshot::hold_and_recheck;
 use self::copy::{large_objects, partition, source_write_check};
-use self::cutover::{drain_changes, execute_step};
+use self::cutover::{drain_changes, execute_step, inactive_side};
 use self::inspect::source_and_target;
 use self::schema::{
     create_foreign_keys, create_indexes, create_objects, create_tables, extension_data,
@@ -224,6 +225,12 @@ async fn run_task(ctx: &TaskContext, kind: TaskKind) -> UnitExit {
         lost_commits::check_before(ctx, kind.first_member())
             .boxed()
             .await?;
+        if matches!(kind, TaskKind::Follow { .. } | TaskKind::Release) {
+            abandoned_jobs::remove(ctx).boxed().await?;
+        }
+        if matches!(kind, TaskKind::Follow { .. } | TaskKind::Resync(_)) {
+            inactive_side::require_write_block(ctx).boxed().await?;
+        }
         let result = dispatch(ctx, kind).await?;
         fault_injection::point(Fault::WorkerAfterTask).await?;
         Ok(result)

@@ -1,6 +1,6 @@
 //! The options of a job that [`JobSpec`] cannot hold, because its fields are released.
 
-use std::ops::Not;
+use std::ops::{Not, Range};
 
 use serde::{Deserialize, Serialize};
 
@@ -43,6 +43,10 @@ pub struct JobSpecExtension {
     /// member their current addresses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub merged_sources: Vec<Endpoint>,
+    /// For a restored job, the numbers that its reloads and reverse replication may have had in the
+    /// lost cluster. None of those jobs continues.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub abandoned_children: Vec<Range<u64>>,
 }
 
 /// The safeguards that the user has disabled for one resync, adoption or repair.

@@ -151,7 +151,7 @@ impl State {
         spec.reload = Some(ReloadSpec {
             of: id,
             uid: job.uid.clone(),
-            place: format!("sterna_{}", &uid.0[..12]),
+            place: staging_prefix(&uid),
             within: job.spec.include.clone(),
             gone: job.tables_dropped_on_source(),
             wholes: job.plan.as_ref().map_or_else(BTreeMap::new, |plan| {
@@ -506,6 +506,11 @@ pub fn child_job_uid(parent: &JobUid, number: u64) -> JobUid {
     let text = format!("{parent}/{number}");
     let hash = xxhash_rust::xxh3::xxh3_128(text.as_bytes());
     JobUid(format!("{hash:032x}"))
+}
+
+/// Returns the text with which the names of a reload's staging tables or schemas begin.
+pub fn staging_prefix(reload: &JobUid) -> String {
+    format!("sterna_{}", &reload.0[..12])
 }
 
 /// Removes the escaping brackets from a pattern, for display.

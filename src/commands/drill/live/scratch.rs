@@ -13,13 +13,14 @@ use connector_base::shared::connection::pool;
 use connector_base::shared::connection::scratch_database::{
     CLAIM_LENGTH, ScratchServer, scratch_job, scratch_name,
 };
+use worker::task::{BEYOND_JOB, remove_job};
 
 use super::SIDES;
 use super::layout::{GROUP_NAME, Layout, LiveDatabases, with_database};
 use crate::cli::DrillRunArgs;
 use crate::cluster_client::member_uid;
 use crate::commands::drill::databases::{Databases, file_path};
-use crate::commands::drill::target_cleanup::{ATTEMPTS, BEYOND_JOB, RETRY_DELAY, remove_job};
+use crate::commands::drill::target_cleanup::{ATTEMPTS, RETRY_DELAY};
 use crate::output::error::Result;
 
 /// The highest job number in a scenario's cluster, per member. Each attempt to switch and each

@@ -524,6 +524,12 @@ impl TargetConnector for MysqlConnector {
         job_records::read(&mut session, metadata, job).await
     }
 
+    async fn fenced_jobs(&self) -> Result<Vec<JobUid>> {
+        let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
+        let metadata = metadata_tables::find_metadata(&mut session, &self.host.database).await?;
+        job_records::fenced_jobs(&mut session, metadata).await
+    }
+
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
         let mut session = self.host.open(Role::Target, SessionUse::Read).await?;
         match metadata_tables::find_metadata(&mut session, &self.host.database).await? {

@@ -575,6 +575,12 @@ impl TargetConnector for Postgres {
         job_records::read(&mut session, metadata, job).await
     }
 
+    async fn fenced_jobs(&self) -> Result<Vec<JobUid>> {
+        let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
+        let metadata = metadata_tables::find(&mut session, &self.host).await?;
+        job_records::fenced_jobs(&mut session, metadata).await
+    }
+
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
         let mut session = self.host.open(Role::Target, PgPurpose::Read).await?;
         match metadata_tables::find(&mut session, &self.host).await? {

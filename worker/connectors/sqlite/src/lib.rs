@@ -590,6 +590,16 @@ impl TargetConnector for SqliteConnector {
         records
     }
 
+    async fn fenced_jobs(&self) -> Result<Vec<JobUid>> {
+        if !self.exists().await? {
+            return Ok(Vec::new());
+        }
+        let mut session = self.open(Role::Target, OpenMode::Read).await?;
+        let jobs = metadata_tables::fenced_jobs(&mut session).await;
+        session.close().await;
+        jobs
+    }
+
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>> {
         if !self.exists().await? {
             return Ok(None);

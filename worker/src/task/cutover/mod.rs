@@ -8,6 +8,7 @@ pub(super) mod endpoint;
 pub mod execute_step;
 pub(crate) mod hook_checks;
 pub mod hooks;
+pub(super) mod inactive_side;
 mod late_writes;
 mod measure_downtime;
 mod new_databases;

@@ -246,6 +246,11 @@ pub trait TargetConnector: Send + Sync {
         Ok(JobRecords::default())
     }
 
+    /// Returns the jobs of any cluster that have fence rows on this target.
+    async fn fenced_jobs(&self) -> Result<Vec<JobUid>> {
+        Ok(Vec::new())
+    }
+
     /// Returns the job's CDC checkpoint stored on this target, or `None` if there is none.
     async fn follow_mark(&self, job: &JobUid) -> Result<Option<Checkpoint>>;
 

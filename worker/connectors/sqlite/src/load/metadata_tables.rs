@@ -84,6 +84,20 @@ pub async fn read_job_records(session: &mut SqliteSession, job: &JobUid) -> Resu
     job_records::parse(&results[0], &results[1])
 }
 
+/// Returns the jobs that have fence rows.
+pub(crate) async fn fenced_jobs(session: &mut SqliteSession) -> Result<Vec<JobUid>> {
+    if !tables_exist(session).await? {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT DISTINCT job FROM sterna_fence";
+    let rows = session.query(sql, args([])).await?;
+    let jobs = rows.iter().filter_map(|row| match cell(row, 0) {
+        Ok(Value::Text(job)) => Some(JobUid(job)),
+        _ => None,
+    });
+    Ok(jobs.collect())
+}
+
 /// Returns whether the job has started on this target and has not been cleaned up. A worker that
 /// arrives after cleanup must not write.
 pub async fn has_job(session: &mut SqliteSession, job: &JobUid) -> Result<bool> {

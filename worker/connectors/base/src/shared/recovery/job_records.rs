@@ -35,6 +35,20 @@ pub async fn read<S: RecoverySession>(
     parse(&server.query(&fence).await?, &server.query(&ledger).await?)
 }
 
+/// Returns the jobs that have fence rows.
+pub async fn fenced_jobs<S: RecoverySession>(
+    server: &mut S,
+    metadata: Option<MetadataTables>,
+) -> Result<Vec<JobUid>> {
+    let Some(metadata) = metadata else {
+        return Ok(Vec::new());
+    };
+    let sql = format!("SELECT DISTINCT job FROM {}", metadata.fence);
+    let rows = server.query(&sql).await?;
+    let jobs = rows.iter().filter_map(|row| text(row, 0));
+    Ok(jobs.map(|job| JobUid(job.to_owned())).collect())
+}
+
 pub fn parse(fence: &[TextRow], ledger: &[TextRow]) -> Result<JobRecords> {
     let mut records = JobRecords {
         has_fence: !fence.is_empty(),
