@@ -71,6 +71,31 @@ async fn mapped_postgres_schemas_match_a_direct_copy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_next_to_the_original_keeps_its_partition_in_another_schema() {
+    let lab = TestEnv::new(&[Kind::Postgres]).await.expect("available");
+    let live = lab.database(Kind::Postgres, "beside").await;
+    live.exec(&[
+        "CREATE TABLE e (id int PRIMARY KEY) PARTITION BY RANGE (id); CREATE SCHEMA s",
+        "CREATE TABLE s.e1 PARTITION OF e FOR VALUES FROM (0) TO (10); INSERT INTO e VALUES (1)",
+    ])
+    .await;
+    let archive = create_backup(&lab, &live, "archive", &[]).await;
+    live.exec(&["INSERT INTO e VALUES (2); CREATE SCHEMA old"])
+        .await;
+    let old_schema = Database {
+        url: format!("{}?schema=old", live.url),
+        ..live.clone()
+    };
+    let recreate = ["--target-mode", "recreate"];
+    let refused = lab.clone(&archive, &old_schema, &recreate).run().await;
+    assert!(refused.stderr.contains("s.e1 (of public.e)"), "{refused}");
+    let mapped = [recreate, MAP_SCHEMA_ARGS].concat();
+    lab.copy(&archive, &old_schema, &mapped).await;
+    let are_separate = "SELECT (SELECT count(*) FROM e) = 2 AND (SELECT count(*) FROM old.e) = 1";
+    assert_eq!(live.query_bool(are_separate).await, Ok(true));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restore_maps_the_original_database_name() {
     let lab = TestEnv::new(&[Kind::Mariadb, Kind::Postgres]).await;
     let lab = lab.expect("available");

@@ -3,6 +3,7 @@
 
 use common::base::error_code::Code;
 use common::cdc::FollowMode;
+use common::plan::naming;
 use common::plan::preflight_result::Check;
 use common::spec::job::{JobPurpose, TargetMode};
 use connector_base::shared::preflight::check_result_builders::{format_name_list, with_fixes};
@@ -11,7 +12,7 @@ use connector_base::{Error, Result};
 use super::check_context::PostgresChecker;
 use super::{case_insensitive, schema_objects, schema_privileges, target_triggers};
 use crate::connection::quote::ident;
-use crate::ddl::{drop_existing, truncate};
+use crate::ddl::{drop_existing, sql_builder, truncate};
 
 /// Number of concurrent prepared transactions that a job with a few workers needs.
 const PREPARED_MIN: i64 = 8;
@@ -185,6 +186,9 @@ async fn check_dependents(checker: &mut PostgresChecker<'_>) -> Result<Option<Ch
     };
     let tables =
         format!("array_remove(ARRAY(SELECT to_regclass(n)::oid FROM unnest({list}) n), NULL)");
+    if let Some(refusal) = check_original_parents(checker, name, &tables).await? {
+        return Ok(Some(refusal));
+    }
     let session = &mut checker.session;
     let result = match spec.target_mode {
         TargetMode::Truncate => truncate::ensure_referencing_tables_empty(session, &tables).await,
@@ -209,6 +213,45 @@ async fn check_dependents(checker: &mut PostgresChecker<'_>) -> Result<Option<Ch
         }
         Err(error) => return Err(error),
     }))
+}
+
+/// Fails if the job would drop or truncate a partition or child table whose parent is in a schema that
+/// the job maps to another. Such a table belongs to the original parent, not to the job's copy of it.
+/// `tables` is an SQL array of OIDs.
+async fn check_original_parents(
+    checker: &mut PostgresChecker<'_>,
+    name: &str,
+    tables: &str,
+) -> Result<Option<Check>> {
+    let request = checker.request;
+    let spec = &request.spec;
+    let mut renames = spec.schema_map.clone();
+    renames.extend(naming::default_schema_rename(spec));
+    let mut vacated = Vec::from_iter(renames.iter().map(|(from, _)| from.clone()));
+    vacated.retain(|schema| renames.iter().all(|(_, to)| to != schema));
+    if vacated.is_empty() || !spec.is_destructive() || spec.reload.is_some() {
+        return Ok(None);
+    }
+    let sql = format!(
+        "SELECT format('%s (of %I.%I)', i.inhrelid::regclass, n.nspname, p.relname) FROM \
+         pg_catalog.pg_inherits i JOIN pg_catalog.pg_class p ON p.oid = i.inhparent JOIN \
+         pg_catalog.pg_namespace n ON n.oid = p.relnamespace WHERE i.inhrelid = ANY ({tables}) AND \
+         n.nspname::text = ANY ({}) ORDER BY 1",
+        sql_builder::text_array(&vacated)
+    );
+    let children = checker.query_rows(&sql).await?.concat();
+    if children.is_empty() {
+        return Ok(None);
+    }
+    let found = format!(
+        "the job would replace partitions or child tables of tables outside the job: {}",
+        format_name_list(&children)
+    );
+    let check = checker
+        .failed(name, Code::TargetNotEmpty, found)
+        .means("their parents would lose these rows, because the job maps only the parents' schema")
+        .fix("-- map the schemas of these tables too, with --map-schema SCHEMA=NEW_SCHEMA");
+    Ok(Some(check))
 }
 
 /// Returns the access that the job needs to existing tables: an SQL condition that tests it, a verb
