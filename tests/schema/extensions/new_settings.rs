@@ -1,6 +1,8 @@
-//! Rows that are added to an extension's table during CDC.
+//! Rows of an extension's table that change during CDC or after a backup.
 
-use test_support::processes::sterna_command::short_wait;
+use test_support::accounts::use_superuser;
+use test_support::processes::sterna_command::{Sterna, TestDir, short_wait};
+use test_support::servers::postgres::PgServer;
 use test_support::wait::until;
 
 use super::{DATABASE, start_servers};
@@ -52,4 +54,35 @@ async fn a_cutover_names_the_tables_that_it_neither_blocks_nor_maps() {
         assert!(checked.contains(expected), "{checked}");
     }
     fixture.complete_with(&[]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_into_another_schema_keeps_newer_settings() {
+    let Some(server) = PgServer::start_with_extensions(&[]) else {
+        return;
+    };
+    let dir = TestDir::new();
+    use_superuser(dir.path(), "the extensions are not trusted");
+    server.sql(
+        DATABASE,
+        "CREATE EXTENSION pg_cron; CREATE TABLE cart (id int PRIMARY KEY);
+        SELECT cron.schedule('tidy', '0 0 30 2 *', 'SELECT 1')",
+    );
+    let live = server.url(DATABASE);
+    let archive = format!("file://{}", dir.file("archive"));
+    let backup = ["backup", "create", &live, &archive];
+    Sterna::new(dir.path(), &backup).ok().await;
+    server.sql(
+        DATABASE,
+        "UPDATE cron.job SET command = 'SELECT 2'; CREATE SCHEMA old",
+    );
+    let old_schema = format!("{live}?schema=old");
+    let restore = Sterna::new(dir.path(), &["restore", &archive, &old_schema]);
+    let refused = restore.args(&["--target-mode", "recreate"]).run().await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("job of pg_cron"),
+        "{refused}"
+    );
+    let command = server.sql(DATABASE, "SELECT command FROM cron.job");
+    assert_eq!(command, "SELECT 2");
 }

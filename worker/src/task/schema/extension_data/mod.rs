@@ -364,7 +364,9 @@ fn table_merge(spec: &JobSpec, table: ExtensionTable, to: Side, pass: Pass) -> T
     } else {
         MergeMode::Mirror
     };
-    merge.overwrites = spec.overwrites_target() && !spec.restores_some() && !to.is_source();
+    // Rows name the source's schemas, so after a mapping the existing ones describe other tables.
+    let is_partial = spec.restores_some() || renames_schemas(spec);
+    merge.overwrites = spec.overwrites_target() && !is_partial && !to.is_source();
     merge.table = table;
     merge
 }
