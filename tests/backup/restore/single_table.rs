@@ -104,6 +104,36 @@ async fn restores_one_table_on_mariadb() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn refuses_to_orphan_rows_of_other_tables_on_mariadb() {
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let live = lab.database(Kind::Mariadb, "orphans").await;
+    live.exec(&[
+        "CREATE TABLE customer (id int PRIMARY KEY)",
+        "CREATE TABLE orders (id int PRIMARY KEY, FOREIGN KEY (id) REFERENCES customer (id))",
+    ])
+    .await;
+    let archive = Database {
+        url: format!("file://{}", lab.dir.file("archive")),
+        ..live.clone()
+    };
+    lab.clone(&live, &archive, &[]).ok().await;
+    live.exec(&[
+        "INSERT INTO customer VALUES (1)",
+        "INSERT INTO orders VALUES (1)",
+    ])
+    .await;
+    for mode in ["recreate", "truncate"] {
+        let args = ["-t", "customer", "--target-mode", mode];
+        let refused = lab.clone(&archive, &live, &args).run().await;
+        assert!(refused.stderr.contains("`orders`"), "{refused}");
+    }
+    let is_kept = "SELECT count(*) = 1 FROM customer";
+    assert_eq!(live.query_bool(is_kept).await, Ok(true));
+    lab.copy(&archive, &live, &["--target-mode", "recreate"])
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restores_one_table_on_sqlite() {
     let before = [
         "CREATE TRIGGER refuses BEFORE INSERT ON other BEGIN SELECT RAISE(ABORT, 'no'); END",

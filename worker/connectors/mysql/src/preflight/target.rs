@@ -1,6 +1,8 @@
 //! Preflight checks for a target: write access, privileges, XA support, bulk loading, replication
 //! role, other writers, durability and table restrictions.
 
+use std::collections::BTreeSet;
+
 use common::base::error_code::Code;
 use common::base::limits;
 use common::plan::preflight_result::Check;
@@ -14,7 +16,7 @@ use super::check_context::{
 use super::{object_privileges, target_triggers};
 use crate::connection::galera;
 use crate::connection::privileges::Grants;
-use crate::connection::quote::quote_ident;
+use crate::connection::quote::{database_of, quote_ident};
 use crate::connection::replica_status::is_replica;
 use crate::connection::server_variables::{current_account, global_variable};
 
@@ -36,6 +38,9 @@ pub async fn run_target_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
         checks.push(ctx.finish_check("objects", answer).await);
         if let Some(answer) = check_enforced_engine(ctx).await.transpose() {
             checks.push(ctx.finish_check("storage-engines", answer).await);
+        }
+        if let Some(answer) = check_dependents(ctx).await.transpose() {
+            checks.push(ctx.finish_check("dependents", answer).await);
         }
         let answer = check_two_phase_commit(ctx).await;
         checks.push(ctx.finish_check("two-phase", answer).await);
@@ -68,6 +73,64 @@ async fn check_enforced_engine(ctx: &mut MysqlCheckContext<'_>) -> Result<Option
             .means("the job needs InnoDB tables, which the server refuses to create")
             .fix("SET GLOBAL enforce_storage_engine = NULL")
     }))
+}
+
+/// Fails if a restore would drop or truncate a table that a non-empty table outside the job references.
+/// A copy from a live source is exempt, because it brings the current parent rows.
+async fn check_dependents(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
+    let (host, request) = (ctx.host, ctx.request);
+    if !request.spec.source.is_archive() || !request.spec.is_destructive() {
+        return Ok(None);
+    }
+    let folds_names = ctx.variable("lower_case_table_names").await? != "0";
+    let qualified = |database: &str, table: &str| {
+        let name = format!("{}.{}", quote_ident(database), quote_ident(table));
+        if folds_names {
+            name.to_lowercase()
+        } else {
+            name
+        }
+    };
+    let tables = request.tables.iter();
+    let replaced = tables.map(|table| qualified(database_of(&host.database, table), &table.name));
+    let replaced = BTreeSet::from_iter(replaced);
+    let sql = "SELECT constraint_schema, table_name, unique_constraint_schema, referenced_table_name \
+         FROM information_schema.referential_constraints";
+    let keys = ctx
+        .session
+        .query_with_timeout(sql, limits::CATALOG_DEADLINE_MS)
+        .await?;
+    let mut children = BTreeSet::new();
+    for key in keys {
+        let key = Vec::from_iter(key.into_iter().map(Option::unwrap_or_default));
+        let [child, parent] =
+            [0, 2].map(|at: usize| qualified(column_text(&key, at), column_text(&key, at + 1)));
+        if replaced.contains(&parent) && !replaced.contains(&child) {
+            children.insert(child);
+        }
+    }
+    let mut filled = Vec::new();
+    for child in children {
+        let sql = format!("SELECT 1 FROM {child} LIMIT 1");
+        match ctx.query_rows(&sql).await {
+            Ok(rows) if rows.is_empty() => {}
+            Err(failed) if !is_privilege_error(&failed) => return Err(failed.into()),
+            _ => filled.push(child),
+        }
+    }
+    if filled.is_empty() {
+        return Ok(None);
+    }
+    let found = format!(
+        "tables outside the job have rows and reference the tables that it replaces: {}",
+        format_name_list(&filled)
+    );
+    let check = ctx
+        .failed("dependents", Code::TargetNotEmpty, found)
+        .means("their rows could lose their parents, and new parents could reuse those keys")
+        .fix("-- restore into another database, and copy the rows that you need from there")
+        .fix("-- or restore the referencing tables too, or drop their foreign keys first");
+    Ok(Some(check))
 }
 
 /// Checks that the target accepts the job's tables that have no primary key.
