@@ -134,6 +134,31 @@ async fn refuses_to_orphan_rows_of_other_tables_on_mariadb() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn reports_a_view_that_loses_its_definer_on_mariadb() {
+    let lab = TestEnv::new(&[Kind::Mariadb]).await.expect("available");
+    let live = lab.database(Kind::Mariadb, "definer").await;
+    live.exec(&[
+        TABLES[0],
+        "CREATE OR REPLACE USER departed_definer",
+        &format!("GRANT SELECT ON `{}`.* TO departed_definer", live.name),
+        "CREATE DEFINER = departed_definer VIEW of_lost AS SELECT id FROM lost",
+    ])
+    .await;
+    let archive = Database {
+        url: format!("file://{}", lab.dir.file("archive")),
+        ..live.clone()
+    };
+    lab.clone(&live, &archive, &[]).ok().await;
+    live.exec(&["DROP USER departed_definer"]).await;
+    let empty = lab.database(Kind::Mariadb, "definer_copy").await;
+    let restored = lab
+        .copy(&archive, &empty, &["-t", "lost"])
+        .await
+        .to_string();
+    assert!(restored.contains("warning definers"), "{restored}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restores_one_table_on_sqlite() {
     let before = [
         "CREATE TRIGGER refuses BEFORE INSERT ON other BEGIN SELECT RAISE(ABORT, 'no'); END",

@@ -11,6 +11,7 @@ const HAZARDS: &[&str] = &[
     "ddl-dating",
     "default-privileges",
     "deferred-tables",
+    "definers",
     "extension-privileges",
     "filtered-values",
     "lock-waits",

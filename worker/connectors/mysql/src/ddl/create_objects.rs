@@ -579,7 +579,8 @@ async fn adapt_statement(
     })
 }
 
-async fn account_exists(
+/// Returns whether the server is known to have `account`, which is quoted as in a `DEFINER` clause.
+pub(crate) async fn account_exists(
     session: &mut MysqlSession,
     account: &str,
 ) -> std::result::Result<bool, MysqlError> {

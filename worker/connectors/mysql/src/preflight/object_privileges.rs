@@ -21,7 +21,7 @@ use crate::connection::privileges::{Grants, classify_probe};
 use crate::connection::quote::{quote_ident, table_name};
 use crate::connection::server_variables::{current_account, global_variable};
 use crate::connection::session::MysqlSession;
-use crate::ddl::create_objects::list_name_conflicts;
+use crate::ddl::create_objects::{account_exists, list_name_conflicts};
 use crate::error::BINLOG_REQUIRES_SUPER;
 
 /// The statement that allows accounts without `SUPER` to create triggers and functions while binary
@@ -221,6 +221,55 @@ async fn check_definers(
             "-- also grant the definers their other source privileges, such as TRIGGER, or \
              use --grants to migrate them",
         ))
+}
+
+/// Warns about objects that a restore creates without their definers. For a live source, schema
+/// inspection adds a note instead.
+pub async fn check_lost_definers(ctx: &mut MysqlCheckContext<'_>) -> Result<Option<Check>> {
+    if !ctx.request.spec.source.is_archive() || ctx.request.objects.is_empty() {
+        return Ok(None);
+    }
+    let missing = objects_to_create(ctx).await?;
+    let grants = Grants::current(&mut ctx.session).await?;
+    let privileges = ["SUPER", "SET USER", "SET_USER_ID", "SET_ANY_DEFINER"];
+    let may_assign = privileges.iter().any(|name| grants.on_server(name));
+    let own = current_account(&mut ctx.session).await?;
+    let mut by_definer: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for object in &missing {
+        let sql = object.statements.last().map_or("", String::as_str);
+        if let Some((account, _)) = parse_definer(sql)
+            && account.replace(['`', '"'], "'") != own
+            && !sql.contains("SQL SECURITY INVOKER")
+        {
+            by_definer
+                .entry(account.to_owned())
+                .or_default()
+                .push(object.title());
+        }
+    }
+    // The job creates the accounts before their objects.
+    let creates_accounts = ctx.request.spec.grants;
+    let mut lost = Vec::new();
+    for (account, titles) in by_definer {
+        if !may_assign || !(creates_accounts || account_exists(&mut ctx.session, &account).await?) {
+            lost.push(format!("{account} of {}", format_name_list(&titles)));
+        }
+    }
+    if lost.is_empty() {
+        return Ok(None);
+    }
+    let found = format!(
+        "the target lacks these definers, or the user cannot assign them: {}",
+        format_name_list(&lost)
+    );
+    let check = ctx
+        .warning("definers", Code::Privileges, found)
+        .means(
+            "these views and routines use SQL SECURITY INVOKER, so their callers need privileges on \
+             the tables, and these triggers and events run as the target user",
+        )
+        .fix("-- create the definers and grant the privileges in docs/setup/mysql-mariadb.md, or grant the callers access to the tables");
+    Ok(Some(check))
 }
 
 fn required_privilege(kind: &str) -> Option<&'static str> {

@@ -36,6 +36,10 @@ pub async fn run_target_checks(ctx: &mut MysqlCheckContext<'_>) -> Vec<Check> {
         checks.push(ctx.finish_check("privileges", answer).await);
         let answer = object_privileges::check_objects(ctx).await;
         checks.push(ctx.finish_check("objects", answer).await);
+        let answer = Box::pin(object_privileges::check_lost_definers(ctx)).await;
+        if let Some(answer) = answer.transpose() {
+            checks.push(ctx.finish_check("definers", answer).await);
+        }
         if let Some(answer) = check_enforced_engine(ctx).await.transpose() {
             checks.push(ctx.finish_check("storage-engines", answer).await);
         }
