@@ -437,6 +437,12 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether DDL that turns the column `old` into `new` may replace values although the type
+    /// stays the same.
+    fn may_replace_values(&self, _old: &Column, _new: &Column) -> bool {
+        false
+    }
+
     /// Returns why the change log does not cover a source table or one of its table partitions.
     fn log_gap(&self, _table: &TableSchema) -> Option<LogGap> {
         None

@@ -166,3 +166,17 @@ async fn masked_table_stays_masked_in_its_new_copy() {
     let rows = "SELECT string_agg(a::text, '' ORDER BY id) = '(1,7)(2,7)(3,8)' FROM a";
     assert_eq!(restored.query_bool(rows).await, Ok(true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn table_is_copied_when_modify_replaces_values() {
+    let chain = ChainFixture::new(Kind::Mariadb, TWO_TABLES).await;
+    let source = &chain.source;
+    source
+        .exec(&["UPDATE a SET id = 0", "UPDATE b SET n = NULL"])
+        .await;
+    chain.create(&["--keep-log"]).ok().await;
+    let ddl = "SET sql_mode = ''; ALTER TABLE a MODIFY id int AUTO_INCREMENT; \
+               ALTER TABLE b MODIFY n int NOT NULL";
+    source.exec(&[ddl]).await;
+    chain.assert_continues().await;
+}

@@ -450,6 +450,10 @@ impl Dialect for MysqlDialect {
         is_mariadb(version) || flavor::parse_version(version) < (9, 6)
     }
 
+    fn may_replace_values(&self, old: &Column, new: &Column) -> bool {
+        (old.nullable && !new.nullable) || (new.auto_increment && !old.auto_increment)
+    }
+
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
         if table.non_transactional {
             return Some(LogGap::NonTransactional);

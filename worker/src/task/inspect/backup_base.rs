@@ -38,6 +38,9 @@ pub fn layout_change(
 }
 
 /// Keeps those of the source's `tables` that `base` has with the same layout. Only these are checked.
+///
+/// A table whose values DDL may have replaced does not count. The schema trace recognizes such a
+/// statement only if it starts from the earlier definition.
 pub fn retain_unchanged(
     tables: &mut Vec<TableSchema>,
     base: &[TableSchema],
@@ -47,7 +50,11 @@ pub fn retain_unchanged(
     let base = TableIndex::new(base);
     tables.retain(|now| {
         let before = base.get(&now.schema, &now.name);
-        before.is_some_and(|before| layout_change(spec, engine, before, now).is_none())
+        before.is_some_and(|before| {
+            let mut columns = before.columns.iter().zip(&now.columns);
+            layout_change(spec, engine, before, now).is_none()
+                && !columns.any(|(old, new)| engine.dialect().may_replace_values(old, new))
+        })
     });
 }
 
