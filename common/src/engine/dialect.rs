@@ -443,6 +443,12 @@ pub trait Dialect: Sync {
         false
     }
 
+    /// Returns whether a server of this `version` may print a JSON value differently after loading
+    /// its own output.
+    fn reformats_json(&self, _version: &str) -> bool {
+        false
+    }
+
     /// Returns why the change log does not cover a source table or one of its table partitions.
     fn log_gap(&self, _table: &TableSchema) -> Option<LogGap> {
         None

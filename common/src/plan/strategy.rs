@@ -60,6 +60,10 @@ pub struct PlanStrategy {
     /// columns checked against the source.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub checks_columns: bool,
+    /// Whether row digests normalize JSON in native form too. Never set for a backup, whose manifest
+    /// stores the digests.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub normalizes_json: bool,
     /// Whether the comparison after CDC may skip the rows that neither side has changed.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub compares_changed_rows: bool,
@@ -118,6 +122,7 @@ impl PlanStrategy {
             plans_automatic_resyncs: true,
             syncs_tables: true,
             checks_columns: true,
+            normalizes_json: false,
             compares_changed_rows: true,
             snapshot_sessions_max: None,
             retains_log: false,
@@ -148,6 +153,9 @@ impl PlanStrategy {
             snapshot_sessions_max: Some(source.writers_max / 2).filter(|sessions| *sessions > 0),
             reads_back_by_pages: target.archive.is_none()
                 && target.engine.dialect().scans_page_ranges(&target.version),
+            normalizes_json: target.archive.is_none()
+                && source.engine == target.engine
+                && target.engine.dialect().reformats_json(&target.version),
             ..PlanStrategy::current(slots)
         }
     }

@@ -64,6 +64,28 @@ async fn shop(from: Kind, to: Kind) {
     row_diff::assert_same(&source, &target, &[]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn decimal_in_mysql_json_passes_verification() {
+    let Some(lab) = TestEnv::new(&[Mysql9]).await else {
+        return;
+    };
+    let source = lab.database(Mysql9, "source").await;
+    source
+        .exec(&[
+            "CREATE TABLE t (id int PRIMARY KEY, doc json)",
+            "INSERT INTO t VALUES (1, JSON_OBJECT('price', 1.50))",
+        ])
+        .await;
+    let (archive, target) = (
+        local_archive(&lab, Mysql9),
+        lab.database(Mysql9, "copy").await,
+    );
+    lab.clone(&source, &archive, &[]).ok().await;
+    lab.copy(&archive, &target, &[]).await;
+    let is_equal = "SELECT JSON_EXTRACT(doc, '$.price') = 1.5 FROM t";
+    assert_eq!(target.query_bool(is_equal).await, Ok(true));
+}
+
 macro_rules! archived {
     ($($name:ident: $how:ident($($kind:ident),*);)*) => {
         $(#[tokio::test(flavor = "multi_thread")]

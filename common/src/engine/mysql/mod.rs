@@ -454,6 +454,11 @@ impl Dialect for MysqlDialect {
         (old.nullable && !new.nullable) || (new.auto_increment && !old.auto_increment)
     }
 
+    /// A DECIMAL in a document is printed as `1.50`, which is parsed as the double `1.5`.
+    fn reformats_json(&self, version: &str) -> bool {
+        !is_mariadb(version)
+    }
+
     fn log_gap(&self, table: &TableSchema) -> Option<LogGap> {
         if table.non_transactional {
             return Some(LogGap::NonTransactional);

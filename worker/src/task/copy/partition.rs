@@ -238,7 +238,7 @@ fn plan_read(ctx: &TaskContext, spec: PartitionSpec) -> Result<Option<TableRead>
         return Ok(None);
     }
     let table = ctx.table(spec.table)?;
-    let fingerprint = DigestBuilder::new(&table);
+    let fingerprint = DigestBuilder::new(ctx.plan()?, &table);
     let request = read_request(ctx, &table, spec)?;
     let reservation = request.room.clone();
     let transform = transforming_reader::compile_transform(ctx, &table)?;

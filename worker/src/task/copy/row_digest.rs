@@ -2,10 +2,10 @@
 //! and later reads of either side produce the same digest for the same rows.
 
 use common::base::limits;
-use common::plan::{LoadSummary, TablePlan};
+use common::plan::{LoadSummary, Plan, TablePlan};
 use common::row::batch::{DigestColumn, RowBatch};
 use common::row::digest::{Digest, RowHasher};
-use common::schema::Column;
+use common::schema::{CanonicalType, CellForm, Column};
 use connector_base::{Error, Result};
 
 /// The running digest and size of the rows read so far.
@@ -18,10 +18,12 @@ pub struct DigestBuilder {
 
 impl DigestBuilder {
     /// Creates an empty digest for the table's rows, valid for both source and target.
-    pub fn new(table: &TablePlan) -> DigestBuilder {
+    pub fn new(plan: &Plan, table: &TablePlan) -> DigestBuilder {
         let digested = |column: &Column| {
             if table.binary {
                 DigestColumn::as_it_is(&column.canonical)
+            } else if plan.strategy.normalizes_json && column.canonical == CanonicalType::Json {
+                DigestColumn::new(&column.canonical, CellForm::Canonical)
             } else {
                 DigestColumn::new(&column.canonical, table.form)
             }

@@ -357,7 +357,10 @@ impl<'a> RangeReader<'a> {
             .source_digests
             .as_ref()
             .filter(|_| end == MonitoredSide::Source);
-        let mut digest = digests.map(|_| Box::new(DigestBuilder::new(&self.table)));
+        let mut digest = match digests {
+            Some(_) => Some(Box::new(DigestBuilder::new(self.ctx.plan()?, &self.table))),
+            None => None,
+        };
         while let Some(batch) = scan.next_batch().await? {
             self.check_width(end, &batch)?;
             let (rows, bytes) = (batch.rows() as u64, batch.bytes() as u64);

@@ -132,7 +132,7 @@ async fn compute_digest(
     mut request: ReadRequest,
 ) -> Result<(Digest, Digest)> {
     let mut nulls = Vec::new();
-    let mut fingerprint = DigestBuilder::new(table);
+    let mut fingerprint = DigestBuilder::new(ctx.plan()?, table);
     request.binary = table.binary;
     request.portion = read_ahead::batch_size(ctx);
     request.room = MemoryReservation::for_rows_of(&table.source);
