@@ -180,3 +180,27 @@ async fn table_is_copied_when_modify_replaces_values() {
     source.exec(&[ddl]).await;
     chain.assert_continues().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dropped_mariadb_sequence_is_restored_beyond_its_rows() {
+    let chain = ChainFixture::new(Kind::Mariadb, TWO_TABLES).await;
+    let source = &chain.source;
+    source
+        .exec(&[
+            "CREATE SEQUENCE ticket NOCACHE",
+            "CREATE TABLE item (id int PRIMARY KEY DEFAULT nextval(ticket))",
+        ])
+        .await;
+    chain.create(&["--keep-log"]).ok().await;
+    source.exec(&["INSERT INTO item VALUES (), (), ()"]).await;
+    let before = chain.moment().await;
+    source
+        .exec(&["DROP TABLE item", "DROP SEQUENCE ticket"])
+        .await;
+    chain.create(&["--since", "latest"]).ok().await;
+    let (restore, restored) = chain.restore(&["--to-time", &before]).await;
+    assert!(restore.to_string().contains("ticket"), "{restore}");
+    restore.expect_ok();
+    let next = "SELECT NEXTVAL(ticket) = 4";
+    assert_eq!(restored.query_bool(next).await, Ok(true));
+}

@@ -8,7 +8,8 @@ use common::base::limits;
 use common::cutover::SequenceValue;
 use common::cutover::key_generators::KeyGenerator;
 use common::cutover::named_sequences::{Sequence, SequenceAdvance, SequenceState};
-use common::schema::{ColumnDefault, TableRef, TableSchema};
+use common::plan::TablePlan;
+use common::schema::{CanonicalType, Column, ColumnDefault, TableRef, TableSchema};
 use connector_base::{Result, Role, WriteBlockRequest};
 
 use super::flush_engine_logs;
@@ -191,6 +192,68 @@ pub async fn advance_named(
         session.run(&format!("DO {}", moves.join(", "))).await?;
     }
     Ok(())
+}
+
+/// Moves the target's sequences past the values of their columns. A point-in-time restore has only
+/// an earlier value of a sequence that was dropped or restarted later.
+pub async fn advance_past_rows(host: &MysqlHost, tables: &[TablePlan]) -> Result<()> {
+    let mut columns = Vec::new();
+    for table in tables.iter().map(|plan| &plan.target) {
+        for column in &table.columns {
+            columns.extend(default_sequence(column).map(|sequence| (table, column, sequence)));
+        }
+    }
+    if columns.is_empty() {
+        return Ok(());
+    }
+    let mut session = host.open_new(Role::Target, SessionUse::Ddl).await?;
+    let existing = list_sequences(&mut session).await?;
+    let existing = Vec::from_iter(existing.iter().map(|name| qualified_name(host, name)));
+    for (table, column, written) in columns {
+        let local = format!(
+            "{}.{written}",
+            quote_ident(database_of(&host.database, table))
+        );
+        let Some(sequence) = existing
+            .iter()
+            .find(|it| **it == local || it.as_str() == written)
+        else {
+            continue;
+        };
+        let (name, table) = (quote_ident(&column.name), table_name(&host.database, table));
+        let sql = format!(
+            "SELECT IF(s.`increment` < 0, (SELECT MIN(t.{name}) FROM {table} t), \
+             (SELECT MAX(t.{name}) FROM {table} t)), s.minimum_value, s.maximum_value, \
+             s.cycle_option FROM {sequence} s"
+        );
+        let row = session
+            .query_with_timeout(&sql, limits::DDL_DEADLINE_MS)
+            .await?
+            .concat();
+        let cell = |at: usize| row.get(at)?.as_ref()?.parse::<i128>().ok();
+        if let [Some(last), Some(min), Some(max), Some(0)] = [0, 1, 2, 3].map(cell)
+            && (min..=max).contains(&last)
+        {
+            // SETVAL never moves a sequence backwards.
+            session
+                .run(&format!("DO SETVAL({sequence}, {last})"))
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the quoted name of the sequence whose next value is the default of an integer column.
+fn default_sequence(column: &Column) -> Option<&str> {
+    let Some(ColumnDefault::Expression(sql)) = &column.default else {
+        return None;
+    };
+    let argument = sql.trim_start_matches('(').strip_prefix("nextval(")?;
+    let is_integer = matches!(
+        column.canonical,
+        CanonicalType::Int { .. } | CanonicalType::Decimal { scale: 0, .. }
+    );
+    is_integer.then_some(argument.trim_end_matches(')'))
 }
 
 /// Returns the query for the first value of a sequence that satisfies `advance`.

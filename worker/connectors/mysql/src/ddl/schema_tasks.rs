@@ -28,6 +28,7 @@ use crate::catalog::occupancy::table_state;
 use crate::catalog::type_mapping::{self, TypeClass, normalize_type};
 use crate::connection::quote::{database_of, quote_ident, table_name, text_literal};
 use crate::connection::session::{MysqlHost, MysqlSession, SessionUse};
+use crate::cutover::sequences;
 use crate::load::metadata_tables;
 
 const TABLE_EXISTS: u16 = 1050;
@@ -88,17 +89,28 @@ pub async fn run_ddl_task(host: &MysqlHost, work: DdlRequest) -> Result<()> {
             let table = work.table(*table)?;
             replicate_table_drop(&mut ddl, &host.database, &table.target, &work.tables).await?;
         }
-        TaskKind::Objects => {
-            // A task of an aborted cutover may have created the objects already.
-            let may_exist = work.spec.follow == FollowMode::Live;
-            ddl.is_retry = register_session(&mut ddl, host, &work).await? || may_exist;
-            create_objects::create_objects(&mut ddl, objects_db, &work, ObjectStage::AfterData)
-                .await?;
-        }
+        TaskKind::Objects => finish_objects(&mut ddl, host, &work, objects_db).await?,
         other => {
             let what = format!("task {} is not a DDL task for the target", other.name());
             return Err(Error::permanent(Code::Internal, what));
         }
+    }
+    Ok(())
+}
+
+/// Creates the objects that follow the data, and sets the values of sequences.
+async fn finish_objects(
+    ddl: &mut MysqlDdlSession,
+    host: &MysqlHost,
+    work: &DdlRequest,
+    objects_db: &str,
+) -> Result<()> {
+    // A task of an aborted cutover may have created the objects already.
+    let may_exist = work.spec.follow == FollowMode::Live;
+    ddl.is_retry = register_session(ddl, host, work).await? || may_exist;
+    create_objects::create_objects(ddl, objects_db, work, ObjectStage::AfterData).await?;
+    if work.spec.has_recovery_target() {
+        Box::pin(sequences::advance_past_rows(host, &work.tables)).await?;
     }
     Ok(())
 }
