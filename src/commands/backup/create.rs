@@ -18,7 +18,9 @@ use connector_archive::incremental::parent_validation;
 use connector_base::shared::connection::secrets::Secrets;
 use tokio::time::{Instant, sleep};
 
-use super::incremental::{ParentBackup, find_chain_ends, resolve_parent, retains_log};
+use super::incremental::{
+    ParentBackup, find_chain_ends, require_chain_files, resolve_parent, retains_log,
+};
 use super::{find_job_backup, require_archive_url, validate_backup_name};
 use crate::cli::{BackupCreateArgs, CloneArgs, GlobalArgs};
 use crate::commands::clone_and_follow::{self, report_outcome, run_options};
@@ -171,6 +173,12 @@ impl BackupRun<'_> {
             if Duration::from_millis(current_time().0.since(began.0)) >= interval {
                 return Ok(None);
             }
+            Box::pin(require_chain_files(
+                &ends.current,
+                &self.spec,
+                &self.secrets,
+            ))
+            .await?;
             // A resumed backup has the indexes and defaults of its first run, so another follows it.
             let earlier = state_dir::submitted_from(self.dir);
             if earlier.is_some_and(|job| !job.reported && job.spec.since().is_some()) {

@@ -10,6 +10,7 @@ use connector_archive::StoreFolder;
 use connector_archive::backup::backup_catalog::{self, latest_selection};
 use connector_archive::incremental::log_retention_markers::{ChainEnds, LogRetentionMarkers};
 use connector_archive::incremental::parent_validation;
+use connector_archive::restore::integrity_check::{ChecksumSample, check_integrity};
 use connector_archive::store::schema_file::BackupSchema;
 use connector_base::shared::connection::secrets::Secrets;
 
@@ -102,6 +103,24 @@ pub async fn resolve_parent(name: &str, spec: &JobSpec, secrets: &Secrets) -> Re
         chain_began: first.manifest.began,
         outdated,
     })
+}
+
+/// Fails unless every file of the chain that ends with the backup `name` exists with its recorded size.
+pub async fn require_chain_files(name: &str, spec: &JobSpec, secrets: &Secrets) -> Result<()> {
+    let archive = StoreFolder::open(&spec.target, secrets).map_err(|error| error.failure)?;
+    let chain = backup_catalog::load_chain(&archive, name).await;
+    for link in chain.map_err(|error| error.failure)? {
+        let report = check_integrity(&link.folder, &link.manifest, ChecksumSample::default()).await;
+        let report = report.map_err(|error| error.failure)?;
+        if let Some(file) = report.damages.first() {
+            let what = format!(
+                "backup {} is damaged: {}: {}",
+                link.name, file.path, file.what
+            );
+            return Err(Failure::new(Code::ArchiveDamaged, what));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the report lines for the tables that a backup copied again, lacks or saw dropped.

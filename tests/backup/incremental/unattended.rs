@@ -170,3 +170,16 @@ async fn deferred_tables_are_restored_with_foreign_keys_and_after_set_logged() {
     let is_valid = "SELECT convalidated FROM pg_constraint WHERE contype = 'f'";
     assert_eq!(restored.query_bool(is_valid).await, Ok(false));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chain_with_a_missing_file_is_replaced() {
+    let chain = ChainFixture::new(Kind::Postgres, TWO_TABLES).await;
+    chain.create(HOURLY).ok().await;
+    let remove = format!("rm -r {}/*/data/b-*", chain.archive.name);
+    let removed = std::process::Command::new("sh")
+        .args(["-c", &remove])
+        .status();
+    assert!(removed.expect("sh runs").success());
+    chain.create(HOURLY).ok().await;
+    chain.assert_continues().await;
+}
