@@ -284,3 +284,34 @@ async fn renames_and_casts_do_not_stop_mirroring_of_other_tables() {
         fixture.complete().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn switch_names_a_dropped_table_that_was_created_again() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    let create = "CREATE TABLE legacy (id int PRIMARY KEY)";
+    source.exec(&[create]).await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    fixture.switch("cutover").await;
+    target
+        .exec(&["DROP TABLE legacy", "ALTER TABLE bill ADD note int"])
+        .await;
+    until("the changes to reach the source", short_wait(), || async {
+        let columns = table_columns(source).await.join(",");
+        columns.contains("bill note").then_some(())
+    })
+    .await;
+    fixture.until_ready("reverse").await;
+    fixture.switch("reverse").await;
+    source.exec(&["DROP TABLE legacy", create]).await;
+
+    let dry_run = fixture.run(&["cutover", "--dry-run"]).await;
+    let is_named = |line: &str| line.contains("tables-left-behind") && line.contains("legacy");
+    assert!(dry_run.stdout.lines().any(is_named), "{dry_run}");
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -480,21 +480,28 @@ pub async fn unreplicated_children(
     ))
 }
 
-/// Warns about tables on the active side that are not replicated. Replication covers only the
-/// tables of the previous cutover, so newer tables would be missing on the other side.
+/// Warns about tables on the active side that are not replicated. Replication of fixed tables lacks
+/// those created after the previous switch. Replication of schema changes excludes the names that
+/// only this side had then, such as that of a dropped table, even if the table was created again.
 async fn check_unreplicated_tables(
     ctx: &TaskContext,
     step: &CutoverTask,
     old: &CutoverEndpoint,
 ) -> Vec<Check> {
-    if detects_new_tables(step) {
+    if step.is_first {
         return Vec::new();
     }
     let spec = unplanned_tables::spec_reading(&ctx.job.spec, old.side);
     let warning =
         |code: Code, found: String| Check::warning("tables-left-behind", old.work.end, code, found);
-    let seen = match old.connector.inspect(Role::Source, &spec).await {
-        Ok(seen) => seen,
+    let chosen = if step.mirrored {
+        list_selected_tables(ctx, old).await
+    } else {
+        let seen = old.connector.inspect(Role::Source, &spec).await;
+        seen.map(|seen| spec.choose(seen.facts.engine, &seen.tables))
+    };
+    let chosen = match chosen {
+        Ok(chosen) => chosen,
         Err(error) => {
             // A failed inspection is no reason to refuse the cutover.
             let impact = "could not check for tables created since the last cutover";
@@ -505,7 +512,6 @@ async fn check_unreplicated_tables(
         .map(TableSchema::full_name)
         .collect();
     let is_known = |name: &str| known.contains(name);
-    let chosen = spec.choose(seen.facts.engine, &seen.tables);
     let new: Vec<&str> = { chosen.iter().map(String::as_str) }
         .filter(|name| !is_known(name) && !naming::is_shadow_in_job(&spec, name, is_known))
         .collect();
@@ -520,10 +526,21 @@ async fn check_unreplicated_tables(
     let shown = new[..new.len().min(NAMES_SHOWN_MAX)].join(", ");
     let found = format!("tables that are not replicated ({}): {shown}", new.len());
     let impact = format!(
-        "these tables were created after the last cutover or were never part of the job, and \
-         remain on the {}; copy any that applications need to the {} with a separate job",
+        "these tables are new, have the name of a dropped table or were never part of the job, and \
+         remain writable on the {}; copy any that applications need to the {} with a separate job",
         step.to.other(),
         step.to
     );
     vec![warning(Code::CutoverRefused, found).means(impact)]
+}
+
+/// Returns the tables of `end` that the job's patterns select.
+async fn list_selected_tables(
+    ctx: &TaskContext,
+    end: &CutoverEndpoint,
+) -> Result<BTreeSet<String>> {
+    let (spec, plan) = (&ctx.job.spec, ctx.plan()?);
+    let (from, to) = (plan.source.engine, plan.target.engine);
+    let tables = naming::selectable_tables(end.connector.source_tables(spec).await?, from, to);
+    Ok(spec.choose(if end.side.is_source() { from } else { to }, &tables))
 }
