@@ -315,3 +315,35 @@ async fn switch_names_a_dropped_table_that_was_created_again() {
     pair.tear_down().await;
     drop(dir);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn event_that_a_replica_disabled_refuses_the_switch() {
+    let dir = TestDir::new();
+    let pair = DatabasePair::new([Engine::Mariadb; 2], &dir)
+        .await
+        .expect("available");
+    let (source, target) = (&pair.source, &pair.target);
+    // A promoted replica has this status and originator for every event.
+    source
+        .exec(&[
+            "CREATE EVENT nightly ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' DISABLE ON SLAVE DO DO 1",
+            "UPDATE mysql.event SET originator = originator + 1 WHERE db = DATABASE()",
+        ])
+        .await;
+    let fixture = CutoverFixture::start(dir, &source.url, &target.url, "", &[]).await;
+    let refused = fixture.run(&["cutover", "--yes", "--wait"]).await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains("replicated-events"),
+        "{refused}"
+    );
+
+    source.exec(&["ALTER EVENT nightly DISABLE ON SLAVE"]).await;
+    fixture.until_ready("cutover").await;
+    fixture.switch("cutover").await;
+    let status =
+        "SELECT CONCAT(status) FROM information_schema.events WHERE event_schema = DATABASE()";
+    assert_eq!(query_strings(target, status).await, ["ENABLED"]);
+    let dir = fixture.complete().await;
+    pair.tear_down().await;
+    drop(dir);
+}

@@ -2,6 +2,9 @@
 //!
 //! The status `DISABLE ON SLAVE` marks the stopped events, so those that the user disabled stay
 //! disabled when the side becomes active again. Migrated events are created with that status too.
+//!
+//! A replica gives the same status to every replicated event, even a disabled one. It keeps the
+//! primary's server ID as the originator, whereas a local `ALTER EVENT` stores the server's own.
 
 use common::base::error_code::{Code, ErrorClass};
 use common::cutover::block_scope::BlockScope;
@@ -20,6 +23,7 @@ const EVENTS_PER_REQUEST: usize = 100;
 const ENABLED: &str = "status = 'ENABLED'";
 /// MySQL 8.4 calls the status `REPLICA_SIDE_DISABLED`.
 const STOPPED: &str = "status LIKE '%SIDE_DISABLED'";
+const LOCAL: &str = "originator = @@global.server_id";
 
 struct Event {
     database: String,
@@ -102,8 +106,8 @@ async fn list(
     Ok(rows.into_iter().filter_map(event).collect())
 }
 
-/// Stops the enabled events, or starts the stopped ones. An event that the account cannot alter is
-/// left as it is; the readiness check names it.
+/// Stops the enabled events, or starts those that were stopped on this server. An event that the
+/// account cannot alter is left as it is; the readiness check names it.
 pub(super) async fn set_running(
     session: &mut MysqlSession,
     host: &MysqlHost,
@@ -112,10 +116,10 @@ pub(super) async fn set_running(
     is_running: bool,
 ) -> Result<()> {
     let (condition, status) = match is_running {
-        true => (STOPPED, "ENABLE"),
-        false => (ENABLED, "DISABLE ON SLAVE"),
+        true => (format!("{STOPPED} AND {LOCAL}"), "ENABLE"),
+        false => (ENABLED.to_owned(), "DISABLE ON SLAVE"),
     };
-    let events = list(session, host, scope, condition).await?;
+    let events = list(session, host, scope, &condition).await?;
     alter(session, &work.current, &events, status)
         .await
         .map(drop)
@@ -166,6 +170,42 @@ async fn alter(
         restore_session_settings(session).await?;
     }
     Ok(refused)
+}
+
+/// Fails if the server's own replication has stopped events, because nothing shows whether they
+/// should run after the switch.
+pub(super) async fn check_replicated(
+    session: &mut MysqlSession,
+    host: &MysqlHost,
+    work: &WriteBlockRequest,
+    scope: &BlockScope,
+) -> Result<Check> {
+    let name = "replicated-events";
+    let condition = format!("{STOPPED} AND NOT ({LOCAL})");
+    let events = list(session, host, scope, &condition).await?;
+    let Some(first) = events.first() else {
+        let found = "no event was disabled by the server's own replication";
+        return Ok(Check::passed(name, work.end, found));
+    };
+    let names = Vec::from_iter(events.iter().map(|it| it.full_name.clone()));
+    let found = format!(
+        "this server disabled events when it received them as a replica: {}",
+        format_name_list(&names)
+    );
+    let alter = format!(
+        "ALTER DEFINER = {} EVENT {}.{}",
+        first.definer,
+        quote_ident(&first.database),
+        first.name
+    );
+    Ok(Check::failed(name, work.end, Code::CutoverRefused, found)
+        .means("their earlier status is unknown, so a switch could start one that must stay off")
+        .fix(format!(
+            "-- for each event that must stay off, run here: {alter} DISABLE"
+        ))
+        .fix(format!(
+            "-- for each event that the switch should start: {alter} DISABLE ON SLAVE"
+        )))
 }
 
 /// Warns about the enabled events that other tenants still need, or that the account cannot stop

@@ -65,6 +65,8 @@ pub async fn run_cutover_checks(
     checks.push(checker.finish_check("write-stop-prepared", answer));
     let answer = checker.check_durability().await;
     checks.push(checker.finish_check("write-stop-durability", answer));
+    let answer = events::check_replicated(&mut checker.session, host, work, scope).await;
+    checks.push(checker.finish_check("replicated-events", answer));
     match role {
         CutoverRole::Old => {
             if work.stop.is_triggers() {
