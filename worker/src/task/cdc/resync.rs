@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use common::base::error_code::{Code, ErrorClass};
+use common::base::error_code::{Code, ErrorClass, Failure};
 use common::base::id::{TableNo, TaskNo};
 use common::cdc::foreign_key_cascade::changes_cascade;
 use common::cdc::{
@@ -411,7 +411,10 @@ async fn inspect_source_tables(
         .filter(|_| ctx.job.spec.has_fixed_tables())
     {
         let what = format!("table {name} no longer exists on the active side");
-        return Err(Error::permanent(Code::SchemaDrift, what));
+        let fix = "create the table again, empty, wherever it was dropped, then resume the job";
+        return Err(Error::refused(
+            Failure::new(Code::SchemaDrift, what).fix(fix),
+        ));
     }
     Ok((seen, dropped.into_values().collect()))
 }
