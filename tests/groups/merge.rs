@@ -373,3 +373,17 @@ async fn a_reference_table_can_be_added_but_a_dropped_cascade_stops_the_merge() 
         ["1", "2"]
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn row_security_of_one_source_refuses_a_merge() {
+    let (server, dir) = (Server::start(Kind::Postgres, &[]).await, TestDir::new());
+    let ([_, us, _], job) = prepare(&server, "").await;
+    us.exec(&["CREATE POLICY only_us ON orders USING (true)"])
+        .await;
+    let warned = with_job_file(&dir, &job, &["check"]).ok().await;
+    assert!(warned.stdout.contains("policy only_us"), "{warned}");
+    us.exec(&["ALTER TABLE orders ENABLE ROW LEVEL SECURITY"])
+        .await;
+    let failed = failed_checks(&dir, &job).await;
+    assert!(failed.contains(&"merge-schemas".to_owned()), "{failed:?}");
+}

@@ -8,7 +8,8 @@ use common::plan::naming;
 use common::plan::preflight_result::{Check, CheckScope};
 use common::row::batch::DigestColumn;
 use common::row::digest::{Digest, RowHasher};
-use common::schema::{CanonicalType, CellForm, PartitionRole, TableSchema};
+use common::schema::access_limits::AccessLimits;
+use common::schema::{CanonicalType, CellForm, PartitionRole, SchemaObject, TableSchema};
 use common::spec::group::{GroupMember, ShardMap};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
@@ -99,7 +100,8 @@ impl MergedSource<'_> {
         Ok(checks)
     }
 
-    /// Warns of the definitions that differ from the primary's without affecting the copied rows.
+    /// Warns of the definitions that differ from the primary's without affecting the copied rows, and
+    /// fails if only one of the two has row-level security on a table.
     async fn check_definitions(
         &self,
         own: &BTreeMap<String, TableSchema>,
@@ -108,9 +110,10 @@ impl MergedSource<'_> {
             return Ok(None);
         }
         let (primary, source) = (self.open(0)?, self.open(self.member.index)?);
-        let mut names = BTreeSet::new();
+        let (mut names, mut shared) = (BTreeSet::new(), Vec::new());
         for (name, other) in selected_tables(&*primary, self.spec).await? {
             if let Some(table) = own.get(&name) {
+                shared.push(table);
                 let (one, other) = (rules_for_writes(table), rules_for_writes(&other));
                 names.extend(
                     one.symmetric_difference(&other)
@@ -119,9 +122,16 @@ impl MergedSource<'_> {
             }
         }
         let objects = primary.inspect(Role::Source, self.spec).await?.objects;
+        let own_objects = source.inspect(Role::Source, self.spec).await?.objects;
+        let both = [objects.as_slice(), own_objects.as_slice()];
+        if let Some(check) = self.check_row_security(&shared, both) {
+            return Ok(Some(check));
+        }
+        let [one, other] = both.map(|it| self.triggers_and_policies(&shared, it));
+        names.extend(one.symmetric_difference(&other).cloned());
         let objects =
             BTreeMap::from_iter(objects.into_iter().map(|it| (it.title(), it.statements)));
-        for object in source.inspect(Role::Source, self.spec).await?.objects {
+        for object in own_objects {
             // The sources must have different sequences, or their keys would overlap.
             let is_compared = !object.is_state()
                 && object.kind != "sequence"
@@ -146,6 +156,59 @@ impl MergedSource<'_> {
         .means("the target gets the definition of only one source, or the job stops")
         .fix("-- make them equal, or exclude the objects and define them on the target");
         Ok((!names.is_empty()).then_some(check))
+    }
+
+    /// Fails if the `objects` of only one of two sources enable row-level security on one of `tables`.
+    fn check_row_security(
+        &self,
+        tables: &[&TableSchema],
+        objects: [&[SchemaObject]; 2],
+    ) -> Option<Check> {
+        let [one, other] =
+            objects.map(|it| AccessLimits::default().with_row_security(it, self.spec));
+        let differing = tables
+            .iter()
+            .filter(|it| one.has_row_security(it) != other.has_row_security(it));
+        let names = Vec::from_iter(differing.map(|it| it.full_name()));
+        let found = format!(
+            "only one of {} and {} has row-level security on {}",
+            self.member.members[0],
+            self.member.label(),
+            format_name_list(&names)
+        );
+        let check = Check::failed(
+            "merge-schemas",
+            CheckScope::Source,
+            Code::TargetDiffers,
+            found,
+        )
+        .means("on the target, the policies of one source would hide the rows of the other")
+        .fix("-- give these tables the same row-level security in all sources, or exclude them");
+        (!names.is_empty()).then_some(check)
+    }
+
+    /// Returns the titles of the `objects` that would act on all sources' rows in `tables`.
+    fn triggers_and_policies(
+        &self,
+        tables: &[&TableSchema],
+        objects: &[SchemaObject],
+    ) -> BTreeSet<String> {
+        let tables = BTreeSet::from_iter(tables.iter().map(|it| it.full_name()));
+        let acting = objects.iter().filter(|it| {
+            // An object whose name ends with its table need not list that table in `needs`.
+            let named = it
+                .name
+                .rsplit_once(" on ")
+                .map(|(_, table)| table.replace('"', ""));
+            ["trigger", "policy", "rule"].contains(&it.kind.as_str())
+                && it
+                    .needs
+                    .iter()
+                    .chain(&named)
+                    .any(|name| tables.contains(name))
+                && self.spec.selects_object(it)
+        });
+        acting.map(SchemaObject::title).collect()
     }
 
     /// Every member appends, so its own checks accept the rows of an earlier run.
