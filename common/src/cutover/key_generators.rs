@@ -128,6 +128,38 @@ pub fn check_generated_keys(
         .fix("-- let one side generate odd and the other even values, as docs/guides/move-a-tenant.md shows")
 }
 
+/// Fails if a sequence of a merged `source` is already beyond the bounds of the `target`'s, which has
+/// the definition of only one source.
+pub fn check_merged_bounds(
+    plan: &Plan,
+    source: &[KeyGenerator],
+    target: &[KeyGenerator],
+) -> Option<Check> {
+    let exceeded = source.iter().filter_map(|old| {
+        let planned = plan.tables.get(old.table.0 as usize)?;
+        let column = column_name_on_side(planned, Side::Target, &old.column);
+        let new = target
+            .iter()
+            .find(|new| new.table == old.table && new.column == column)?;
+        let is_beyond = (old.first - new.last).signum() == new.increment.signum();
+        (is_beyond && old.increment.signum() == new.increment.signum())
+            .then(|| format!("{}.{column}", planned.target.full_name()))
+    });
+    let found = format!(
+        "a source has passed the limit of the target's sequence for {}",
+        abbreviate_list(&Vec::from_iter(exceeded))?
+    );
+    let check = Check::failed(
+        "merge-sequences",
+        CheckScope::Target,
+        Code::CutoverRefused,
+        found,
+    )
+    .means("the sequence cannot continue after the keys of all sources, so inserts would fail")
+    .fix("-- on the target, run ALTER SEQUENCE ... NO MAXVALUE, or NO MINVALUE if it descends");
+    Some(check)
+}
+
 /// Fails if a shard, whose auto-increment columns have the `actual` offset and increment, could generate
 /// the keys of another shard.
 pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) -> Option<Check> {

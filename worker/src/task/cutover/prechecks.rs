@@ -60,6 +60,10 @@ pub async fn run(ctx: &TaskContext, step: &CutoverTask) -> Result<Vec<Check>> {
     }
     found.extend(doubt);
     found.extend(Box::pin(shards::check(ctx, step)).await?);
+    let keys = Box::pin(shards::check_merged_keys(ctx, step, &old, &new)).await;
+    found.extend(
+        keys.unwrap_or_else(|error| vec![check_not_run("merge-sequences", new.work.end, error)]),
+    );
     found.extend(continuity::check(ctx, &new, None).await);
     found.extend(unreplicated_children(ctx, step, &old).await?);
     found.extend(Box::pin(check_other_tenants(ctx, step, &old, &new)).await?);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::cutover::key_generators::check_shard_counters;
+use common::cutover::key_generators::{check_merged_bounds, check_shard_counters};
 use common::cutover::{CutoverOperation, CutoverTask};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -12,7 +12,7 @@ use common::schema::TableSchema;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Error, Result};
 
-use super::endpoint::{group_of, plan_without_dropped};
+use super::endpoint::{CutoverEndpoint, group_of, plan_without_dropped};
 use crate::connector;
 use crate::preflight::group::merge::differing_tables;
 use crate::runtime::work_unit_context::TaskContext;
@@ -34,6 +34,22 @@ pub(super) async fn check(ctx: &TaskContext, step: &CutoverTask) -> Result<Optio
     }
     let (target, plan) = (ctx.target()?, plan_without_dropped(ctx, step)?);
     Ok(check_counters(&*target, &plan).await)
+}
+
+/// Checks the keys that are generated after the cutover of a merge.
+pub(super) async fn check_merged_keys(
+    ctx: &TaskContext,
+    step: &CutoverTask,
+    old: &CutoverEndpoint,
+    new: &CutoverEndpoint,
+) -> Result<Vec<Check>> {
+    if !ctx.job.spec.is_merged() || step.to.is_source() {
+        return Ok(Vec::new());
+    }
+    let plan = plan_without_dropped(ctx, step)?;
+    let own = old.connector.guardable()?.key_generators(&old.work).await?;
+    let merged = new.connector.guardable()?.key_generators(&new.work).await?;
+    Ok(Vec::from_iter(check_merged_bounds(&plan, &own, &merged)))
 }
 
 /// Compares a shard's reference tables with the primary's, which the source receives. Until writes
