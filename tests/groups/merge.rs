@@ -422,3 +422,15 @@ async fn a_merged_sequence_must_have_room_for_all_sources() {
         .await;
     group.complete().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shards_need_their_own_series_for_a_failback() {
+    let server = Server::start(Kind::Postgres, &[]).await;
+    let (group, [eu, _]) = merge_identities(&server, ["START 1", "START 1000"]).await;
+    let refused = group.run(&["cutover", "--yes", "--wait"]).await.to_string();
+    assert!(refused.contains("way-back-keys"), "{refused}");
+    eu.exec(&["ALTER SEQUENCE orders_id_seq MAXVALUE 999"])
+        .await;
+    let checked = group.run(&["cutover", "--dry-run"]).await.to_string();
+    assert!(!checked.contains("the same values"), "{checked}");
+}

@@ -160,6 +160,50 @@ pub fn check_merged_bounds(
     Some(check)
 }
 
+/// Fails if a merged shard with the generators `own` could generate the keys of `others` after a
+/// failback, which advances all of them to the target's values. Unless each generated column
+/// `has_sequences`, only auto-increment columns count, because the series of other sequences is unknown.
+pub fn check_merged_series(
+    plan: &Plan,
+    own: &[KeyGenerator],
+    others: &[KeyGenerator],
+    has_sequences: bool,
+) -> Option<Check> {
+    let map = plan.shard_map().filter(|map| !map.ignore_auto_increment)?;
+    let keys = plan.shard_keys(map);
+    let colliding = own.iter().filter_map(|own| {
+        let key = keys.get(&own.table)?.name.as_str();
+        let table = &plan.table(own.table).source;
+        let is_known = has_sequences
+            || table
+                .columns
+                .iter()
+                .any(|it| it.auto_increment && it.name == own.column);
+        let collides = is_known
+            && is_in_common_key(table, &own.column, &[key])
+            && others
+                .iter()
+                .any(|it| it.table == own.table && it.column == own.column && it.overlaps(own));
+        collides.then(|| format!("{}.{}", table.full_name(), own.column))
+    });
+    let found = format!(
+        "after a failback, several sources would generate the same values for {}",
+        abbreviate_list(&Vec::from_iter(colliding))?
+    );
+    let check = Check::failed(
+        "way-back-keys",
+        CheckScope::Source,
+        Code::CutoverRefused,
+        found,
+    )
+    .means("different rows would have the same key, and could not be merged again")
+    .fix("-- give each source its own series, as docs/guides/move-a-tenant.md shows")
+    .fix(
+        "-- if the application keeps these keys apart, set `sharding.ignore_auto_increment = true`",
+    );
+    Some(check)
+}
+
 /// Fails if a shard, whose auto-increment columns have the `actual` offset and increment, could generate
 /// the keys of another shard.
 pub fn check_shard_counters(plan: &Plan, series: KeySeries, actual: (u64, u64)) -> Option<Check> {

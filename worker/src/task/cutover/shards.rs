@@ -4,7 +4,9 @@
 use std::collections::BTreeSet;
 
 use common::base::error_code::Code;
-use common::cutover::key_generators::{check_merged_bounds, check_shard_counters};
+use common::cutover::key_generators::{
+    check_merged_bounds, check_merged_series, check_shard_counters,
+};
 use common::cutover::{CutoverOperation, CutoverTask};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
@@ -13,6 +15,7 @@ use connector_base::shared::preflight::check_result_builders::{check_not_run, fo
 use connector_base::{Connector, Error, Result};
 
 use super::endpoint::{CutoverEndpoint, group_of, plan_without_dropped};
+use super::prechecks::needs_reverse;
 use crate::connector;
 use crate::preflight::group::merge::differing_tables;
 use crate::runtime::work_unit_context::TaskContext;
@@ -49,7 +52,19 @@ pub(super) async fn check_merged_keys(
     let plan = plan_without_dropped(ctx, step)?;
     let own = old.connector.guardable()?.key_generators(&old.work).await?;
     let merged = new.connector.guardable()?.key_generators(&new.work).await?;
-    Ok(Vec::from_iter(check_merged_bounds(&plan, &own, &merged)))
+    let mut checks = Vec::from_iter(check_merged_bounds(&plan, &own, &merged));
+    let Some(group) = group_of(ctx).filter(|it| it.has_shards() && needs_reverse(ctx, step)) else {
+        return Ok(checks);
+    };
+    let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
+    let mut earlier = Vec::new();
+    for endpoint in current.options.merged_sources.iter().take(group.index) {
+        let source = connector::open(endpoint, &ctx.shared.secrets)?;
+        earlier.extend(source.guardable()?.key_generators(&old.work).await?);
+    }
+    let series = old.connector.guardable()?.auto_increment_series().await?;
+    checks.extend(check_merged_series(&plan, &own, &earlier, series.is_none()));
+    Ok(checks)
 }
 
 /// Compares a shard's reference tables with the primary's, which the source receives. Until writes
