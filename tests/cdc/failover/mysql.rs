@@ -547,3 +547,49 @@ async fn a_new_target_regains_an_index_but_must_have_the_last_sync() {
         .await;
     assert_eq!(status["failure"]["code"], "ST3011", "{status:#}");
 }
+
+/// Starts a job whose target is an address that leads to the primary of `pair`. Also returns the
+/// source.
+async fn start_job_into(pair: &ReplicaPair) -> (Cluster, Proxy, mariadb::MariadbServer) {
+    pair.primary.exec(&["CREATE DATABASE shop"]).await;
+    let server = mariadb::MariadbServer::start(&[]).await;
+    let source = server.create(SHOP).await;
+    let item = "CREATE TABLE item (id INT PRIMARY KEY)";
+    server.exec(SHOP, &[item]).await;
+    let address = Proxy::to(pair.primary.port()).await;
+    let cluster = Box::pin(Cluster::start(1, 1)).await;
+    accounts::use_superuser(cluster.dir.path(), "the target is reached through a proxy");
+    let target = format!("mysql://root@127.0.0.1:{}/{SHOP}", address.port);
+    cluster.apply(JOB, &source, &target, LIVE).await.expect_ok();
+    let in_sync = |status: &Value| status["follow"]["in_sync"] == true;
+    cluster.wait_status(JOB, "CDC", short_wait(), in_sync).await;
+    (cluster, address, server)
+}
+
+async fn switch_target_over(pair: &mut ReplicaPair, address: &Proxy) {
+    address.take_down();
+    pair.switch_over().await;
+    address.switch_to(pair.primary.port());
+    address.refuse(0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverse_replication_survives_a_switchover_before_its_first_change() {
+    let Some(mut pair) = ReplicaPair::start(Kind::Mariadb, &[]).await else {
+        return;
+    };
+    let (cluster, address, old) = Box::pin(start_job_into(&pair)).await;
+    let cutover = ["cutover", "-j", JOB, "--yes", "--wait"];
+    cluster.sterna(&cutover).ok().await;
+
+    switch_target_over(&mut pair, &address).await;
+    let insert = "INSERT INTO shop.item VALUES (1)";
+    pair.primary.exec(&[insert]).await;
+    until("reverse replication", short_wait(), || async {
+        let status = cluster.status(JOB).await;
+        let phase = &status["cutover"]["reverse"]["phase"];
+        assert_ne!(*phase, "Failed", "{status:#}");
+        (old.count("shop.item").await == 1).then_some(())
+    })
+    .await;
+}

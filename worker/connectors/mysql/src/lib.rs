@@ -587,6 +587,10 @@ impl CdcSource for MysqlConnector {
             .position)
     }
 
+    async fn resumable_end(&self) -> Result<Position> {
+        cdc::resumable_position(&self.host).await
+    }
+
     async fn log_end(&self) -> Result<Position> {
         cdc::current_position(&self.host).await
     }

@@ -373,7 +373,7 @@ async fn finalize_new_side(ctx: &TaskContext, step: &CutoverTask) -> Result<Task
         Box::pin(comment_on_postponed_keys(ctx)).await?;
     }
     fault_injection::point(Fault::CutoverSettleMidway).await?;
-    match new.connector.followable()?.log_end().await {
+    match new.connector.followable()?.resumable_end().await {
         // Only reverse replication needs the new side to have a change log.
         Err(error)
             if matches!(error.failure.code, Code::LogLost | Code::LogUnusable)

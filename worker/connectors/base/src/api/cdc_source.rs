@@ -91,6 +91,12 @@ pub trait CdcSource: Send + Sync {
         self.log_end().await
     }
 
+    /// Like [`CdcSource::log_end`], but a replica that is promoted later can find the position too,
+    /// unless other commits are in progress. It is cheap enough to call while writes are blocked.
+    async fn resumable_end(&self) -> Result<Position> {
+        self.log_end().await
+    }
+
     /// Returns a position after every commit that is visible now. Unlike [`CdcSource::log_end`], it
     /// writes nothing, and a stream need not reach it promptly.
     async fn written_end(&self) -> Result<Position> {

@@ -33,7 +33,7 @@ use self::binlog::gtid_set::GtidSet;
 use self::binlog::position::BinlogPosition;
 use self::binlog::position_validation;
 use self::binlog::reset_detection::FileCreationTimes;
-use self::binlog::server_status;
+use self::binlog::server_status::{self, BinlogStatus};
 use self::decode::transaction_decoder::ChangeBatchDecoder;
 use self::snapshot_visibility::TransactionIds;
 pub use self::snapshot_visibility::is_in_snapshot;
@@ -68,15 +68,39 @@ pub async fn release_source(host: &MysqlHost, job: &JobUid) -> Result<()> {
 
 pub async fn current_position(host: &MysqlHost) -> Result<Position> {
     let mut session = host.open(Role::Source, SessionUse::Read).await?;
-    let status = server_status::require_binlog_status(&mut session).await?;
+    Ok(read_binlog_end(host, &mut session).await?.1.position())
+}
+
+/// Like [`current_position`], with exactly the GTIDs before the position unless a commit intervenes.
+/// In that case the binlog advances, and the stream's next checkpoint has them.
+pub(crate) async fn resumable_position(host: &MysqlHost) -> Result<Position> {
+    let mut session = host.open(Role::Source, SessionUse::Read).await?;
+    let (status, mut end) = read_binlog_end(host, &mut session).await?;
+    if session.info.mariadb {
+        // The GTID position cannot change while the binlog's end stays the same.
+        if status == server_status::require_binlog_status(&mut session).await? {
+            end.executed.clone_from(&end.committed);
+        }
+    } else if end.committed.is_some() {
+        let exact = gtid_lookup::end_if_idle_since(&mut session, status).await?;
+        end.executed = exact.and_then(|exact| exact.executed);
+    }
+    Ok(end.position())
+}
+
+async fn read_binlog_end(
+    host: &MysqlHost,
+    session: &mut MysqlSession,
+) -> Result<(BinlogStatus, BinlogPosition)> {
+    let status = server_status::require_binlog_status(session).await?;
     // Read last, so that the set includes every commit that was visible at an earlier position.
-    let committed = gtid_lookup::committed_gtids(&mut session).await?;
+    let committed = gtid_lookup::committed_gtids(session).await?;
     let end = BinlogPosition {
         generation: generation(host),
         committed,
-        ..BinlogPosition::at(status.end)
+        ..BinlogPosition::at(status.end.clone())
     };
-    Ok(end.position())
+    Ok((status, end))
 }
 
 pub async fn read_host_info(host: &MysqlHost) -> Result<HostInfo> {
