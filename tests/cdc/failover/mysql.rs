@@ -593,3 +593,13 @@ async fn reverse_replication_survives_a_switchover_before_its_first_change() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_job_accepts_a_new_target() {
+    let Some(mut pair) = ReplicaPair::start(Kind::Mariadb, &[]).await else {
+        return;
+    };
+    let (cluster, address, _source) = Box::pin(start_job_into(&pair)).await;
+    switch_target_over(&mut pair, &address).await;
+    until_events(&cluster, "resync_finished", 1).await;
+}

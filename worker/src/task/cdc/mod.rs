@@ -20,6 +20,7 @@ pub(super) mod spool;
 pub(super) mod start_position;
 mod stream_reader;
 pub(super) mod table_swap;
+mod target_watch;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -56,6 +57,7 @@ use self::schema_change::reconcile::Progress;
 use self::schema_change::stale_tables;
 pub(super) use self::schema_change::state::load_schema_history;
 use self::stream_reader::BackgroundReader;
+use self::target_watch::TargetWatch;
 pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -111,6 +113,7 @@ struct CdcTask<'a> {
     vacated_keys: Option<VacatedKeys>,
     snapshot: Weak<ReplaySnapshot>,
     conflicts: SiblingConflicts,
+    target_watch: TargetWatch,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -156,6 +159,9 @@ pub async fn run(
     };
     let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
     follow.checkpoint_when_idle = checkpoint_when_idle;
+    if follow.to == CdcStopPoint::Open && !checkpoint_when_idle {
+        follow.target_watch = TargetWatch::start(ctx, follow.progress.subscribe())?;
+    }
     incremental_backup::check_incremental_result(ctx, follow.run().await)
 }
 
@@ -208,6 +214,7 @@ impl<'a> CdcTask<'a> {
             vacated_keys: None,
             snapshot: Weak::new(),
             conflicts: SiblingConflicts::default(),
+            target_watch: TargetWatch::default(),
         }
     }
 
@@ -505,6 +512,7 @@ impl<'a> CdcTask<'a> {
                 return Ok(StreamExit::Reopen);
             }
             self.finish_commit(buffer, reading).await?;
+            self.target_watch.check()?;
             self.progress.record_read(buffer.pending().counts);
             let was_deferred = std::mem::replace(&mut is_deferred, self.is_checkpoint_deferred());
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)

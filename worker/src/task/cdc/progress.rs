@@ -29,12 +29,7 @@ impl CdcProgressReporter {
         let (position, at) = watch::channel(Position::default());
         let mut poller = JoinSet::new();
         let meter = Arc::clone(&ctx.meter);
-        // Each poll takes a connection, and the streams of a group start at the same moment.
-        let group = ctx.job.extension.options.group.as_ref();
-        let offset_ms = group.map_or(0, |it| {
-            limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64
-        });
-        let (job, offset) = (ctx.job.keeper().clone(), Duration::from_millis(offset_ms));
+        let (job, offset) = (ctx.job.keeper().clone(), poll_offset(ctx));
         poller.spawn(poll_log_state(source, job, at, meter, offset));
         CdcProgressReporter {
             meter: Arc::clone(&ctx.meter),
@@ -42,6 +37,11 @@ impl CdcProgressReporter {
             position,
             _poller: poller,
         }
+    }
+
+    /// Returns a receiver of the position up to which the target has all changes.
+    pub fn subscribe(&self) -> watch::Receiver<Position> {
+        self.position.subscribe()
     }
 
     /// Converts cumulative change counts to counts since the task started.
@@ -112,6 +112,15 @@ impl CdcProgressReporter {
     pub fn set_warning(&self, warning: Option<String>) {
         self.meter.update_cdc(|progress| progress.warning = warning);
     }
+}
+
+/// Returns the delay that spreads the polls of a group. Each poll takes a connection, and the
+/// streams of a group start at the same moment.
+pub fn poll_offset(ctx: &TaskContext) -> Duration {
+    let group = ctx.job.extension.options.group.as_ref();
+    Duration::from_millis(group.map_or(0, |it| {
+        limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64
+    }))
 }
 
 /// Polls the state of the source's change log, even while the CDC task is blocked. Also reads the
