@@ -337,10 +337,10 @@ async fn assert_remains_of_a_later_reload_are_removed(kind: Kind) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resuming_removes_the_remains_of_a_later_reload_on_postgres() {
-    assert_remains_of_a_later_reload_are_removed(Kind::Postgres).await;
+    Box::pin(assert_remains_of_a_later_reload_are_removed(Kind::Postgres)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn resuming_removes_the_remains_of_a_later_reload_on_mariadb() {
-    assert_remains_of_a_later_reload_are_removed(Kind::Mariadb).await;
+    Box::pin(assert_remains_of_a_later_reload_are_removed(Kind::Mariadb)).await;
 }

@@ -406,7 +406,8 @@ async fn merge_identities(server: &Server, options: [&str; 2]) -> (RunningGroup,
 #[tokio::test(flavor = "multi_thread")]
 async fn a_merged_sequence_must_have_room_for_all_sources() {
     let server = Server::start(Kind::Postgres, &[]).await;
-    let (group, [_, merged]) = merge_identities(&server, ["MAXVALUE 100", "MINVALUE 101"]).await;
+    let (group, [_, merged]) =
+        Box::pin(merge_identities(&server, ["MAXVALUE 100", "MINVALUE 101"])).await;
     // Either member may have created the table.
     merged
         .exec(&["ALTER SEQUENCE orders_id_seq MINVALUE 1 MAXVALUE 100 START 1 RESTART"])
@@ -426,7 +427,7 @@ async fn a_merged_sequence_must_have_room_for_all_sources() {
 #[tokio::test(flavor = "multi_thread")]
 async fn shards_need_their_own_series_for_a_failback() {
     let server = Server::start(Kind::Postgres, &[]).await;
-    let (group, [eu, _]) = merge_identities(&server, ["START 1", "START 1000"]).await;
+    let (group, [eu, _]) = Box::pin(merge_identities(&server, ["START 1", "START 1000"])).await;
     let refused = group.run(&["cutover", "--yes", "--wait"]).await.to_string();
     assert!(refused.contains("way-back-keys"), "{refused}");
     eu.exec(&["ALTER SEQUENCE orders_id_seq MAXVALUE 999"])
