@@ -25,7 +25,9 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 pub use self::cdc::recovery_state::{ResyncStatus, ResyncStep};
-pub use self::cdc::table_reload::{child_job_uid, staging_prefix};
+pub use self::cdc::table_reload::child_job_uid;
+#[doc(hidden)]
+pub use self::cdc::table_reload::staging_prefix;
 pub use self::command::{
     Applied, Command, Decision, Entry, Intent, OperatorRequest, PlanAttempt, Rejected,
     SwitchRequest, WorkerHello,
