@@ -1,5 +1,6 @@
 //! Restores a cluster from a snapshot that is older than the databases, or from one coordinator's directory.
 
+use coordinator::raft::snapshot_file;
 use serde_json::Value;
 use test_support::data::dataset;
 use test_support::oracle::{self, leftovers};
@@ -303,6 +304,15 @@ async fn a_cluster_whose_directories_all_moved_elects_a_leader() {
     assert_eq!(cluster.json(&["jobs"]).await["jobs"][0]["job"], "shop");
 }
 
+fn has_abandoned_children(snapshot: &str) -> bool {
+    let file = std::fs::read(snapshot).expect("the snapshot exists");
+    let state = snapshot_file::decode(&file).expect("a valid snapshot");
+    state.jobs().any(|(_, job)| {
+        let options = state.context_extension(job).options;
+        !options.abandoned_children.is_empty()
+    })
+}
+
 async fn assert_remains_of_a_later_reload_are_removed(kind: Kind) {
     let (mut lost, dir) = (Box::pin(Cluster::start(1, 1)).await, TestDir::new());
     let job = LiveJob::start(&lost, kind).await;
@@ -327,6 +337,9 @@ async fn assert_remains_of_a_later_reload_are_removed(kind: Kind) {
     cluster.sterna(&["resume", "-j", "shop"]).ok().await;
     job.until_replicating().await;
     assert_eq!(job.target.query_bool(is_staged).await, Ok(false));
+    let later = dir.file("later");
+    save(&cluster, &later).await;
+    assert!(!has_abandoned_children(&later));
     if kind == Kind::Postgres {
         let one =
             "SELECT count(*) = 1 FROM pg_replication_slots WHERE database = current_database()";

@@ -176,6 +176,14 @@ impl State {
 }
 
 impl Job {
+    /// Records the end of a task that began by removing the remains of the job's abandoned children.
+    pub(super) fn forget_abandoned_children(&mut self) {
+        if !self.extension.abandoned_children.is_empty() {
+            self.extension.abandoned_children.clear();
+            self.revision += 1;
+        }
+    }
+
     /// Returns the active side. For a restored job that may have missed a cutover, that is the side
     /// that the databases have shown, if any.
     pub fn known_active_side(&self) -> Option<Side> {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 use test_support::accounts::{self, Account};
-use test_support::network::fault_proxy::Proxy;
+use test_support::network::fault_proxy::{Proxy, ProxyFault};
 use test_support::oracle::row_diff;
 use test_support::processes::cluster::Cluster;
 use test_support::processes::fault_hold::FaultHold;
@@ -602,4 +602,18 @@ async fn an_idle_job_accepts_a_new_target() {
     let (cluster, address, _source) = Box::pin(start_job_into(&pair)).await;
     switch_target_over(&mut pair, &address).await;
     until_events(&cluster, "resync_finished", 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_job_checks_its_target_without_a_new_connection() {
+    let Some(pair) = ReplicaPair::start(Kind::Mariadb, &[]).await else {
+        return;
+    };
+    let (_cluster, address, _source) = Box::pin(start_job_into(&pair)).await;
+    address.refuse(u64::MAX);
+    address.arm_fault(b"lane < 0 FOR UPDATE", ProxyFault::LoseRequest);
+    until("the check of the open session", short_wait(), || async {
+        (address.triggered() == 1).then_some(())
+    })
+    .await;
 }

@@ -44,7 +44,7 @@ pub struct JobSpecExtension {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub merged_sources: Vec<Endpoint>,
     /// For a restored job, the numbers that its reloads and reverse replication may have had in the
-    /// lost cluster. None of those jobs continues.
+    /// lost cluster. None of those jobs continues. The list is cleared once their remains are removed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned_children: Vec<Range<u64>>,
 }

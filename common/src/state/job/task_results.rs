@@ -16,6 +16,9 @@ impl Job {
         kind: &TaskKind,
         result: TaskResult,
     ) -> Result<Result<(), Failure>, Rejected> {
+        if matches!(kind, TaskKind::Follow { .. } | TaskKind::Release) {
+            self.forget_abandoned_children();
+        }
         let result = self.record_late_items(kind, result);
         let result = self.record_null_counts(kind, result);
         let Some(result) = self.record_rewrite_report(kind, result) else {

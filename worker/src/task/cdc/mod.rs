@@ -20,7 +20,6 @@ pub(super) mod spool;
 pub(super) mod start_position;
 mod stream_reader;
 pub(super) mod table_swap;
-mod target_watch;
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -57,7 +56,6 @@ use self::schema_change::reconcile::Progress;
 use self::schema_change::stale_tables;
 pub(super) use self::schema_change::state::load_schema_history;
 use self::stream_reader::BackgroundReader;
-use self::target_watch::TargetWatch;
 pub(super) use super::inspect::schema_drift::difference_from_plan;
 use crate::runtime::progress_meter::WaitOn;
 use crate::runtime::work_unit_context::TaskContext;
@@ -66,6 +64,10 @@ use crate::task::verify::replay_snapshot::{self, ReplaySnapshot};
 
 /// Interval between checkpoints during a cutover, while other tenants keep the stream from idling.
 const CUTOVER_CHECKPOINT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Interval at which an idle task checks its target session. A job accepts a new target server only
+/// after a work unit outside a cutover has reported it, so otherwise every cutover would abort.
+const TARGET_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The state of one CDC task.
 struct CdcTask<'a> {
@@ -113,7 +115,6 @@ struct CdcTask<'a> {
     vacated_keys: Option<VacatedKeys>,
     snapshot: Weak<ReplaySnapshot>,
     conflicts: SiblingConflicts,
-    target_watch: TargetWatch,
 }
 
 /// The reason why the task stopped reading a change stream.
@@ -159,9 +160,6 @@ pub async fn run(
     };
     let mut follow = CdcTask::new(ctx, source, from, to, unreplicated, end);
     follow.checkpoint_when_idle = checkpoint_when_idle;
-    if follow.to == CdcStopPoint::Open && !checkpoint_when_idle {
-        follow.target_watch = TargetWatch::start(ctx, follow.progress.subscribe())?;
-    }
     incremental_backup::check_incremental_result(ctx, follow.run().await)
 }
 
@@ -214,7 +212,6 @@ impl<'a> CdcTask<'a> {
             vacated_keys: None,
             snapshot: Weak::new(),
             conflicts: SiblingConflicts::default(),
-            target_watch: TargetWatch::default(),
         }
     }
 
@@ -449,8 +446,9 @@ impl<'a> CdcTask<'a> {
         }
     }
 
-    /// Returns whether the task must end to report altered, suspended or new tables, which the leader
-    /// learns only from task results. A task with a stop position continues to it instead.
+    /// Returns whether the task must end to report altered, suspended or new tables, or the removal of
+    /// abandoned jobs, which the leader learns only from task results. A task with a stop position
+    /// continues to it instead.
     fn must_report_tables(&self, buffer: &ApplyBuffer<'_>) -> bool {
         let found = &buffer.checkpoint().apart;
         let newly_suspended = found
@@ -461,7 +459,9 @@ impl<'a> CdcTask<'a> {
         let has_vanished = known
             .difference(&found.newcomers)
             .any(|name| !self.ctx.job.spec.excludes(name));
-        let has_news = newly_suspended || has_vanished || !found.newcomers.is_subset(known);
+        let has_cleaned_up = !self.ctx.job.extension.options.abandoned_children.is_empty();
+        let has_news =
+            newly_suspended || has_vanished || has_cleaned_up || !found.newcomers.is_subset(known);
         self.to == CdcStopPoint::Open
             && (has_news || self.has_altered || self.has_unreported_plans(buffer))
     }
@@ -500,7 +500,7 @@ impl<'a> CdcTask<'a> {
         buffer: &mut ApplyBuffer<'_>,
         reading: &mut BackgroundReader,
     ) -> Result<StreamExit> {
-        let mut flushed_at = Instant::now();
+        let (mut flushed_at, mut checked_at) = (Instant::now(), Instant::now());
         let mut is_deferred = self.is_checkpoint_deferred();
         loop {
             let GroupEnd {
@@ -512,7 +512,10 @@ impl<'a> CdcTask<'a> {
                 return Ok(StreamExit::Reopen);
             }
             self.finish_commit(buffer, reading).await?;
-            self.target_watch.check()?;
+            if idle && !self.checkpoint_when_idle && checked_at.elapsed() >= TARGET_CHECK_INTERVAL {
+                buffer.check_session().await?;
+                checked_at = Instant::now();
+            }
             self.progress.record_read(buffer.pending().counts);
             let was_deferred = std::mem::replace(&mut is_deferred, self.is_checkpoint_deferred());
             let due = flushed_at.elapsed() >= Duration::from_millis(limits::IDLE_CHECKPOINT_MS)

@@ -39,11 +39,6 @@ impl CdcProgressReporter {
         }
     }
 
-    /// Returns a receiver of the position up to which the target has all changes.
-    pub fn subscribe(&self) -> watch::Receiver<Position> {
-        self.position.subscribe()
-    }
-
     /// Converts cumulative change counts to counts since the task started.
     fn counts_since_start(&mut self, counts: ChangeCounts) -> ChangeCounts {
         let initial = *self.initial_counts.get_or_insert(counts);
@@ -116,7 +111,7 @@ impl CdcProgressReporter {
 
 /// Returns the delay that spreads the polls of a group. Each poll takes a connection, and the
 /// streams of a group start at the same moment.
-pub fn poll_offset(ctx: &TaskContext) -> Duration {
+fn poll_offset(ctx: &TaskContext) -> Duration {
     let group = ctx.job.extension.options.group.as_ref();
     Duration::from_millis(group.map_or(0, |it| {
         limits::FOLLOW_LOG_STATE_MS * it.index as u64 / it.members.len() as u64

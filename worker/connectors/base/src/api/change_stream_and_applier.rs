@@ -450,6 +450,13 @@ pub trait TargetApplier: Send {
 
     async fn rollback(&mut self) -> Result<()>;
 
+    /// Fails if the session is lost or its server has become read-only. Writes nothing, and runs
+    /// outside a transaction.
+    #[doc(hidden)]
+    async fn check_writable(&mut self) -> Result<()> {
+        Ok(())
+    }
+
     /// Adds the spool row `no`, starting a transaction if none is open. `text` needs no quoting.
     async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
         let _ = (no, text);

@@ -717,6 +717,14 @@ impl<'a> ApplyBuffer<'a> {
         Ok(self.committed.take())
     }
 
+    /// Fails if the session could not commit. With work pending, the next commit shows that instead.
+    pub async fn check_session(&mut self) -> Result<()> {
+        if self.has_work() {
+            return Ok(());
+        }
+        self.session.applier.lock().await.check_writable().await
+    }
+
     /// Commits a checkpoint after a DDL statement. Later changes need a new buffer.
     pub async fn commit_ddl(&mut self, to: &Position) -> Result<()> {
         self.advance(to.clone());

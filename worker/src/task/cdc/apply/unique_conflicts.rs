@@ -351,6 +351,10 @@ impl TargetApplier for DisplacingApplier {
         self.inner.rollback().await
     }
 
+    async fn check_writable(&mut self) -> Result<()> {
+        self.inner.check_writable().await
+    }
+
     async fn alter(&mut self, before: Option<&TablePlan>, table: &TablePlan) -> Result<()> {
         self.inner.alter(before, table).await
     }

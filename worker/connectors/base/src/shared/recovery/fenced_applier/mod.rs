@@ -552,6 +552,12 @@ impl<E: ApplyBackend> TargetApplier for FencedApplier<E> {
         Ok(())
     }
 
+    async fn check_writable(&mut self) -> Result<()> {
+        // A read-only server rejects a locking read, even of no rows.
+        let select = |rows| format!("SELECT lane FROM {rows} FOR UPDATE");
+        self.query_spool((0, 0), select).await.map(drop)
+    }
+
     async fn append_spool(&mut self, no: u32, text: &str) -> Result<()> {
         self.begin_step(&[ApplierState::Ready, ApplierState::Open])?;
         let (session, metadata, _) =
