@@ -514,3 +514,23 @@ async fn a_rebuilt_sqlite_table_keeps_its_collations_and_conflict_clauses() {
     assert_eq!(rows[0].len(), 3);
     assert_eq!(rows[1], rows[0]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sqlite_check_constraints_follow_a_renamed_column() {
+    const TABLE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, mail TEXT CHECK (t.mail GLOB '*@*' OR mail = 'mail'), n INT UNIQUE)";
+    let expected = "SELECT name FROM sqlite_master WHERE instr(sql, '\"u\".\"email\" GLOB ''*@*'' OR \"email\" = ''mail''')";
+    // The first table is altered, and the second is created from its column list.
+    for other in ["", ", { name = 'n', drop = true }"] {
+        let dir = TestDir::new();
+        let paths = [dir.file("source.db"), dir.file("target.db")];
+        dataset::sqlite_exec(&paths[0], TABLE).await;
+        let [source, target] = paths.each_ref().map(|path| format!("sqlite:{path}"));
+        let rules = format!(
+            "[[table]]\nname = 't'\nrename = 'u'\ncolumn = [{{ name = 'mail', rename = 'email' }}{other}]"
+        );
+        let job = write_job_file(&dir, &source, &target, &rules);
+        let output = clone(&dir, &job, "state").ok().await.to_string();
+        assert!(!output.contains("GLOB"), "{output}");
+        assert_eq!(sqlite_rows(&paths[1], expected).await, ["u"]);
+    }
+}

@@ -26,6 +26,14 @@ pub fn map_check_constraints(
     // Native DDL already includes the constraints.
     let is_rebuilt = |(_, table): &(&&TableSchema, &mut TableSchema)| table.native_ddl.is_none();
     for (source, table) in sources.iter().zip(tables).filter(is_rebuilt) {
+        // A table whose original definition is altered keeps even the constraints that cannot be parsed.
+        let mut columns = source.columns.iter().zip(&table.columns);
+        if context.from == context.to
+            && context.to.facts().keys.in_definition
+            && columns.all(|(old, new)| old.native_type == new.native_type)
+        {
+            continue;
+        }
         let mut checks = Vec::new();
         for check in std::mem::take(&mut table.checks) {
             let expression = match translate(

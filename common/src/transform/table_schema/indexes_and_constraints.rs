@@ -8,6 +8,7 @@ use crate::schema::{Engine, ForeignKey, Index, TableSchema};
 use crate::spec::job::JobSpec;
 use crate::spec::transform_rules::{ColumnRule, Mask, TableRule};
 use crate::sql::condition;
+use crate::sql::lexer::TokenKind;
 
 /// Adjusts the primary key and indexes of a table to its rule.
 pub fn adjust_indexes(
@@ -104,11 +105,21 @@ pub fn adjust_partitioning(
     }
 }
 
-/// Omits the CHECK constraints that reference a column with a rule.
-pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Notes) {
+/// Omits the CHECK constraints that reference a column with a rule. Within an engine that
+/// `follows_renames`, they take the new names unless a rule does more than rename the column.
+pub fn adjust_checks(
+    rule: &TableRule,
+    table: &mut TableSchema,
+    follows_renames: Option<Engine>,
+    notes: &mut Notes,
+) {
     let full_name = table.full_name();
     table.checks.retain(|check| {
-        let mut columns = rule.columns.iter().map(|change| &change.column);
+        let mut columns = rule
+            .columns
+            .iter()
+            .filter(|change| follows_renames.is_none() || !only_renames(change))
+            .map(|change| &change.column);
         let changed = columns.find(|column| contains_word(&check.expression, column));
         notes.list_all(changed.map(|column| {
             let name = if check.name.is_empty() {
@@ -123,6 +134,57 @@ pub fn adjust_checks(rule: &TableRule, table: &mut TableSchema, notes: &mut Note
         }));
         changed.is_none()
     });
+    if let Some(engine) = follows_renames {
+        for check in &mut table.checks {
+            check.expression = with_new_names(rule, &table.name, &check.expression, engine);
+        }
+    }
+}
+
+fn only_renames(change: &ColumnRule) -> bool {
+    let renaming = ColumnRule {
+        column: change.column.clone(),
+        rename: change.rename.clone(),
+        ..ColumnRule::default()
+    };
+    *change == renaming
+}
+
+/// Returns an expression on the columns of `table` with the names that `rule` gives them.
+fn with_new_names(rule: &TableRule, table: &str, sql: &str, engine: Engine) -> String {
+    let tokens = engine.syntax().tokens(sql);
+    let tokens = Vec::from_iter(
+        tokens.filter(|it| !matches!(it.kind, TokenKind::Whitespace | TokenKind::Comment)),
+    );
+    let (mut renamed, mut copied) = (String::new(), 0);
+    for (at, token) in tokens.iter().enumerate() {
+        let precedes = |symbol: char| tokens.get(at + 1).is_some_and(|it| it.is_symbol(symbol));
+        let follows = |word: &str| tokens[..at].last().is_some_and(|it| it.is_keyword(word));
+        let is_name = matches!(token.kind, TokenKind::Word | TokenKind::QuotedIdentifier);
+        // Functions, types and collations may be named like a column.
+        if !is_name || precedes('(') || follows("AS") || follows("COLLATE") {
+            continue;
+        }
+        let name = token.value();
+        let new_name = if precedes('.') {
+            rule.rename
+                .as_ref()
+                .filter(|_| table.eq_ignore_ascii_case(&name))
+        } else {
+            let change = rule
+                .columns
+                .iter()
+                .find(|it| it.column.eq_ignore_ascii_case(&name));
+            change.and_then(|it| it.rename.as_ref())
+        };
+        if let Some(new_name) = new_name {
+            renamed.push_str(&sql[copied..token.start]);
+            renamed.push_str(&engine.facts().lexis.quoted(new_name));
+            copied = token.end();
+        }
+    }
+    renamed.push_str(&sql[copied..]);
+    renamed
 }
 
 fn omitted(kind: &str, name: &str, table: &str) -> Item {
@@ -205,12 +267,8 @@ pub fn adjust_foreign_keys<'a>(
             true
         });
         let in_definition = engine.facts().keys.in_definition;
-        if touched && in_definition && shaped.native_ddl.take().is_some() {
-            notes.push(format!(
-                "{}: the table is created from its column list because its foreign keys \
-                 change; other constraints in its native DDL are omitted",
-                source.full_name()
-            ));
+        if touched && in_definition {
+            shaped.native_ddl = None;
         }
     }
 }

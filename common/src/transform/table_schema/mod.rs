@@ -224,7 +224,9 @@ fn apply_table_rule(
 ) {
     let full_name = table.full_name();
     indexes_and_constraints::adjust_indexes(rule, table, from, notes);
-    indexes_and_constraints::adjust_checks(rule, table, notes);
+    // Such a table is created under its old names and then altered, which keeps its constraints.
+    let follows_renames = (from == to && from.facts().keys.in_definition).then_some(from);
+    indexes_and_constraints::adjust_checks(rule, table, follows_renames, notes);
     indexes_and_constraints::adjust_partitioning(rule, table, from, notes);
     if let Some(name) = &rule.rename {
         table.name.clone_from(name);
@@ -488,12 +490,8 @@ mod tests {
         );
         assert_eq!(orders.schema.native_ddl, None);
         let notes = shaping.notes.join("\n");
-        for part in [
-            "by_note",
-            "some_mail",
-            "orders: the table is created from its column list",
-            "CHECK",
-        ] {
+        assert_eq!(users.schema.checks[0].expression, "\"uid\" > 0");
+        for part in ["by_note", "some_mail"] {
             assert!(notes.contains(part), "{part}: {notes}");
         }
     }
