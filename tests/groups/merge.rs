@@ -377,15 +377,27 @@ async fn a_reference_table_can_be_added_but_a_dropped_cascade_stops_the_merge() 
 #[tokio::test(flavor = "multi_thread")]
 async fn row_security_of_one_source_refuses_a_merge() {
     let (server, dir) = (Server::start(Kind::Postgres, &[]).await, TestDir::new());
-    let ([_, us, _], job) = prepare(&server, "").await;
+    let ([eu, us, _], job) = prepare(&server, "").await;
     us.exec(&["CREATE POLICY only_us ON orders USING (true)"])
         .await;
     let warned = with_job_file(&dir, &job, &["check"]).ok().await;
     assert!(warned.stdout.contains("policy only_us"), "{warned}");
     us.exec(&["ALTER TABLE orders ENABLE ROW LEVEL SECURITY"])
         .await;
-    let failed = failed_checks(&dir, &job).await;
-    assert!(failed.contains(&"merge-schemas".to_owned()), "{failed:?}");
+    for (change, is_refused) in [
+        ("SELECT 1", true),
+        ("ALTER TABLE orders ENABLE ROW LEVEL SECURITY", true),
+        ("CREATE POLICY only_us ON orders USING (id < 0)", true),
+        ("ALTER POLICY only_us ON orders USING (true)", false),
+    ] {
+        eu.exec(&[change]).await;
+        let failed = failed_checks(&dir, &job).await;
+        assert_eq!(
+            failed.contains(&"merge-schemas".to_owned()),
+            is_refused,
+            "{change}: {failed:?}"
+        );
+    }
 }
 
 /// Starts a merge of two shards whose keys have the given identity options.
@@ -434,4 +446,77 @@ async fn shards_need_their_own_series_for_a_failback() {
         .await;
     let checked = group.run(&["cutover", "--dry-run"]).await.to_string();
     assert!(!checked.contains("the same values"), "{checked}");
+}
+
+/// Creates two MariaDB shards with a sequence for their keys and one that no column uses.
+async fn create_with_sequences(server: &Server, options: &str) -> [Database; 3] {
+    let [ids, tickets] = ["ids", "tickets"].map(|name| format!("CREATE SEQUENCE {name} {options}"));
+    let orders = "CREATE TABLE orders (id int DEFAULT NEXTVAL(ids) PRIMARY KEY, tenant int)";
+    let schema = [ids.as_str(), tickets.as_str(), orders];
+    [
+        server.create("eu", &schema).await,
+        server.create("us", &schema).await,
+        server.create("merged", &[]).await,
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_does_not_complete_until_its_sequences_have_room() {
+    let (server, dir) = (Server::start(Kind::Mariadb, &[]).await, TestDir::new());
+    let [_, us, merged] = create_with_sequences(&server, "MAXVALUE 100").await;
+    // The cache takes all values up to the limit.
+    us.exec(&["DO NEXTVAL(tickets)"]).await;
+    let job = job_file(&server, "");
+    let refused = with_job_file(&dir, &job, &["clone"]).run().await;
+    assert!(
+        refused.code != 0 && refused.to_string().contains("merge-sequences"),
+        "{refused}"
+    );
+    merged
+        .exec(&["ALTER SEQUENCE tickets NO MAXVALUE RESTART"])
+        .await;
+    with_job_file(&dir, &job, &["clone"]).ok().await;
+    let next = query_strings(&merged, "SELECT concat(NEXTVAL(tickets))").await;
+    assert_eq!(next, ["101"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mariadb_sequences_need_their_own_series_for_a_failback() {
+    let server = Server::start(Kind::Mariadb, &[]).await;
+    create_with_sequences(&server, "NOCACHE").await;
+    let job = job_file(&server, "method = 'modulo', key = 'tenant',") + LIVE;
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    let refused = group.run(&["cutover", "--dry-run"]).await.to_string();
+    for part in ["way-back-keys", "orders.id", "sequence tickets"] {
+        assert!(refused.contains(part), "{part}: {refused}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mariadb_sequence_keeps_its_range_through_a_failback() {
+    let server = Server::start(Kind::Mariadb, &[]).await;
+    let [eu, us, merged] = create_with_sequences(&server, "NOCACHE").await;
+    eu.exec(&[
+        "ALTER SEQUENCE ids MAXVALUE 999",
+        "ALTER SEQUENCE tickets INCREMENT 2 RESTART 1",
+    ])
+    .await;
+    us.exec(&[
+        "ALTER SEQUENCE ids RESTART 1000",
+        "ALTER SEQUENCE tickets INCREMENT 2 RESTART 2",
+    ])
+    .await;
+    let job = job_file(&server, "method = 'modulo', key = 'tenant',") + LIVE;
+    let group = RunningGroup::start(TestDir::new(), &job).await;
+    merged.exec(&["ALTER SEQUENCE ids NO MAXVALUE"]).await;
+    group.switch("cutover").await;
+    merged
+        .exec(&["INSERT INTO orders (tenant) VALUES (1)"])
+        .await;
+    group.switch("reverse").await;
+    assert_eq!(
+        query_strings(&eu, "SELECT concat(NEXTVAL(ids))").await,
+        ["1"]
+    );
+    group.complete().await;
 }

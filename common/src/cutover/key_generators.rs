@@ -3,16 +3,21 @@
 //! The tenants that stay keep using the old side's sequences. A row that reverse replication brings
 //! with the same key either stops that replication, or makes another tenant's insert fail.
 
+use std::collections::BTreeSet;
+
 use super::Side;
 use super::block_scope::{BlockScope, table_on_side};
 use super::group::KeySeries;
+use super::merged_sequences::MergedSequences;
 use super::reverse_replication_plan::abbreviate_list;
 use super::sequence_values::column_name_on_side;
+use super::shard_sequences::ShardSequence;
 use crate::base::error_code::Code;
 use crate::base::id::TableNo;
+use crate::engine::type_name_parser::contains_word;
 use crate::plan::Plan;
 use crate::plan::preflight_result::{Check, CheckScope};
-use crate::schema::TableSchema;
+use crate::schema::{ColumnDefault, TableSchema};
 use crate::spec::group::ShardMap;
 
 /// The values that a sequence or auto-increment column may still generate.
@@ -20,6 +25,11 @@ use crate::spec::group::ShardMap;
 pub struct KeyGenerator {
     table: TableNo,
     column: String,
+    series: Series,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Series {
     first: i128,
     increment: i128,
     last: i128,
@@ -36,9 +46,11 @@ impl KeyGenerator {
         KeyGenerator {
             table,
             column: column.to_owned(),
-            first: first.into(),
-            increment: increment.into(),
-            last: last.into(),
+            series: Series {
+                first: first.into(),
+                increment: increment.into(),
+                last: last.into(),
+            },
         }
     }
 
@@ -63,13 +75,18 @@ impl KeyGenerator {
     }
 
     fn overlaps(&self, other: &KeyGenerator) -> bool {
+        self.series.overlaps(&other.series)
+    }
+}
+
+impl Series {
+    fn overlaps(&self, other: &Series) -> bool {
         let (mut divisor, mut rest) = (self.increment, other.increment);
         while rest != 0 {
             (divisor, rest) = (rest, divisor % rest);
         }
-        let is_below = |low: &KeyGenerator, high: &KeyGenerator| {
-            low.first.max(low.last) < high.first.min(high.last)
-        };
+        let is_below =
+            |low: &Series, high: &Series| low.first.max(low.last) < high.first.min(high.last);
         (self.first - other.first)
             .checked_rem(divisor)
             .is_none_or(|rest| rest == 0)
@@ -128,64 +145,93 @@ pub fn check_generated_keys(
         .fix("-- let one side generate odd and the other even values, as docs/guides/move-a-tenant.md shows")
 }
 
-/// Fails if a sequence of a merged `source` is already beyond the bounds of the `target`'s, which has
-/// the definition of only one source.
-pub fn check_merged_bounds(
-    plan: &Plan,
-    source: &[KeyGenerator],
-    target: &[KeyGenerator],
-) -> Option<Check> {
-    let exceeded = source.iter().filter_map(|old| {
-        let planned = plan.tables.get(old.table.0 as usize)?;
-        let column = column_name_on_side(planned, Side::Target, &old.column);
-        let new = target
-            .iter()
-            .find(|new| new.table == old.table && new.column == column)?;
-        let is_beyond = (old.first - new.last).signum() == new.increment.signum();
-        (is_beyond && old.increment.signum() == new.increment.signum())
-            .then(|| format!("{}.{column}", planned.target.full_name()))
-    });
-    let found = format!(
-        "a source has passed the limit of the target's sequence for {}",
-        abbreviate_list(&Vec::from_iter(exceeded))?
-    );
-    let check = Check::failed(
-        "merge-sequences",
-        CheckScope::Target,
-        Code::CutoverRefused,
-        found,
-    )
-    .means("the sequence cannot continue after the keys of all sources, so inserts would fail")
-    .fix("-- on the target, run ALTER SEQUENCE ... NO MAXVALUE, or NO MINVALUE if it descends");
-    Some(check)
+/// Everything that generates keys in one source of a merge.
+#[doc(hidden)]
+pub struct ShardGenerators {
+    pub columns: Vec<KeyGenerator>,
+    pub sequences: Vec<ShardSequence>,
+    /// The server's auto-increment offset and increment, or `None` if each column has a sequence.
+    pub settings: Option<(u64, u64)>,
+}
+
+impl ShardGenerators {
+    fn series_of(&self, sequence: &ShardSequence) -> Option<Series> {
+        let (next, last) = (sequence.next?, sequence.limit?);
+        let (first, increment) = match self.settings {
+            // The server ignores an offset above the increment.
+            Some((offset, step)) if sequence.increment == 0 && offset <= step => {
+                let step = i128::from(step);
+                (next + (i128::from(offset) - next).rem_euclid(step), step)
+            }
+            _ if sequence.increment == 0 => (next, 1),
+            _ => (next, sequence.increment),
+        };
+        // The position includes cached values, so it may be past the limit.
+        let first = if sequence.ends_before(first) {
+            last
+        } else {
+            first
+        };
+        Some(Series {
+            first,
+            increment,
+            last,
+        })
+    }
+
+    /// Returns whether the namesake of `sequence` may generate a value of `series`.
+    fn sequence_overlaps(&self, sequence: &ShardSequence, series: &Series) -> bool {
+        let namesake = self.sequences.iter().find(|it| it.name == sequence.name);
+        namesake
+            .and_then(|it| self.series_of(it))
+            .is_some_and(|it| it.overlaps(series))
+    }
 }
 
 /// Fails if a merged shard with the generators `own` could generate the keys of `others` after a
-/// failback, which advances all of them to the target's values. Unless each generated column
-/// `has_sequences`, only auto-increment columns count, because the series of other sequences is unknown.
+/// failback, which advances all of them to the values of the `target`'s sequences.
+#[doc(hidden)]
 pub fn check_merged_series(
     plan: &Plan,
-    own: &[KeyGenerator],
-    others: &[KeyGenerator],
-    has_sequences: bool,
+    own: &ShardGenerators,
+    others: &[ShardGenerators],
+    target: &MergedSequences,
 ) -> Option<Check> {
     let map = plan.shard_map().filter(|map| !map.ignore_auto_increment)?;
-    let keys = plan.shard_keys(map);
-    let colliding = own.iter().filter_map(|own| {
-        let key = keys.get(&own.table)?.name.as_str();
-        let table = &plan.table(own.table).source;
-        let is_known = has_sequences
-            || table
-                .columns
+    let mut sequences = Vec::from_iter(target.originals());
+    sequences.retain(|sequence| {
+        own.series_of(sequence).is_some_and(|series| {
+            others
                 .iter()
-                .any(|it| it.auto_increment && it.name == own.column);
-        let collides = is_known
-            && is_in_common_key(table, &own.column, &[key])
-            && others
-                .iter()
-                .any(|it| it.table == own.table && it.column == own.column && it.overlaps(own));
-        collides.then(|| format!("{}.{}", table.full_name(), own.column))
+                .any(|it| it.sequence_overlaps(sequence, &series))
+        })
     });
+    // The application may store the values of an unlinked sequence in any key.
+    let unlinked = sequences
+        .iter()
+        .filter(|it| it.column.is_none() && it.cycle.is_none());
+    let mut colliding = BTreeSet::from_iter(unlinked.map(|it| format!("sequence {}", it.name)));
+    let keys = plan.shard_keys(map);
+    colliding.extend(own.columns.iter().filter_map(|generator| {
+        let key = keys.get(&generator.table)?.name.as_str();
+        let table = &plan.table(generator.table).source;
+        let column = table.column(&generator.column)?;
+        let collides = match &column.default {
+            // Such a server describes its columns only by its auto-increment settings.
+            Some(ColumnDefault::Expression(sql))
+                if own.settings.is_some() && !column.auto_increment =>
+            {
+                sequences.iter().any(|it| contains_word(sql, &it.name.name))
+            }
+            _ => others.iter().flat_map(|it| &it.columns).any(|it| {
+                it.table == generator.table
+                    && it.column == generator.column
+                    && it.overlaps(generator)
+            }),
+        };
+        (collides && is_in_common_key(table, &column.name, &[key]))
+            .then(|| format!("{}.{}", table.full_name(), column.name))
+    }));
     let found = format!(
         "after a failback, several sources would generate the same values for {}",
         abbreviate_list(&Vec::from_iter(colliding))?

@@ -10,6 +10,8 @@ pub mod downtime_measurement;
 pub mod group;
 pub mod key_generators;
 mod lag_and_timeout_decisions;
+#[doc(hidden)]
+pub mod merged_sequences;
 pub mod mirrored_objects;
 pub mod named_sequences;
 pub mod reverse_replication_plan;

@@ -30,6 +30,8 @@ pub struct ShardSequence {
     pub increment: i128,
     /// The minimum and the maximum, if the sequence cycles.
     pub cycle: Option<(i128, i128)>,
+    /// The maximum, or the minimum if the sequence descends.
+    pub limit: Option<i128>,
 }
 
 /// The settings that confine a sequence to a shard's series.
@@ -54,7 +56,20 @@ impl ShardSequence {
             next: None,
             increment,
             cycle: None,
+            limit: None,
         }
+    }
+
+    /// Returns whether `value` lies beyond the limit of a sequence that does not cycle.
+    pub fn ends_before(&self, value: i128) -> bool {
+        let is_passed = |limit: i128| {
+            if self.increment < 0 {
+                value < limit
+            } else {
+                value > limit
+            }
+        };
+        self.cycle.is_none() && self.limit.is_some_and(is_passed)
     }
 
     /// Returns the value to which the sequence wraps.
@@ -191,7 +206,7 @@ impl<'a> OriginalSequences<'a> {
         }
     }
 
-    fn find(&self, sequence: &ShardSequence) -> Option<&'a ShardSequence> {
+    pub(super) fn find(&self, sequence: &ShardSequence) -> Option<&'a ShardSequence> {
         let namesake = self.by_name.get(&self.comparable_name(sequence));
         let found = namesake.or_else(|| self.by_column.get(sequence.column.as_ref()?));
         found.copied()

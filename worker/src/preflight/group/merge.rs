@@ -13,7 +13,7 @@ use common::schema::{CanonicalType, CellForm, PartitionRole, SchemaObject, Table
 use common::spec::group::{GroupMember, ShardMap};
 use common::spec::job::{Endpoint, JobSpec};
 use connector_base::shared::connection::secrets::Secrets;
-use connector_base::shared::preflight::check_result_builders::format_name_list;
+use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
 use connector_base::{Connector, Error, ReadRequest, Result, Role, TargetTableState};
 
 use crate::connector;
@@ -53,6 +53,8 @@ impl MergedSource<'_> {
         let own = selected_tables(&*self.open(self.member.index)?, self.spec).await?;
         let mut checks = Vec::from_iter(self.check_target_empty(&own).await?);
         let (mut pending, mut differences) = (Vec::from_iter(&own), Vec::new());
+        // The primary, and each source that is the first to have one of these tables.
+        let mut compared = Vec::new();
         for index in 0..self.member.index {
             if pending.is_empty() {
                 break;
@@ -67,22 +69,39 @@ impl MergedSource<'_> {
                 let other = &self.member.members[index];
                 differences.extend(difference.map(|it| format!("from {other} in {name} ({it})")));
             }
+            if index == 0 || pending.iter().any(|(name, _)| earlier.contains_key(*name)) {
+                compared.push(index);
+            }
             pending.retain(|(name, _)| !earlier.contains_key(*name));
         }
         let (name, end) = ("merge-schemas", CheckScope::Source);
         if differences.is_empty() {
             let tables = Vec::from_iter(own.values());
             checks.extend(self.check_reference_tables(&tables).await?);
-            let compared = Box::pin(self.check_definitions(&own)).await;
-            checks.extend(compared.unwrap_or_else(|Error { failure, .. }| {
-                let found = format!("not checked: {}", failure.what);
-                Some(Check::warning(
-                    "merge-definitions",
-                    end,
-                    failure.code,
-                    found,
-                ))
-            }));
+            for index in compared {
+                match Box::pin(self.check_definitions(&own, index)).await {
+                    Ok(check) => checks.extend(check),
+                    // Only an engine with schemas has row-level security, which must be compared.
+                    Err(error)
+                        if self
+                            .spec
+                            .source
+                            .engine()
+                            .is_some_and(|it| it.facts().has_schemas) =>
+                    {
+                        checks.push(check_not_run(name, end, error));
+                    }
+                    Err(Error { failure, .. }) => {
+                        let found = format!("not checked: {}", failure.what);
+                        checks.push(Check::warning(
+                            "merge-definitions",
+                            end,
+                            failure.code,
+                            found,
+                        ));
+                    }
+                }
+            }
         } else {
             let found = format!(
                 "{} differs {}",
@@ -100,18 +119,16 @@ impl MergedSource<'_> {
         Ok(checks)
     }
 
-    /// Warns of the definitions that differ from the primary's without affecting the copied rows, and
-    /// fails if only one of the two has row-level security on a table.
+    /// Warns of the definitions that differ from those of source `index` without affecting the copied
+    /// rows, and fails if the two differ in row-level security.
     async fn check_definitions(
         &self,
         own: &BTreeMap<String, TableSchema>,
+        index: usize,
     ) -> Result<Option<Check>> {
-        if self.member.is_primary() {
-            return Ok(None);
-        }
-        let (primary, source) = (self.open(0)?, self.open(self.member.index)?);
+        let (earlier, source) = (self.open(index)?, self.open(self.member.index)?);
         let (mut names, mut shared) = (BTreeSet::new(), Vec::new());
-        for (name, other) in selected_tables(&*primary, self.spec).await? {
+        for (name, other) in selected_tables(&*earlier, self.spec).await? {
             if let Some(table) = own.get(&name) {
                 shared.push(table);
                 let (one, other) = (rules_for_writes(table), rules_for_writes(&other));
@@ -121,13 +138,16 @@ impl MergedSource<'_> {
                 );
             }
         }
-        let objects = primary.inspect(Role::Source, self.spec).await?.objects;
+        let objects = earlier.inspect(Role::Source, self.spec).await?.objects;
         let own_objects = source.inspect(Role::Source, self.spec).await?.objects;
         let both = [objects.as_slice(), own_objects.as_slice()];
-        if let Some(check) = self.check_row_security(&shared, both) {
+        if let Some(check) = self.check_row_security(&shared, both, index) {
             return Ok(Some(check));
         }
-        let [one, other] = both.map(|it| self.triggers_and_policies(&shared, it));
+        let [one, other] = both.map(|it| {
+            let acting = self.triggers_and_policies(&shared, it);
+            BTreeSet::from_iter(acting.into_iter().map(SchemaObject::title))
+        });
         names.extend(one.symmetric_difference(&other).cloned());
         let objects =
             BTreeMap::from_iter(objects.into_iter().map(|it| (it.title(), it.statements)));
@@ -144,7 +164,7 @@ impl MergedSource<'_> {
         let (label, names) = (self.member.label(), Vec::from_iter(names));
         let found = format!(
             "{label} differs from {} in {}",
-            self.member.members[0],
+            self.member.members[index],
             format_name_list(&names)
         );
         let check = Check::warning(
@@ -158,21 +178,33 @@ impl MergedSource<'_> {
         Ok((!names.is_empty()).then_some(check))
     }
 
-    /// Fails if the `objects` of only one of two sources enable row-level security on one of `tables`.
+    /// Fails if the `objects` of this source and of source `index` protect the rows of `tables`
+    /// differently.
     fn check_row_security(
         &self,
         tables: &[&TableSchema],
         objects: [&[SchemaObject]; 2],
+        index: usize,
     ) -> Option<Check> {
-        let [one, other] =
-            objects.map(|it| AccessLimits::default().with_row_security(it, self.spec));
-        let differing = tables
-            .iter()
-            .filter(|it| one.has_row_security(it) != other.has_row_security(it));
-        let names = Vec::from_iter(differing.map(|it| it.full_name()));
+        let [one, other] = objects.map(|objects| {
+            let limits = AccessLimits::default().with_row_security(objects, self.spec);
+            let mut secured = tables.to_vec();
+            secured.retain(|it| limits.has_row_security(it));
+            let acting = self.triggers_and_policies(&secured, objects).into_iter();
+            // A policy's further statement is its comment.
+            let policies = acting.filter(|it| it.kind == "policy");
+            let policies = policies.map(|it| (it.title(), it.statements.first().cloned()));
+            let enabled = secured.iter().map(|it| (it.full_name(), None));
+            BTreeSet::from_iter(enabled.chain(policies))
+        });
+        let names = one
+            .symmetric_difference(&other)
+            .map(|(name, _)| name.clone());
+        let mut names = Vec::from_iter(names);
+        names.dedup();
         let found = format!(
-            "only one of {} and {} has row-level security on {}",
-            self.member.members[0],
+            "{} and {} differ in the row-level security of {}",
+            self.member.members[index],
             self.member.label(),
             format_name_list(&names)
         );
@@ -182,17 +214,19 @@ impl MergedSource<'_> {
             Code::TargetDiffers,
             found,
         )
-        .means("on the target, the policies of one source would hide the rows of the other")
+        .means(
+            "on the target, the policies of one source would hide or expose the rows of the other",
+        )
         .fix("-- give these tables the same row-level security in all sources, or exclude them");
         (!names.is_empty()).then_some(check)
     }
 
-    /// Returns the titles of the `objects` that would act on all sources' rows in `tables`.
-    fn triggers_and_policies(
+    /// Returns the `objects` that would act on all sources' rows in `tables`.
+    fn triggers_and_policies<'a>(
         &self,
         tables: &[&TableSchema],
-        objects: &[SchemaObject],
-    ) -> BTreeSet<String> {
+        objects: &'a [SchemaObject],
+    ) -> Vec<&'a SchemaObject> {
         let tables = BTreeSet::from_iter(tables.iter().map(|it| it.full_name()));
         let acting = objects.iter().filter(|it| {
             // An object whose name ends with its table need not list that table in `needs`.
@@ -208,7 +242,7 @@ impl MergedSource<'_> {
                     .any(|name| tables.contains(name))
                 && self.spec.selects_object(it)
         });
-        acting.map(SchemaObject::title).collect()
+        acting.collect()
     }
 
     /// Every member appends, so its own checks accept the rows of an earlier run.

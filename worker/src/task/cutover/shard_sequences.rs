@@ -21,7 +21,7 @@ use crate::runtime::work_unit_context::TaskContext;
 /// The number of sequences whose statements one warning shows.
 const SCRIPTS_MAX: usize = 10;
 
-async fn list(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<Vec<ShardSequence>> {
+pub(super) async fn list(ctx: &TaskContext, plan: &Plan, side: Side) -> Result<Vec<ShardSequence>> {
     let (database, role) = match side {
         Side::Source => (ctx.source()?, Role::Source),
         Side::Target => (ctx.target()?, Role::Target),

@@ -1,22 +1,24 @@
 //! Keeps shards mergeable: their counters generate different keys, and their copies of reference tables
-//! are equal at a failback.
+//! are equal at a failback. Also checks the sequences of a merge.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use common::base::error_code::Code;
-use common::cutover::key_generators::{
-    check_merged_bounds, check_merged_series, check_shard_counters,
-};
-use common::cutover::{CutoverOperation, CutoverTask};
+use common::cutover::key_generators::{ShardGenerators, check_merged_series, check_shard_counters};
+use common::cutover::merged_sequences::{self, MergedSequences};
+use common::cutover::{CutoverOperation, CutoverTask, Side};
 use common::plan::Plan;
 use common::plan::preflight_result::{Check, CheckOutcome, CheckScope};
 use common::schema::TableSchema;
 use connector_base::shared::preflight::check_result_builders::{check_not_run, format_name_list};
-use connector_base::{Connector, Error, Result};
+use connector_base::{Connector, Error, Result, Role, WriteBlockRequest};
 
 use super::endpoint::{CutoverEndpoint, group_of, plan_without_dropped};
 use super::prechecks::needs_reverse;
+use super::shard_sequences;
 use crate::connector;
+use crate::preflight::blocking_error;
 use crate::preflight::group::merge::differing_tables;
 use crate::runtime::work_unit_context::TaskContext;
 use crate::stored_tables::mapped_definitions;
@@ -50,21 +52,89 @@ pub(super) async fn check_merged_keys(
         return Ok(Vec::new());
     }
     let plan = plan_without_dropped(ctx, step)?;
-    let own = old.connector.guardable()?.key_generators(&old.work).await?;
-    let merged = new.connector.guardable()?.key_generators(&new.work).await?;
-    let mut checks = Vec::from_iter(check_merged_bounds(&plan, &own, &merged));
-    let Some(group) = group_of(ctx).filter(|it| it.has_shards() && needs_reverse(ctx, step)) else {
-        return Ok(checks);
+    let merged = match Box::pin(read_merged_sequences(ctx, &plan)).await {
+        Ok(merged) => merged,
+        Err(error) => {
+            let name = merged_sequences::CHECK_NAME;
+            return Ok(vec![check_not_run(name, new.work.end, error)]);
+        }
     };
+    let mut checks = Vec::from_iter(merged.check_limits());
+    if let Some(group) = group_of(ctx).filter(|it| it.has_shards() && needs_reverse(ctx, step)) {
+        let read = Box::pin(read_shard_generators(ctx, old, group.index)).await;
+        checks.extend(match read {
+            Ok((own, earlier)) => check_merged_series(&plan, &own, &earlier, &merged),
+            Err(error) => Some(check_not_run("way-back-keys", old.work.end, error)),
+        });
+    }
+    Ok(checks)
+}
+
+async fn read_merged_sequences(ctx: &TaskContext, plan: &Plan) -> Result<MergedSequences> {
+    let target = shard_sequences::list(ctx, plan, Side::Target).await?;
+    let source = if target.is_empty() {
+        Vec::new()
+    } else {
+        shard_sequences::list(ctx, plan, Side::Source).await?
+    };
+    Ok(MergedSequences::new(plan, &ctx.job.spec, &source, target))
+}
+
+/// Returns the generators of the member's source `own`, and those of the first `count` sources.
+async fn read_shard_generators(
+    ctx: &TaskContext,
+    own: &CutoverEndpoint,
+    count: usize,
+) -> Result<(ShardGenerators, Vec<ShardGenerators>)> {
     let (_, current) = Box::pin(ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job)).await?;
     let mut earlier = Vec::new();
-    for endpoint in current.options.merged_sources.iter().take(group.index) {
+    for endpoint in current.options.merged_sources.iter().take(count) {
         let source = connector::open(endpoint, &ctx.shared.secrets)?;
-        earlier.extend(source.guardable()?.key_generators(&old.work).await?);
+        earlier.push(read_generators(&*source, &own.work).await?);
     }
-    let series = old.connector.guardable()?.auto_increment_series().await?;
-    checks.extend(check_merged_series(&plan, &own, &earlier, series.is_none()));
-    Ok(checks)
+    Ok((read_generators(&*own.connector, &own.work).await?, earlier))
+}
+
+async fn read_generators(
+    source: &dyn Connector,
+    work: &WriteBlockRequest,
+) -> Result<ShardGenerators> {
+    let source = source.guardable()?;
+    Ok(ShardGenerators {
+        columns: source.key_generators(work).await?,
+        sequences: source.shard_sequences(Role::Source, &work.tables).await?,
+        settings: source.auto_increment_series().await?,
+    })
+}
+
+/// Fails unless the target's sequences continue after those of a merged source that completes without
+/// a cutover. `altered` is the plan with the tables that CDC has added or changed.
+pub(crate) async fn continue_merged_sequences(
+    ctx: &TaskContext,
+    altered: Option<Arc<Plan>>,
+) -> Result<()> {
+    if !ctx.job.spec.is_merged() || !ctx.job.spec.loads_live_database() {
+        return Ok(());
+    }
+    let current = ctx.shared.contexts.fetch_current(ctx.lease.job, &ctx.job);
+    if Box::pin(current).await?.1.has_switched {
+        return Ok(());
+    }
+    let plan = match altered {
+        Some(plan) => plan,
+        None => ctx.whole_plan().await?,
+    };
+    let merged = Box::pin(read_merged_sequences(ctx, &plan)).await?;
+    if let Some(error) = blocking_error(merged.check_limits().as_slice()) {
+        return Err(error);
+    }
+    let advances = merged.missing_advances();
+    if advances.is_empty() {
+        return Ok(());
+    }
+    ctx.lease_check().still_ours().await?;
+    let target = ctx.target()?;
+    target.advance_sequences(Role::Target, &advances).await
 }
 
 /// Compares a shard's reference tables with the primary's, which the source receives. Until writes

@@ -751,7 +751,8 @@ impl WriteBlocker for MysqlConnector {
     async fn raise(&self, work: &WriteBlockRequest, numbers: &[SequenceValue]) -> Result<()> {
         let (scope, mut numbers) = (&self.block_scope, numbers.to_vec());
         if scope.keeps_series {
-            shard_sequences::round_to_series(&self.host, work, &mut numbers).await?;
+            shard_sequences::round_to_series(&self.host, work, &mut numbers, !scope.has_siblings)
+                .await?;
         }
         sequences::advance_next_values(&self.host, work, &numbers, scope.has_siblings).await
     }

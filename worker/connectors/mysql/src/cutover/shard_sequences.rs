@@ -41,6 +41,7 @@ async fn read_sequences(
         let mut sequence = ShardSequence::new(TableRef { schema: None, name }, sql_name, cell(1)?);
         sequence.next = cell(0);
         sequence.cycle = cell(3).zip(cell(4)).filter(|_| cell(2) != Some(0));
+        sequence.limit = cell(if sequence.increment < 0 { 3 } else { 4 });
         Some(sequence)
     });
     Ok(sequences.collect())
@@ -114,10 +115,12 @@ pub fn script(change: &SeriesChange) -> String {
 }
 
 /// Rounds `values` up to values that their sequences generate, because `SETVAL` would change the offset.
+/// A merged source that has its own range ignores a value beyond it, which would exhaust the sequence.
 pub async fn round_to_series(
     host: &MysqlHost,
     work: &WriteBlockRequest,
     values: &mut [SequenceValue],
+    is_shard: bool,
 ) -> Result<()> {
     let mut session = super::open_session(host, work).await?;
     for sequence in read_sequences(&mut session, host).await? {
@@ -134,7 +137,9 @@ pub async fn round_to_series(
             };
             let next = value.next.cast_signed();
             let gap = sign * (sign * (current - i128::from(next))).rem_euclid(size);
-            value.next = next.saturating_add(gap as i64).cast_unsigned();
+            let rounded = next.saturating_add(gap as i64);
+            let stays = is_shard && sequence.ends_before(rounded.into());
+            value.next = if stays { current as i64 } else { rounded }.cast_unsigned();
         }
     }
     Ok(())

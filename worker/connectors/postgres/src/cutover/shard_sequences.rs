@@ -27,6 +27,7 @@ struct SequenceRow {
     can_read: bool,
     step: i64,
     limits: Option<(i64, i64)>,
+    bound: i64,
 }
 
 /// Implements `WriteBlocker::shard_sequences`.
@@ -40,6 +41,7 @@ pub async fn list(
         "SELECT json_build_object('schema', nullif(n.nspname::text, {}), 'name', c.relname) AS name, \
          format('%I.%I', n.nspname, c.relname) AS sql_name, c.oid::regclass::text AS visible_name, \
          o.deptype::text AS ownership, {IS_READABLE} AS can_read, q.seqincrement AS step, \
+         CASE WHEN q.seqincrement < 0 THEN q.seqmin ELSE q.seqmax END AS bound, \
          CASE WHEN q.seqcycle THEN ARRAY[q.seqmin, q.seqmax] END AS limits FROM pg_sequence q \
          JOIN pg_class c ON c.oid = q.seqrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
          LEFT JOIN pg_depend o ON o.classid = 'pg_class'::regclass AND o.objid = c.oid AND \
@@ -74,6 +76,7 @@ pub async fn list(
             sequence.is_identity = row.ownership.as_deref() == Some("i");
             sequence.next = next.iter().flatten().find_map(|it| it.parse().ok());
             sequence.cycle = row.limits.map(|(min, max)| (min.into(), max.into()));
+            sequence.limit = Some(row.bound.into());
             sequences.push(sequence);
         }
     }
