@@ -3,6 +3,7 @@
 //! sample:
 //!
 //! - `SEEDS=1000` runs that many seeds, starting at `FROM` (default 1). `SEED=7` runs one.
+//! - Only seeds above 120 draw the extra features of `generate/features.rs`, such as `idle`.
 //! - `FROM=100000` selects stories that mix repair, resync, reload, failover and cutover.
 //! - `FROM=200000` selects stories of job groups.
 //! - `WITH='from-postgres repair|resync !rules'` counts only seeds whose labels match.
@@ -308,6 +309,39 @@ fn group_stories_satisfy_the_oracles() {
     let seeds = generate::GROUP_SEEDS.take(count as usize);
     let named = |seed| (format!("seed{seed}"), generate::story(seed, KNOWN_BUGS));
     assert_stories_pass(seeds.map(named).collect());
+}
+
+/// The fixed samples draw none of these features. Every event of an example must take effect.
+#[test]
+fn examples_of_the_extra_features_pass() {
+    let outlines = [
+        "mariadb mariadb follow idle target-failover cutover",
+        "mariadb mariadb follow idle cutover target-failover",
+        "mariadb mariadb apply cutover drop-table catch-up failback recreate-table cutover",
+        "mariadb mariadb restore backup rewrite-values",
+        "mariadb mariadb restore shared-sequence write-after-restore backup restore-point drop-sequence",
+        "postgres postgres follow shared-sequence cutover",
+        "mysql9 mysql9 restore json-documents",
+        "sqlite mariadb follow truncate json-documents cutover",
+        "postgres postgres restore restore-beside",
+    ];
+    let stories = outlines.map(|outline| (outline.replace(' ', "_"), Story::from_outline(outline)));
+    for (name, story) in &stories {
+        let labels = story.labels();
+        assert!(generate::features::are_supported(story, &labels), "{name}");
+    }
+    // These failovers lose no commit, so replication must accept the new server.
+    let accepts_server = |passed: &Passed| !passed.stops.iter().any(|stop| stop.contains("ST2014"));
+    let failures = run_all(stories.into(), |name, story| match run_one(name, story) {
+        Ok(passed)
+            if accepts_server(&passed) && story.events().eq(passed.events.iter().copied()) =>
+        {
+            None
+        }
+        other => Some(format!("{name}: {other:?}")),
+    });
+    let failures = Vec::from_iter(failures.into_iter().flatten());
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 /// Stories that showed a bug which is now fixed.

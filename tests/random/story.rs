@@ -56,6 +56,14 @@ pub enum Setup {
     /// Without this, Sterna's accounts have the privileges that the manual lists.
     Superuser,
 
+    // The application.
+    /// From the first catch-up until the end, the application writes only in its deployments.
+    Idle,
+    /// The application continues on each restored database.
+    WriteAfterRestore,
+    /// The last backup is also restored into another schema of the source database.
+    RestoreBeside,
+
     // Job options. With a target mode, the application's tables already exist on the target.
     SmallPartitions,
     /// Changes are spooled from the start, as during a long copy.
@@ -117,6 +125,10 @@ pub enum Setup {
     LargeTable,
     /// A constraint, an index and a view compare a `citext` column with its own operators.
     ExtensionOperators,
+    /// Two tables draw their keys from one sequence.
+    SharedSequence,
+    /// A table has JSON documents with decimal numbers. On SQLite, its column has the type `TEXT`.
+    JsonDocuments,
     View,
     RowSecurity,
     /// Further tables with random keys, types, rows and transactions.
@@ -174,6 +186,13 @@ pub enum Deployment {
     AddIndex,
     AddTable,
     RenameTable,
+    DropTable,
+    /// Creates the table of `DropTable` again. If it still exists, drops it first.
+    RecreateTable,
+    /// An `ALTER TABLE` replaces NULL values, and the change log has no rows for that.
+    RewriteValues,
+    /// Drops the shared sequence and its tables.
+    DropSequence,
 }
 
 /// A statement on the random tables.
@@ -296,7 +315,8 @@ impl Story {
     /// `alter-table` for a deployment that changes a table, and `sql-KIND` for each statement.
     pub fn labels(&self) -> Labels {
         let mut all = self.features(self.events());
-        let alters = satisfies(&all, "add-column|drop-column|widen-column|rename-table");
+        let alters = "add-column|drop-column|widen-column|rename-table|rewrite-values";
+        let alters = satisfies(&all, alters);
         all.extend(alters.then(|| "alter-table".to_owned()));
         all.extend((self.from == self.to).then(|| "same-engine".to_owned()));
         all.extend(self.has_rules().then(|| "rules".to_owned()));
@@ -367,7 +387,7 @@ impl Story {
 #[test]
 fn saved_stories_and_outlines_replay_the_same_story() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    for seed in 0..30 {
+    for seed in (0..30).chain(200..230) {
         let mut story = crate::generate::story(seed, &[]);
         story.write(file.path());
         assert_eq!(Story::read(file.path()), story);

@@ -4,7 +4,8 @@
 //! the manual rules out. Combinations that should work but do not belong in `known_bugs`.
 
 use crate::story::Deployment::{
-    AddColumn, AddIndex, AddTable, DropColumn, RenameTable, WidenColumn,
+    AddColumn, AddIndex, AddTable, DropColumn, DropSequence, DropTable, RecreateTable, RenameTable,
+    RewriteValues, WidenColumn,
 };
 use crate::story::{Event, Labels, Setup, Story, label, satisfies};
 
@@ -65,6 +66,29 @@ pub const LATE_SETUPS: &[(Setup, u64, &str)] = &[
     (Setup::CheckedHook, 40, "cutover"),
     (Setup::LargeTable, 50, "copy from-postgres same-engine !append !row-filter !rename-rule !mask-rule !small-partitions"),
     (Setup::ExtensionOperators, 35, "from-postgres same-engine !append !truncate !stock-source !standby-source"),
+];
+
+/// Like [`LATE_SETUPS`], but the seeds of the fixed samples do not draw them. Each has an example
+/// in `main.rs` instead.
+#[rustfmt::skip]
+pub const EXTRA_SETUPS: &[(Setup, u64, &str)] = &[
+    (Setup::Idle, 30, "follow|apply cutover|source-failover|target-failover|kill !lagging-replica !random-tables"),
+    (Setup::SharedSequence, 35, "from-postgres|from-mariadb same-engine !append !truncate"),
+    (Setup::JsonDocuments, 25, ""),
+    (Setup::WriteAfterRestore, 60, "restore|backup !cutover"),
+    (Setup::RestoreBeside, 50, "restore from-postgres same-engine !stock-source !standby-source"),
+];
+
+const DROPS: &str = "apply|restore !append !truncate !adopt";
+
+/// Each event, its chance in percent, and its requirement. They are drawn after [`EXTRA_SETUPS`],
+/// and inserted anywhere among the other events.
+#[rustfmt::skip]
+pub const EXTRA_EVENTS: &[(Event, u64, &str)] = &[
+    (Event::Deploy(DropTable), 30, DROPS),
+    (Event::Deploy(RecreateTable), 40, DROPS),
+    (Event::Deploy(RewriteValues), 30, "apply|restore !from-sqlite !append !truncate !adopt"),
+    (Event::Deploy(DropSequence), 40, "shared-sequence apply|restore !adopt"),
 ];
 
 /// Like [`SETUPS`], but drawn first, and only by the group seeds.
@@ -132,9 +156,11 @@ pub fn are_supported(story: &Story, labels: &Labels) -> bool {
     let setups = SETUPS
         .iter()
         .chain(LATE_SETUPS)
+        .chain(EXTRA_SETUPS)
         .chain(GROUP_SETUPS)
         .filter(|row| story.has(row.0));
-    let events = EVENTS.iter().filter(|row| story.has_event(row.0));
+    let events = EVENTS.iter().chain(EXTRA_EVENTS);
+    let events = events.filter(|row| story.has_event(row.0));
     let mut requirements = setups.map(|row| row.2).chain(events.map(|row| row.2));
     requirements.all(|requirement| satisfies(labels, requirement))
         && !(has_unlogged_data(story) && satisfies(labels, NEEDS_LOGGED_DATA))

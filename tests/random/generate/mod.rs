@@ -13,7 +13,10 @@ use test_support::data::random_values::Random;
 use test_support::test_env::Kind::{self, Mariadb, Mysql9, Postgres, Sqlite};
 
 use self::common_ddl::{SchemaModel, labeled, random_schema_change};
-use self::features::{EVENTS, GROUP_SETUPS, LATE_SETUPS, RECOVERY_EVENTS, SETUPS, are_supported};
+use self::features::{
+    EVENTS, EXTRA_EVENTS, EXTRA_SETUPS, GROUP_SETUPS, LATE_SETUPS, RECOVERY_EVENTS, SETUPS,
+    are_supported,
+};
 use self::transactions::{LabeledSql, random_transaction};
 use crate::known_bugs::KnownBug;
 use crate::story::{Event, Mode, Setup, Stage, Statement, Step, Story};
@@ -41,6 +44,8 @@ const LATE_FAULT_POINTS: [&str; 4] = [
 const RECOVERY_SEEDS: std::ops::Range<u64> = 100_000..200_000;
 /// Seeds whose stories run a job group with CDC.
 pub const GROUP_SEEDS: std::ops::Range<u64> = 200_000..300_000;
+/// The fixed samples, including those of `scripts/test --full`, end at this seed of each range.
+const FIXED_SEEDS_MAX: u64 = 120;
 
 /// Returns the engines of a seed. Any 24 consecutive seeds have every pair, and repeat the pairs
 /// with the most features.
@@ -127,6 +132,11 @@ impl Draft<'_> {
         let late = Random(seed.wrapping_mul(0xd6e8_feb8_6659_fd93));
         let main = std::mem::replace(&mut draft.random, late);
         draft.add_setups(LATE_SETUPS);
+        if seed % 100_000 > FIXED_SEEDS_MAX {
+            draft.random = Random(seed.wrapping_mul(0xa076_1d64_78bd_642f));
+            draft.add_setups(EXTRA_SETUPS);
+            draft.add_extra_events();
+        }
         draft.random = main;
         draft
     }
@@ -138,6 +148,17 @@ impl Draft<'_> {
                 if !self.is_allowed() {
                     self.story.setup.remove(setup);
                 }
+            }
+        }
+    }
+
+    fn add_extra_events(&mut self) {
+        for (event, percent, _) in EXTRA_EVENTS {
+            if self.random.below(100) < *percent {
+                let steps = &self.story.steps;
+                let at = self.random.below(steps.len() as u64 + 1) as usize;
+                let stage = steps.get(at).map_or(Stage::Following, |step| step.0);
+                self.insert(at, stage, vec![Step::Event(*event)]);
             }
         }
     }
@@ -318,6 +339,22 @@ fn random_transactions(schema: &mut SchemaModel, id: u64, random: &mut Random) -
     }
     steps.extend(second);
     steps
+}
+
+#[test]
+fn only_seeds_beyond_the_fixed_samples_draw_the_extra_features() {
+    let count = |seeds: std::ops::RangeInclusive<u64>| {
+        let stories = Vec::from_iter(seeds.map(|seed| outline(seed, &[])));
+        let setups = EXTRA_SETUPS
+            .iter()
+            .filter(|row| stories.iter().any(|story| story.has(row.0)));
+        let events = EXTRA_EVENTS
+            .iter()
+            .filter(|row| stories.iter().any(|story| story.has_event(row.0)));
+        setups.count() + events.count()
+    };
+    assert_eq!(count(1..=FIXED_SEEDS_MAX), 0);
+    assert_eq!(count(1..=1_500), EXTRA_SETUPS.len() + EXTRA_EVENTS.len());
 }
 
 #[test]

@@ -101,7 +101,7 @@ impl Writer {
         self.verdict.clone()?;
         for _ in 0..count {
             let mut shop = self.history[self.acknowledged()].clone();
-            let mut sql = shop.transact(&mut self.random);
+            let mut sql = shop.transact(&mut self.random, self.database.kind);
             sql.insert(0, "BEGIN".to_owned());
             sql.push("COMMIT".to_owned());
             if self.retry(&sql).await? {
@@ -122,7 +122,7 @@ impl Writer {
         }
         let last = self.acknowledged();
         let before = self.history[last].clone();
-        self.history[last].deployed.insert(deployment);
+        self.history[last].deploy(deployment);
         self.write(1).await?;
         self.history[last] = before;
         Ok(())
@@ -193,12 +193,21 @@ impl Writer {
         self.check(database, kept).await
     }
 
+    /// Checks that a second application can continue on `copy`, which holds `count` transactions.
+    pub async fn continue_on_copy(&self, copy: &Database, count: usize) -> Checked {
+        let application = Application::new(copy, self.history[count].clone(), count as u64);
+        let mut writer = application.suspend().await;
+        Box::pin(writer.write(5)).await?;
+        writer.disconnect().await;
+        writer.check(copy, 5).await
+    }
+
     /// Checks that `database` holds exactly the result of the first `count` transactions.
     pub async fn check(&self, database: &Database, count: usize) -> Checked {
         let Some(shop) = self.history.get(count) else {
             return Oracle::Application.reject("rows", format!("no transaction {count}"));
         };
-        for (sql, mut missing) in shop.expected_rows() {
+        for (sql, mut missing) in shop.expected_rows(database.kind) {
             let mut extra = match query(database, &sql).await {
                 Ok(rows) => rows,
                 Err(error) => return Oracle::Application.reject("read rejected", error),

@@ -1,16 +1,17 @@
 //! The schema and transactions of a small shop, and the rows that they must produce.
 //!
 //! Each transaction adds a row to `journal`, so a database's journal identifies the state that all
-//! other tables must be in. The SQL is the same on every engine, so the shop can follow a cutover.
+//! other tables must be in. The shop runs on every engine, so it can follow a cutover.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use test_support::data::random_values::Random;
 use test_support::test_env::Kind;
 
+use super::optional_tables::{self, OptionalTables};
 use crate::story::{Deployment, Setup, Story};
 
-/// Every table that the shop or a deployment creates.
+/// Every table that the shop or a deployment creates, except for [`optional_tables::TABLES`].
 pub const TABLES: [&str; 7] = [
     "customer", "orders", "tag", "label", "visit", "review", "journal",
 ];
@@ -34,7 +35,8 @@ pub struct Shop {
     visits: Option<Vec<i64>>,
     reviews: BTreeSet<i64>,
     cascades: bool,
-    pub deployed: BTreeSet<Deployment>,
+    deployed: BTreeSet<Deployment>,
+    optional: OptionalTables,
 }
 
 fn references_customer(table: &str, cascades: bool) -> String {
@@ -77,6 +79,9 @@ pub fn schema(story: &Story, kind: Kind) -> Vec<String> {
     }
     if story.has(Setup::DecimalCascade) {
         sql.extend(OFFER_TABLES.map(String::from));
+    }
+    if story.has(Setup::JsonDocuments) {
+        sql.push(optional_tables::receipt_table(kind));
     }
     if story.has(Setup::LostIndex) {
         sql.push("CREATE INDEX journal_number ON journal (number)".to_owned());
@@ -155,7 +160,16 @@ pub fn offer_write(number: usize) -> [String; 3] {
 
 /// Returns the statements that create the source's views, policies and privileges.
 pub fn objects(story: &Story) -> Vec<&'static str> {
-    let all: [(Setup, &[&str]); 5] = [
+    let all: [(Setup, &[&str]); 6] = [
+        (
+            Setup::RestoreBeside,
+            &[
+                "CREATE SCHEMA cold",
+                "CREATE TABLE season (id int PRIMARY KEY) PARTITION BY RANGE (id)",
+                "CREATE TABLE cold.season_1 PARTITION OF season FOR VALUES FROM (0) TO (10)",
+                "INSERT INTO season VALUES (1)",
+            ],
+        ),
         (
             Setup::ExtensionOperators,
             &[
@@ -200,6 +214,7 @@ impl Shop {
             reviews: BTreeSet::new(),
             cascades: story.has(Setup::Cascade),
             deployed: BTreeSet::new(),
+            optional: OptionalTables::new(story),
         };
         let mut sql: Vec<_> = (1..=INITIAL_CUSTOMERS)
             .flat_map(|id| shop.add_customer(id))
@@ -212,7 +227,14 @@ impl Shop {
                 .iter()
                 .map(|_| "INSERT INTO visit VALUES (-1)".to_owned()),
         );
+        sql.extend(shop.optional.initial_sql(story.from));
         (shop, sql)
+    }
+
+    /// Records a deployment, which affects the following transactions.
+    pub fn deploy(&mut self, deployment: Deployment) {
+        self.deployed.insert(deployment);
+        self.optional.deploy(deployment, self.transactions);
     }
 
     fn tag_table(&self) -> &'static str {
@@ -267,7 +289,7 @@ impl Shop {
     }
 
     /// Applies a random transaction and returns its statements.
-    pub fn transact(&mut self, random: &mut Random) -> Vec<String> {
+    pub fn transact(&mut self, random: &mut Random, kind: Kind) -> Vec<String> {
         self.transactions += 1;
         let number = self.transactions;
         let ids: Vec<i64> = self.customers.keys().copied().skip(1).collect();
@@ -301,12 +323,13 @@ impl Shop {
                 sql.push(format!("INSERT INTO visit VALUES ({page})"));
             }
         }
+        sql.extend(self.optional.writes(number, kind));
         sql.push(format!("INSERT INTO journal (number) VALUES ({number})"));
         sql
     }
 
     /// Returns queries, each with the rows that it must return in this state.
-    pub fn expected_rows(&self) -> Vec<(String, Vec<Vec<i64>>)> {
+    pub fn expected_rows(&self, kind: Kind) -> Vec<(String, Vec<Vec<i64>>)> {
         let per_customer = |row: fn(i64, Customer) -> Vec<i64>| {
             self.customers
                 .iter()
@@ -339,6 +362,7 @@ impl Shop {
             let rows = self.reviews.iter().map(|id| vec![*id]);
             all.push(("SELECT id FROM review".to_owned(), rows.collect()));
         }
+        all.extend(self.optional.expected_rows(self.transactions, kind));
         all
     }
 }
@@ -377,6 +401,10 @@ fn deployment_sql(deployment: Deployment, kind: Kind) -> String {
             references_customer("review", true)
         ),
         Deployment::RenameTable => "ALTER TABLE tag RENAME TO label".into(),
+        Deployment::DropTable
+        | Deployment::RecreateTable
+        | Deployment::RewriteValues
+        | Deployment::DropSequence => optional_tables::deployment_sql(deployment, kind),
     }
 }
 
@@ -389,5 +417,8 @@ pub fn changed_names(deployment: Deployment) -> &'static [&'static str] {
         Deployment::AddIndex => &["orders_amount"],
         Deployment::AddTable => &["review"],
         Deployment::RenameTable => &["tag", "label"],
+        Deployment::DropTable | Deployment::RecreateTable => &["wish"],
+        Deployment::RewriteValues => &["stock"],
+        Deployment::DropSequence => &["ticket", "refund"],
     }
 }

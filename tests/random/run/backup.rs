@@ -12,7 +12,7 @@ use super::verdict::Comparison;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::Dump;
 use crate::oracle::report_notes::reported_copy_time;
-use crate::oracle::{Checked, Oracle};
+use crate::oracle::{Checked, Oracle, query};
 use crate::site::{Side, Site};
 use crate::story::{Event, Setup, satisfies};
 
@@ -20,7 +20,8 @@ use crate::story::{Event, Setup, satisfies};
 /// that the log does not cover.
 const NEEDS_FULL_BACKUP: [&str; 5] = ["ST2005", "ST2012", "ST2013", "ST2014", "ST2015"];
 /// The stories in which the manual allows periods that cannot be restored.
-const HAS_GAPS: &str = "alter-table|add-table|random-ddl|source-failover|cutover";
+const HAS_GAPS: &str = "alter-table|add-table|drop-table|recreate-table|drop-sequence|random-ddl|\
+    source-failover|cutover";
 /// The child of [`Setup::ExternalParent`]. MariaDB does not log its cascades, so every backup copies
 /// the table, and a restore uses the last copy before the restore point.
 const RECOPIED_TABLE: &str = "coupon";
@@ -147,7 +148,49 @@ impl Run<'_> {
             }
         }
         let state = self.source_state("latest.dump").await;
-        Box::pin(self.restore("latest", &self.archive_url(), &state)).await
+        Box::pin(self.restore("latest", &self.archive_url(), &state)).await?;
+        if self.story.has(Setup::RestoreBeside) {
+            Box::pin(self.restore_beside_source(state.transactions)).await?;
+        }
+        Ok(())
+    }
+
+    /// Restores the last backup, which has that many transactions, into other schemas of the source
+    /// database. The original tables have newer rows by then, and must not change.
+    async fn restore_beside_source(&self, transactions: usize) -> Checked {
+        let source = self.sites.database(Side::Source);
+        let mut writer = self.application.suspend().await;
+        Box::pin(writer.write(5)).await?;
+        source.exec(&["INSERT INTO season VALUES (2)"]).await;
+        let before = self.dump_source("original-before.dump").await;
+        source.exec(&["CREATE SCHEMA past"]).await;
+        let (archive, url) = (self.archive_url(), format!("{}?schema=past", source.url));
+        let new_job = |name: &str| {
+            let dir = self.dir.join(name);
+            std::fs::create_dir(&dir).expect("writable");
+            Job::new(self.story, &dir, [archive.as_str(), url.as_str()])
+        };
+        // A user forgets to map the schema of the partition. Sterna may refuse, but must do no harm.
+        let recreate = "--target-mode=recreate";
+        let unmapped = ["clone", archive.as_str(), url.as_str(), recreate];
+        let unmapped = new_job("unmapped").command(&unmapped);
+        Box::pin(run_command(unmapped)).await?;
+        let mut job = new_job("beside");
+        job.options = vec![
+            recreate.to_owned(),
+            "--map-schema=cold=past_cold".to_owned(),
+        ];
+        let output = Box::pin(job.run_to_end([source, source])).await?;
+        let sql = "SELECT (SELECT COUNT(*) FROM past.journal), (SELECT COUNT(*) FROM past.season)";
+        let found = query(source, sql).await;
+        if found != Ok(vec![vec![transactions as i64, 1]]) {
+            return Oracle::Dumps.reject("restored rows", format!("{sql}: {found:?}\n{output}"));
+        }
+        source.exec(&["DROP SCHEMA past, past_cold CASCADE"]).await;
+        let after = self.dump_source("original-after.dump").await;
+        let mut comparison = Comparison::new(&before, &after, &job);
+        comparison.ignore_sterna_objects();
+        comparison.judge("original ", &output, false).map(drop)
     }
 
     async fn restore(&mut self, name: &str, url: &str, expected: &SourceState) -> Checked {
@@ -162,7 +205,11 @@ impl Run<'_> {
             let writer = self.application.suspend().await;
             writer.check(&site.database, expected.transactions).await?;
             let restored = Dump::take(&site.database, self.story.from, &dir.join("dump")).await;
+            if self.story.has(Setup::WriteAfterRestore) {
+                Box::pin(writer.continue_on_copy(&site.database, expected.transactions)).await?;
+            }
             let mut comparison = Comparison::new(&expected.dump, &restored, &job);
+            comparison.ignore_json_notation(self.story);
             // The restore has no `--grants`, and omits keys to absent databases.
             comparison.ignore_definitions(&["GRANT ", "dba_crm"]);
             if let Some(period) = &expected.copy_period

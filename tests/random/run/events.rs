@@ -17,6 +17,10 @@ use crate::story::{Deployment, Event, Mode, Setup};
 
 /// The exit status of a command that the job's present state does not allow.
 pub const EXIT_WRONG_STATE: i32 = 7;
+/// The exit status of a switch that was refused or rolled back.
+const EXIT_NOT_SWITCHED: i32 = 13;
+/// The time for which an idle job may refuse a switch because it has not yet noticed a failover.
+const IDLE_DETECTION_MAX: Duration = Duration::from_secs(20);
 /// Each poll starts processes and sessions, which compete with the job.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -97,13 +101,21 @@ impl Run<'_> {
             };
             let waits =
                 started.elapsed() < HANG_TIMEOUT && parse_remedies(&output.stderr).is_empty();
+            let may_lag = self.is_idle_after_failover() && started.elapsed() < IDLE_DETECTION_MAX;
             match output.code {
                 0 => return Ok(true),
                 EXIT_WRONG_STATE if waits => pause(POLL_INTERVAL).await,
+                EXIT_NOT_SWITCHED if may_lag => pause(POLL_INTERVAL).await,
                 _ => self.job.recover(&output, self.sites.databases()).await?,
             }
             Box::pin(self.wait_for_replication()).await?;
         }
+    }
+
+    fn is_idle_after_failover(&self) -> bool {
+        let is_failover =
+            |event: &Event| matches!(event, Event::SourceFailover | Event::TargetFailover);
+        self.story.has(Setup::Idle) && self.passed.events.iter().any(is_failover)
     }
 
     /// Lets the job run until the inactive side has the application's writes so far.
@@ -347,6 +359,9 @@ impl Run<'_> {
             }
         }
         site.reconnect();
+        if !self.application.is_running() {
+            return Ok(());
+        }
         // The new server's transactions must outnumber the lost ones, which the other side may have.
         writer.write(6).await
     }

@@ -200,6 +200,21 @@ impl Run<'_> {
         Box::pin(self.play_stage(Stage::Copying)).await
     }
 
+    /// Plays the steps that follow the first catch-up. An idle application resumes after the last.
+    async fn play_following_stage(&mut self) -> Checked {
+        let is_idle = self.story.has(Setup::Idle);
+        if is_idle {
+            self.application.stop().await?;
+            Box::pin(self.catch_up()).await?;
+        }
+        Box::pin(self.play_stage(Stage::Following)).await?;
+        if is_idle {
+            self.application.start();
+            Box::pin(self.keep_writing()).await?;
+        }
+        Ok(())
+    }
+
     async fn play_copy(&mut self) -> Checked {
         let initial = self.dump_source("initial.dump").await;
         if self.story.from != Kind::Sqlite {
@@ -221,7 +236,7 @@ impl Run<'_> {
         self.catch_up().await?;
         self.create_bystanders(true).await?;
         self.keep_writing().await?;
-        Box::pin(self.play_stage(Stage::Following)).await?;
+        Box::pin(self.play_following_stage()).await?;
         self.repair().await?;
         self.application.stop().await?;
         self.catch_up().await?;

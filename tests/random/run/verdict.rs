@@ -9,9 +9,9 @@ use super::job::Job;
 use crate::oracle::application::last_transaction;
 use crate::oracle::dumps::{Dump, DumpDifferences};
 use crate::oracle::report_notes::{mentions_object, unmigrated_object_names};
-use crate::oracle::{Checked, Oracle, application_model, behavior, query};
+use crate::oracle::{Checked, Oracle, application_model, behavior, optional_tables, query};
 use crate::site::Side;
-use crate::story::{Event, Mode, Setup, Story};
+use crate::story::{Deployment, Event, Mode, Setup, Story};
 
 /// The differences between two dumps that are not yet explained.
 pub struct Comparison {
@@ -40,17 +40,40 @@ impl Comparison {
         self.found.rows.retain(|line| !line.contains("sterna"));
     }
 
+    /// Ignores the JSON documents if MySQL holds them, because it prints a decimal as 1.50 and loads
+    /// that text as 1.5. The application checks their values.
+    pub fn ignore_json_notation(&mut self, story: &Story) {
+        if story.has(Setup::JsonDocuments) && [story.from, story.to].contains(&Kind::Mysql9) {
+            self.found
+                .rows
+                .retain(|line| !mentions_object(line, "receipt"));
+        }
+    }
+
     /// Ignores the application's rows, which its own oracle has checked for an earlier moment.
     fn ignore_application(&mut self) {
         let tables = [
             &application_model::TABLES[..],
+            &optional_tables::TABLES[..],
             &["coupon", "dba_region", "price", "offer", "booking"],
         ]
         .concat();
         self.found
             .rows
             .retain(|line| !tables.iter().any(|table| mentions_object(line, table)));
-        self.ignore_definitions(&["journal_id_seq"]);
+        self.ignore_definitions(&["journal_id_seq", optional_tables::SEQUENCE]);
+    }
+
+    /// Ignores what the story's features leave different on the two sides of a migration.
+    fn ignore_for_story(&mut self, story: &Story) {
+        self.ignore_json_notation(story);
+        if story.has_event(Event::Backup) || story.has_event(Event::Adopt) {
+            self.ignore_sterna_objects();
+        }
+        // A dropped sequence stays on the other side, as its tables do.
+        if story.has_event(Event::Deploy(Deployment::DropSequence)) {
+            self.ignore_definitions(&[optional_tables::SEQUENCE]);
+        }
     }
 
     /// Ignores the definitions that the story's steps may have changed.
@@ -142,9 +165,7 @@ impl Run<'_> {
             if may_be_behind {
                 comparison.ignore_application();
             }
-            if story.has_event(Event::Backup) || story.has_event(Event::Adopt) {
-                comparison.ignore_sterna_objects();
-            }
+            comparison.ignore_for_story(story);
             // Sequences are advanced at a switch, but not on the inactive side at the end.
             if self.has_switched() {
                 comparison.ignore_definitions(&["SEQUENCE SET"]);
@@ -329,7 +350,9 @@ impl Run<'_> {
         for table in row_diff::tables(database, CompareMode::Meaning).await {
             let name = &table.name;
             let may_stay = if self.has_switched() || is_new_job {
-                name == "tag" || self.story.has(Setup::RandomDdl)
+                name == "tag"
+                    || optional_tables::DROPPABLE_TABLES.contains(&name.as_str())
+                    || self.story.has(Setup::RandomDdl)
             } else if self.story.has(Setup::DropDropped) {
                 output.contains(&format!(
                     "table {name} was dropped on the source but is kept"
