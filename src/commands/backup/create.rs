@@ -173,12 +173,6 @@ impl BackupRun<'_> {
             if Duration::from_millis(current_time().0.since(began.0)) >= interval {
                 return Ok(None);
             }
-            Box::pin(require_chain_files(
-                &ends.current,
-                &self.spec,
-                &self.secrets,
-            ))
-            .await?;
             // A resumed backup has the indexes and defaults of its first run, so another follows it.
             let earlier = state_dir::submitted_from(self.dir);
             if earlier.is_some_and(|job| !job.reported && job.spec.since().is_some()) {
@@ -303,6 +297,8 @@ impl BackupRun<'_> {
             Some(name) => self.parent(name).await?,
             None => self.parent(&self.close_previous_chain().await?).await?,
         };
+        let intact = require_chain_files(&parent.base.backup, &self.spec, &self.secrets);
+        Box::pin(intact).await?;
         for _ in 0..INCREMENTALS_MAX {
             // If the copy fails, the changes of the other tables are still backed up.
             let (mut is_fresh, mut copy_failure) =

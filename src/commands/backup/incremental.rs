@@ -117,7 +117,7 @@ pub async fn require_chain_files(name: &str, spec: &JobSpec, secrets: &Secrets) 
                 "backup {} is damaged: {}: {}",
                 link.name, file.path, file.what
             );
-            return Err(Failure::new(Code::ArchiveDamaged, what));
+            return Err(Failure::new(Code::ArchiveDamaged, what).fix(spec.full_backup()));
         }
     }
     Ok(())

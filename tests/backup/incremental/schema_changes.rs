@@ -204,3 +204,40 @@ async fn dropped_mariadb_sequence_is_restored_beyond_its_rows() {
     let next = "SELECT NEXTVAL(ticket) = 4";
     assert_eq!(restored.query_bool(next).await, Ok(true));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unknown_sequence_values_need_acceptance() {
+    let setup = [
+        "CREATE SEQUENCE invoice_no; CREATE SEQUENCE ticket; CREATE TABLE kept (id int PRIMARY KEY)",
+        "CREATE TABLE invoice (id serial PRIMARY KEY, code text DEFAULT 'INV-' || nextval('invoice_no'))",
+    ];
+    let chain = ChainFixture::new(Kind::Postgres, &setup).await;
+    let source = &chain.source;
+    chain.create(&["--keep-log"]).ok().await;
+    source
+        .exec(&["INSERT INTO invoice DEFAULT VALUES; SELECT nextval('ticket')"])
+        .await;
+    let before = chain.moment().await;
+    source
+        .exec(&[
+            "DROP TABLE invoice; DROP SEQUENCE invoice_no, ticket",
+            "CREATE SEQUENCE ticket",
+        ])
+        .await;
+    chain.assert_continues().await;
+    let (refused, _) = chain.restore(&["--to-time", &before]).await;
+    assert!(refused.code != 0, "{refused}");
+    for expected in ["ST2011", "omitted-rows:invoice_no", "omitted-rows:ticket"] {
+        assert!(refused.stderr.contains(expected), "{refused}");
+    }
+    let options = [
+        "--to-time",
+        before.as_str(),
+        "--accept=omitted-rows:invoice_no",
+        "--accept=omitted-rows:ticket",
+    ];
+    let (restore, restored) = chain.restore(&options).await;
+    restore.expect_ok();
+    let next = "SELECT nextval('invoice_id_seq') = 2";
+    assert_eq!(restored.query_bool(next).await, Ok(true));
+}

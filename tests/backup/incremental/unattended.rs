@@ -180,6 +180,11 @@ async fn chain_with_a_missing_file_is_replaced() {
         .args(["-c", &remove])
         .status();
     assert!(removed.expect("sh runs").success());
+    let refused = chain.create(&["--since", "latest"]).run().await;
+    assert!(
+        refused.code != 0 && refused.stderr.contains("ST5001"),
+        "{refused}"
+    );
     chain.create(HOURLY).ok().await;
     chain.assert_continues().await;
 }

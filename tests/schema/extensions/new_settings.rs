@@ -66,7 +66,7 @@ async fn a_restore_into_another_schema_keeps_newer_settings() {
     server.sql(
         DATABASE,
         "CREATE EXTENSION pg_cron; CREATE TABLE cart (id int PRIMARY KEY);
-        SELECT cron.schedule('tidy', '0 0 30 2 *', 'SELECT 1')",
+        SELECT cron.schedule(name, '0 0 30 2 *', 'SELECT 1') FROM unnest('{tidy, gone}'::text[]) name",
     );
     let live = server.url(DATABASE);
     let archive = format!("file://{}", dir.file("archive"));
@@ -74,15 +74,21 @@ async fn a_restore_into_another_schema_keeps_newer_settings() {
     Sterna::new(dir.path(), &backup).ok().await;
     server.sql(
         DATABASE,
-        "UPDATE cron.job SET command = 'SELECT 2'; CREATE SCHEMA old",
+        "DELETE FROM cron.job WHERE jobname = 'gone'; CREATE SCHEMA old",
     );
     let old_schema = format!("{live}?schema=old");
-    let restore = Sterna::new(dir.path(), &["restore", &archive, &old_schema]);
-    let refused = restore.args(&["--target-mode", "recreate"]).run().await;
+    let restore = || {
+        Sterna::new(dir.path(), &["restore", &archive, &old_schema])
+            .args(&["--target-mode", "recreate"])
+    };
+    let refused = restore().run().await;
     assert!(
         refused.code != 0 && refused.stderr.contains("job of pg_cron"),
         "{refused}"
     );
-    let command = server.sql(DATABASE, "SELECT command FROM cron.job");
-    assert_eq!(command, "SELECT 2");
+    server.sql(DATABASE, "UPDATE cron.job SET command = 'SELECT 2'");
+    let accept = ["--accept", "omitted-rows:job of pg_cron"];
+    restore().args(&accept).ok().await;
+    let commands = server.sql(DATABASE, "SELECT string_agg(command, ', ') FROM cron.job");
+    assert_eq!(commands, "SELECT 2");
 }

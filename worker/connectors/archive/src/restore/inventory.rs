@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use common::schema::SchemaObject;
 use common::schema::access_control::{AccessKind, PUBLIC};
-use common::schema::inventory::{Disposition, Item, Notes, Reason};
+use common::schema::inventory::{Consequence, Disposition, Item, Notes, Reason};
 use common::spec::job::JobSpec;
 
+use super::adapt_table_definitions::is_cross_engine;
 use super::open_backup::OpenBackup;
 
 const GRANTS_NOTE: &str =
@@ -39,6 +40,26 @@ impl OpenBackup {
         }
     }
 
+    /// Lists the sequence values among `objects` that are unknown at the recovery point. Another engine
+    /// receives no sequences.
+    fn list_unknown_sequences(&self, spec: &JobSpec, objects: &[SchemaObject], notes: &mut Notes) {
+        if is_cross_engine(self.schema.engine, spec) {
+            return;
+        }
+        for value in objects.iter().filter(|it| it.is_value()) {
+            let name = &value.name;
+            if self.gaps.unknown_sequences.contains(name) && spec.excluding(value).is_none() {
+                let note = format!(
+                    "sequence {name} was dropped or renamed later, so it has the value of the earlier \
+                     backup and may repeat values: advance it before applications use it"
+                );
+                let kind = "value of sequence";
+                let item = Item::omitted(kind, name, Reason::ChangedLater, Consequence::Rows);
+                notes.list(item.with_note(note));
+            }
+        }
+    }
+
     /// Lists the backup's items for the job `spec`, which has selected `objects`.
     pub(crate) fn list_items(&self, spec: &JobSpec, objects: &[SchemaObject], notes: &mut Notes) {
         let schema = &self.schema;
@@ -54,6 +75,7 @@ impl OpenBackup {
         }));
         if spec.purpose.is_migration() {
             self.list_access_rules(spec, notes);
+            self.list_unknown_sequences(spec, objects, notes);
         }
         let mut list = |kind: &str, name: &str, is_selected: bool| {
             notes.list(if is_selected {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use common::schema::{ObjectStage, SchemaObject};
-use connector_base::shared::preflight::check_result_builders::format_name_list;
 
 use crate::store::schema_timeline::mentions;
 
@@ -107,26 +106,6 @@ impl ObjectEvidence {
             }
         }
     }
-}
-
-/// Returns a note on the `restored` sequences whose values the `later` backup does not have.
-pub(super) fn describe_stale_sequences(
-    restored: &[SchemaObject],
-    later: &[SchemaObject],
-) -> Option<String> {
-    let names = |objects: &[SchemaObject]| {
-        let values = objects.iter().filter(|it| it.is_value());
-        BTreeSet::from_iter(values.map(|it| it.name.clone()))
-    };
-    let stale: Vec<String> = Vec::from_iter(&names(restored) - &names(later));
-    (!stale.is_empty()).then(|| {
-        format!(
-            "these sequences were dropped or renamed later, so their values at the recovery point \
-             are unknown: {}; each is advanced only past the integer columns that have it as their \
-             default, so advance it yourself if it has other uses",
-            format_name_list(&stale)
-        )
-    })
 }
 
 /// Returns the string literals of a definition, such as the values of an enum.

@@ -53,6 +53,8 @@ pub struct SchemaGaps {
     /// Why the backup could only bound the times of schema changes.
     pub(super) incomplete: Option<String>,
     pub(super) has_other_privileges: bool,
+    /// The sequences whose values at the recovery point neither a backup nor the rows determine.
+    pub(super) unknown_sequences: BTreeSet<String>,
     /// What else the restore may lack.
     pub(super) notes: Vec<String>,
 }

@@ -90,6 +90,10 @@ pub async fn list_tables(
         }
     }
     if renames_schemas(spec) {
+        if tries_merges && spec.source.is_archive() && !spec.target.is_archive() {
+            let withheld = withhold_existing(&mut *reader, target, spec, &mut tried);
+            items.extend(Box::pin(withheld).await?);
+        }
         items.extend(tried.iter().filter(|it| is_stable(it)).map(unmapped_names));
     }
     if tried.is_empty() || !tries_merges {
@@ -108,6 +112,39 @@ pub async fn list_tables(
     }
     // An earlier omission of the same table takes precedence.
     items.extend(tried.iter().map(|it| Item::migrated(ITEM_KIND, &it.name)));
+    Ok(items)
+}
+
+/// Removes from `tables` those that the target already has, and accounts for them. Their rows describe
+/// the original schemas, which a restore into other schemas must not affect.
+async fn withhold_existing(
+    archive: &mut dyn ExtensionReader,
+    target: &dyn Connector,
+    spec: &JobSpec,
+    tables: &mut Vec<ExtensionTable>,
+) -> Result<Vec<Item>> {
+    const WHY: &str =
+        "a restore that maps schemas does not change the target's existing extensions";
+    let mut items = Vec::new();
+    if tables.is_empty() {
+        return Ok(items);
+    }
+    let mut reader = open_reader(target, Role::Target).await?;
+    for existing in reader.tables() {
+        let Some(at) = tables.iter().position(|it| it.name == existing.name) else {
+            continue;
+        };
+        let table = tables.remove(at);
+        let differs = is_stable(&table)
+            && (existing.has_rows != Some(true)
+                || digest(&mut *archive, &table).await? != digest(&mut *reader, &existing).await?);
+        items.push(if differs {
+            omitted(spec, &table, Reason::Unsupported, WHY)
+        } else {
+            let note = format!("{ITEM_KIND} {} is excluded: {WHY}", table.name);
+            Item::excluded(ITEM_KIND, &table.name).with_note(note)
+        });
+    }
     Ok(items)
 }
 

@@ -4,6 +4,7 @@
 //! which parts have changed before the recovery point.
 
 mod object_dates;
+mod stale_sequences;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +17,7 @@ use common::schema::{Engine, ForeignKey, TableSchema};
 
 use super::definition_at_point::{ChangedParts, Definition, TableVersions, is_same_name};
 use super::merged_definition::{ColumnPair, Version};
-use super::objects_at_point::{ObjectEvidence, describe_stale_sequences};
+use super::objects_at_point::ObjectEvidence;
 use super::schema_gaps::{PartialAlteration, RestorableTimes, SchemaGaps};
 use crate::incremental::parent_validation::drops_constraint;
 use crate::store::schema_file::{ArchivedTable, BackupSchema};
@@ -107,11 +108,10 @@ pub fn within(
     evidence.table_ddl = [&parent, &schema].map(table_ddl);
     let (objects, undated) = evidence.select(&parent.objects, &schema.objects);
     point.refuse_undated([&parent.objects, &schema.objects], &undated, &mut gaps);
-    let stale_sequences = describe_stale_sequences(&objects, &schema.objects);
-    schema.objects = objects;
+    let later_objects = std::mem::replace(&mut schema.objects, objects);
     gaps.redefined.extend(undated);
     gaps.notes = point.describe_omissions(&schema, &gaps);
-    gaps.notes.extend(stale_sequences);
+    point.record_stale_sequences(&schema, &later_objects, &mut gaps);
     gaps.has_other_privileges = schema.accounts != parent.accounts;
     // Privileges name tables and columns.
     if evidence.reshaped.is_empty() || schema.accounts.is_none() {
